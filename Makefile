@@ -5,7 +5,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-tests demo demo-regions build test test-rust test-loom test-sim test-binaries test-clients parity check fmt clippy docs deny advisories bench bench-quick chaos fuzz sim clean
+.PHONY: help setup setup-tests demo demo-regions demo-s3 build test test-rust test-loom test-sim test-binaries test-clients parity check fmt clippy docs deny advisories bench bench-quick bench-s3 chaos fuzz sim clean
 
 # Every cargo call below uses the RocksDB that deploy/rocksdb.sh compiled.
 ROCKS = ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR="$$(deploy/rocksdb.sh)"
@@ -14,6 +14,7 @@ ROCKS =
 endif
 CARGO = $(ROCKS) cargo
 VENV ?= target/venv
+BOTO3_VENV ?= target/venv-boto3
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -33,8 +34,18 @@ demo-regions: setup ## Start three Regions, lose one, and bring it back
 	$(CARGO) build --locked --workspace --bin keyward --profile demo
 	target/demo/keyward dev demo-regions
 
-build: setup ## Build the binary for use: target/release/keyward
-	$(CARGO) build --release --locked -p keyward
+demo-s3: setup $(BOTO3_VENV)/ready ## Encrypt objects in S3, and show who can read them and how often S3 calls KMS
+	$(CARGO) build --locked --workspace --bin keyward --bin keyward-s3 --profile demo
+	$(BOTO3_VENV)/bin/python -B examples/s3_demo.py target/demo/keyward
+
+$(BOTO3_VENV)/ready: tests/clients/requirements.txt | setup
+	@deploy/setup.sh s3
+	python3 -m venv $(BOTO3_VENV)
+	$(BOTO3_VENV)/bin/pip install --quiet $$(grep '^boto' $<)
+	touch $@
+
+build: setup ## Build the binaries for use: target/release/keyward and keyward-s3
+	$(CARGO) build --release --locked -p keyward -p keyward-s3
 
 test: test-rust test-loom test-sim test-clients ## Run all tests
 
@@ -65,6 +76,8 @@ $(NODE_MODULES)/ready: tests/clients/javascript/package-lock.json | setup-tests
 test-binaries: setup-tests
 	@# The whole workspace, so that cargo reuses the build of test-rust.
 	$(CARGO) test --locked --workspace --no-run --quiet
+	@# With a test among the targets, the dependencies keep the features of the build above.
+	$(CARGO) build --locked --workspace --profile test --quiet --bin keyward-s3 --test layers
 
 test-clients: test-binaries $(VENV)/ready $(NODE_MODULES)/ready ## Test unmodified clients, and check docs/parity.md
 	cargo build --locked --quiet --manifest-path tests/clients/rust/Cargo.toml --target-dir target/clients/rust
@@ -94,12 +107,16 @@ advisories: ## Check the dependencies for known vulnerabilities (needs the netwo
 	@cargo deny --version 2>/dev/null | grep -q . || cargo install --quiet --debug --locked cargo-deny
 	cargo deny --locked check advisories
 
-bench: setup-tests ## Measure all figures in the docs, including those of OpenBao; takes about an hour
+bench: setup-tests bench-s3 ## Measure all figures in the docs, including those of OpenBao; takes about an hour
 	cargo test --release --locked -p keyward-policy -- --ignored --nocapture
+	cargo run --release --locked -p keyward-audit --example record_cost
 	$(CARGO) bench --locked -p keyward --bench region -- --keys 1000000
 
 bench-quick: setup ## Compare the cost of calls with an echo server, in under two minutes; fails if a limit is exceeded
 	$(CARGO) bench --locked -p keyward --bench region -- --only quick
+
+bench-s3: build $(BOTO3_VENV)/ready ## Measure what SSE-KMS costs and what Bucket Keys save; fails if a target is missed
+	$(BOTO3_VENV)/bin/python -B benches/s3.py target/release/keyward
 
 chaos: setup-tests ## Ten minutes of random faults on three machines made of network namespaces
 	KEYWARD_CHAOS_SECONDS=600 $(CARGO) test --locked -p keyward --test region random_faults -- --nocapture

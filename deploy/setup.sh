@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs missing Debian packages. `setup.sh build` installs those that a build needs, `setup.sh test` also those that
-# the tests need.
+# the tests need. `setup.sh s3` adds only the clients of the S3 demo and benchmark.
 set -eu
 
 missing=""
@@ -18,9 +18,12 @@ need g++ g++ --version
 need make make --version
 need libclang-dev has_libclang
 need ca-certificates test -d /etc/ssl/certs
-if [ "${1:-build}" = test ]; then
+if [ "${1:-build}" != build ]; then
     # Clients in Python.
     need python3-venv python3 -c 'import venv, ensurepip'
+    need curl curl --version
+fi
+if [ "${1:-build}" = test ]; then
     # Clients in JavaScript. They also run on Debian 12's Node.js 18.
     need nodejs node --version
     need npm npm --version
@@ -30,6 +33,10 @@ if [ "${1:-build}" = test ]; then
     # Wrong clocks, and network namespaces.
     need libfaketime has_faketime
     need iproute2 command -v ip
+    # The commands in docs/audit.md.
+    need jq jq --version
+    need openssl openssl version
+    need xxd command -v xxd
     # Opens the report of a drill.
     need chromium command -v chromium
 fi

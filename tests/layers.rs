@@ -9,6 +9,8 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-api", 2),
     ("keyward-crypto", 2),
     ("keyward-policy", 2),
+    ("keyward-sigv4", 2),
+    ("keyward-usage", 3),
     ("keyward-hsm", 3),
     ("keyward-proto", 3),
     ("keyward-quota", 3),
@@ -25,6 +27,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-server-grpc", 9),
     ("keyward-console", 9),
     ("keyward-load", 9),
+    ("keyward-s3", 9),
     ("vault-of-files", 9),
     ("keyward-node", 10),
     ("keyward-commands", 11),
@@ -51,6 +54,8 @@ const FORBIDDEN: &[(&str, &str, &str)] = &[
     ("keyward-connection", "tonic", "every protocol uses it"),
     ("keyward-client", "keyward-service", "clients do not depend on the server"),
     ("keyward-load", "keyward-service", "a load generator is an ordinary client"),
+    ("keyward-s3", "keyward-service", "the S3 server is an ordinary client"),
+    ("keyward", "keyward-s3", "the S3 server is a binary of its own"),
     ("vault-of-files", "keyward-service", "an application is an ordinary client"),
 ];
 

@@ -8,9 +8,9 @@ import os
 import boto3
 import pytest
 
-pytest.register_assert_rewrite("support", "parity")
+pytest.register_assert_rewrite("support", "s3_support", "parity")
 
-from support import OTHER_REGION, REGION, ROOT, Regions
+from support import OTHER_REGION, REGION, ROOT, Regions, ignore_aws_configuration
 
 
 def pytest_addoption(parser):
@@ -19,11 +19,7 @@ def pytest_addoption(parser):
 
 
 def pytest_configure():
-    # No test may use the developer's AWS account.
-    for name in [name for name in os.environ if name.startswith("AWS_")]:
-        del os.environ[name]
-    os.environ.update(AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull,
-                      AWS_EC2_METADATA_DISABLED="true")
+    ignore_aws_configuration()
 
 
 def pytest_collection_modifyitems(items):
@@ -46,6 +42,13 @@ def binary(pytestconfig):
 def regions(binary):
     """Two linked Regions of one node each. A module that disturbs its Regions overrides this fixture."""
     with Regions(binary) as regions:
+        yield regions
+
+
+@pytest.fixture(scope="session")
+def s3_regions(binary):
+    """Like `regions`, with S3 servers."""
+    with Regions(binary, "--s3") as regions:
         yield regions
 
 

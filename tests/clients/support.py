@@ -1,5 +1,6 @@
-"""Development Regions, and helpers for all client tests."""
+"""Development Regions, and helpers for all client tests. The S3 demo and benchmark use them too."""
 import datetime
+import json
 import os
 import pathlib
 import random
@@ -9,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import urllib.parse
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 AWS_CLI = pathlib.Path(sys.executable).with_name("aws")
@@ -37,6 +39,19 @@ def wait_until(condition):
     return value
 
 
+def ignore_aws_configuration():
+    """Keeps AWS's clients away from the developer's AWS account."""
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        del os.environ[name]
+    os.environ.update(AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull,
+                      AWS_EC2_METADATA_DISABLED="true")
+
+
+def accepts_connections(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 def is_free(port):
     with socket.socket() as probe:
         try:
@@ -56,9 +71,10 @@ def reserve_ports():
 
 
 class Regions:
-    """The Regions of one `keyward dev up`. A context manager."""
+    """The Regions of one `keyward dev up`. A context manager. With `flag="--region"`, the one Region has no faults."""
 
-    def __init__(self, binary, *options, names=(REGION, OTHER_REGION)):
+    def __init__(self, binary, *options, names=(REGION, OTHER_REGION), flag="--regions"):
+        self._flag = flag
         self.binary, self.names, self._options = binary, names, options
         self._clock_offset = datetime.timedelta()
 
@@ -82,7 +98,7 @@ class Regions:
         log = self.data.with_name("up.log")
         with log.open("w") as output:
             self._process = subprocess.Popen(
-                [self.binary, "dev", "up", "--regions", ",".join(self.names), "--data", self.data,
+                [self.binary, "dev", "up", self._flag, ",".join(self.names), "--data", self.data,
                  "--port-base", str(self._ports.getsockname()[1]), *self._options], stdout=output, stderr=output)
         wait_until(lambda: "keyward dev env" in log.read_text() or self._process.poll() is not None)
         assert self._process.poll() is None, log.read_text()
@@ -95,9 +111,19 @@ class Regions:
         lines = run(self.binary, "dev", "env", "--data", self.data, "--region", name).splitlines()
         return dict(shlex.split(line)[1].split("=", 1) for line in lines if line.startswith("export "))
 
-    def restart(self):
+    def restart(self, options=None):
         self._stop()
-        self._start()
+        if options is None:
+            self._start()
+        else:
+            self._options = options
+            self._start()
+            self.env = {name: self._variables(name) for name in self.names}
+
+    def kill(self):
+        """Kills the supervisor."""
+        self._process.kill()
+        self._process.wait()
 
     def keyward(self, *arguments, region=REGION):
         """Runs the command line in a Region."""
@@ -119,6 +145,22 @@ class Regions:
         return now + self._clock_offset + datetime.timedelta(**period)
 
     def is_listening(self, region, node=1):
-        host, port = self.env[region]["KEYWARD_ENDPOINTS"].split(",")[node - 1].split(":")
-        with socket.socket() as probe:
-            return probe.connect_ex((host, int(port))) == 0
+        return accepts_connections(int(self.env[region]["KEYWARD_ENDPOINTS"].split(",")[node - 1].split(":")[1]))
+
+    def is_s3_listening(self, region=REGION):
+        return accepts_connections(urllib.parse.urlsplit(self.env[region]["AWS_ENDPOINT_URL_S3"]).port)
+
+    def s3_pid(self, region=REGION):
+        return int((self.data / "s3" / region / "server.pid").read_text())
+
+    def s3_peak_memory(self):
+        """Returns the peak resident memory of the first S3 server, in bytes."""
+        status = pathlib.Path(f"/proc/{self.s3_pid()}/status").read_text()
+        return int(status.split("VmHWM:")[1].split()[0]) * 1024
+
+    def kms_calls(self, key):
+        """Returns the number of KMS calls on a key so far."""
+        # The default period would begin again at the end of a month.
+        since = f"{self.time_in(days=-1) - self._clock_offset:%FT%H}:00:00Z"
+        report = self.keyward("usage", "report", "--key-id", key, "--since", since, "--output", "json")
+        return json.loads(report)["Total"]["Calls"]

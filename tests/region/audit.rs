@@ -74,8 +74,11 @@ async fn every_call_leaves_one_audit_record_that_survives_sigkill() {
     // The last response was sent, so its record must have been written to the operating system.
     region.kill(1);
     let all = records(&dir, &[]);
-    let new: Vec<Value> =
-        all[before..].iter().filter(|r| r["eventName"] != "ClusterStatus").cloned().collect();
+    let new: Vec<Value> = all[before..]
+        .iter()
+        .filter(|r| r["eventName"] != "ClusterStatus" && r["eventType"] == "AwsApiCall")
+        .cloned()
+        .collect();
     assert_eq!(
         names(&new),
         [

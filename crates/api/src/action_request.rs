@@ -16,6 +16,7 @@ const NAME: &str = r"[A-Za-z0-9_+=,.@-]+";
 const PRINTABLE: &str = r"[\u0021-\u007E]+";
 const LATIN_1: &str = r"[\u0009\u000A\u000D\u0020-\u00FF]+";
 const TAG: &str = r"[\p{L}\p{Z}\p{N}_.:/=+\-@]+";
+const ANY: &str = r"[\s\S]+";
 const ONE_LINE: &str = r"\P{Cc}+";
 
 /// A parameter. Its name can list several parameters, separated by spaces. `N` is a list's index.
@@ -31,8 +32,8 @@ const fn text(name: &'static str, min: i64, max: i64, pattern: &'static str) -> 
     Parameter { member, is_number: false }
 }
 
-const fn secret(name: &'static str) -> Parameter {
-    let mut parameter = text(name, 1, 2048, PRINTABLE);
+/// Keeps a parameter out of audit records and errors.
+const fn unrecorded(mut parameter: Parameter) -> Parameter {
     parameter.member.secret = true;
     parameter
 }
@@ -49,10 +50,10 @@ const fn one_of(name: &'static str, values: &'static [&'static str]) -> Paramete
     parameter
 }
 
-static PARAMETERS: [Parameter; 30] = [
-    text("Account SourceAccount", 12, 12, "[0-9]+"),
+static PARAMETERS: [Parameter; 34] = [
+    text("Account SourceAccount ResourceAccount", 12, 12, "[0-9]+"),
     text("UserName RoleName", 1, 64, NAME),
-    text("GroupName PolicyName AccessKeyId ApprovalId Operations.member.N", 1, 128, NAME),
+    text("GroupName PolicyName ApprovalId Operations.member.N", 1, 128, NAME),
     text("RoleSessionName", 2, 64, NAME),
     // A principal's ARN has at most 256 characters.
     text("Path", 1, 160, "/|/[A-Za-z0-9_+=,.@/-]+/"),
@@ -64,12 +65,18 @@ static PARAMETERS: [Parameter; 30] = [
     text("Tags.member.N.Key TagKeys.member.N TransitiveTagKeys.member.N", 1, 128, TAG),
     text("Tags.member.N.Value", 0, 256, TAG),
     text("Context.member.N.Key Reason", 1, 1000, ONE_LINE),
-    text("Context.member.N.Value", 0, 2048, ONE_LINE),
+    text("Context.member.N.Value", 0, 2048, ANY),
     text("VersionId", 2, 10, "v[1-9][0-9]*"),
     text("ExternalId", 2, 1224, "[A-Za-z0-9_+=,.@:/-]+"),
     text("RequestId", 32, 36, "(-?[0-9a-f]){32}"),
     text("SecretSha256", 64, 64, "[0-9a-f]+"),
-    secret("Secret SessionToken Signature"),
+    text("Resources.member.N", 1, 2048, ANY),
+    text("GroupBy Since Until", 1, 64, PRINTABLE),
+    unrecorded(text("Secret SessionToken Signature", 1, 2048, PRINTABLE)),
+    // People swap the id and the secret. So only a value with the form of an id is recorded.
+    unrecorded(text("AccessKeyId", 1, 128, NAME)),
+    // The first can contain a session token. The second would be in the record of every request.
+    unrecorded(text("CanonicalRequest ResourcePolicy", 1, 20_480, ANY)),
     number("MaxItems", 1, 1000),
     number("MaxSessionDuration", 3600, 43_200),
     number("DurationSeconds", 900, 129_600),
@@ -208,9 +215,13 @@ impl ActionRequest {
     #[must_use]
     pub fn public_parameters(&self) -> Vec<(String, String)> {
         let all = self.parameters.iter().take(PARAMETERS_MAX);
-        all.filter(|(name, _)| declared(name).is_some_and(|parameter| !parameter.member.secret))
-            .map(|(name, value)| (lower_camel_case(name), value.clone()))
-            .collect()
+        let is_public = |(name, value): &(&String, &String)| match name.as_str() {
+            "AccessKeyId" => {
+                value.len() == 20 && (value.starts_with("AKIA") || value.starts_with("ASIA"))
+            }
+            name => declared(name).is_some_and(|parameter| !parameter.member.secret),
+        };
+        all.filter(is_public).map(|(name, value)| (lower_camel_case(name), value.clone())).collect()
     }
 }
 
@@ -253,6 +264,20 @@ mod tests {
                 assert!(names().any(|known| first_part(known) == name), "{name}");
             }
         }
+    }
+
+    #[test]
+    fn a_secret_in_place_of_an_access_key_id_is_not_recorded() {
+        let recorded = |id: &str| {
+            let parameters = [("AccessKeyId".to_owned(), id.to_owned())].into();
+            let request =
+                ActionRequest { action: Action::named("DeleteAccessKey").unwrap(), parameters };
+            format!("{:?} {:?}", request.public_parameters(), request.validate()).contains(id)
+        };
+        assert!(
+            recorded("AKIAIOSFODNN7EXAMPLE")
+                && !recorded("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
+        );
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub enum Handler {
     GetSessionToken,
     CreateForwardAccessSession,
     CreateServiceSession,
+    AuthorizeRequest,
+    GetUsage,
     ExplainRequest,
     SimulateRequest,
     WhoCan,
@@ -117,6 +119,8 @@ impl Action {
                 | H::Read(..)
                 | H::ListVirtualMfaDevices
                 | H::GetCallerIdentity
+                | H::AuthorizeRequest
+                | H::GetUsage
                 | H::ExplainRequest
                 | H::SimulateRequest
                 | H::WhoCan
@@ -247,15 +251,19 @@ pub static ACTIONS: &[Action] = &[
     action("iam:ListVirtualMFADevices", H::ListVirtualMfaDevices,
         "", "AssignmentStatus Marker MaxItems"),
     action("iam:DeleteLoginProfile", H::Read(User, Read::LoginProfile), "", "UserName"),
-    // Sessions. The last two are not in AWS.
+    // Sessions.
     action("sts:GetCallerIdentity", H::GetCallerIdentity, "", ""),
     action("sts:AssumeRole", H::AssumeRole,
         "RoleArn RoleSessionName", "DurationSeconds ExternalId Policy PolicyArns Tags TransitiveTagKeys"),
     action("sts:GetSessionToken", H::GetSessionToken, "", "DurationSeconds"),
+    // For services. Not in AWS.
     action("sts:CreateForwardAccessSession", H::CreateForwardAccessSession,
-        "AccessKeyId StringToSign Signature", "SessionToken"),
+        "AccessKeyId StringToSign Signature", "SessionToken CanonicalRequest"),
+    action("sts:AuthorizeRequest", H::AuthorizeRequest, "AccessKeyId StringToSign Signature",
+        "SessionToken CanonicalRequest ActionName Resources ResourceAccount ResourcePolicy Context"),
     action("sts:CreateServiceSession", H::CreateServiceSession, "SourceAccount", "SourceArn"),
-    // Explanations, approvals and break-glass. Not in AWS.
+    // Usage, explanations, approvals and break-glass. Not in AWS.
+    action("keyward:GetUsage", H::GetUsage, "", "GroupBy Since Until KeyId Principal Marker"),
     action("keyward:ExplainRequest", H::ExplainRequest, "RequestId", ""),
     action("keyward:SimulateRequest", H::SimulateRequest,
         "Principal ActionName", "KeyId ResourceArn Context"),

@@ -1,4 +1,5 @@
-//! Measures the CPU time of a record, for `docs/decisions/0008-audit-log.md`. Run with
+//! Measures the CPU time of a record, and the time to verify a million records. Fails if that
+//! takes more than 10 s. Needs 1.5 GB in the directory of its argument (default: `target`). Run with
 //! `cargo run --release -p keyward-audit --example record_cost`.
 
 use std::collections::BTreeMap;
@@ -11,8 +12,8 @@ use std::time::Duration;
 
 use keyward_api::Operation;
 use keyward_audit::{
-    Actor, AppendFuture, AuditError, ClientDetails, RealFiles, Record, Tls, Trail, TrailConfig,
-    UserIdentity, Value,
+    Actor, AppendFuture, AuditError, ClientDetails, CommittedHeads, RealFiles, Record, Tls, Trail,
+    TrailConfig, UserIdentity, Value, Verification,
 };
 use keyward_env::{Env, RealEnv};
 use keyward_model::{PrincipalArn, Region, Timestamp};
@@ -112,17 +113,15 @@ fn inline_writes(dir: &Path, line: &[u8]) {
 }
 
 fn main() {
-    let dir = std::env::args().nth(1).unwrap_or_else(|| "target/audit-cost".to_owned());
-    let dir = Path::new(&dir);
+    let dir = std::env::args().nth(1).unwrap_or_else(|| "target".to_owned());
+    let dir = tempfile::tempdir_in(dir).unwrap_or_else(|error| panic!("{error}"));
+    let dir = dir.path();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.unwrap_or_else(|error| panic!("{error}"));
-    let config = TrailConfig {
-        retention: keyward_audit::Retention { bytes: Some(256 << 20), days: None },
-        ..TrailConfig::new(dir.to_owned(), 1, sample().region.clone())
-    };
+    let config = TrailConfig::new(dir.to_owned(), 1, sample().region.clone());
     let sample = sample();
-    runtime.block_on(async {
+    let head = runtime.block_on(async {
         let opened = Trail::open(&RealEnv, Arc::new(RealFiles), config);
         let trail = Arc::new(opened.unwrap_or_else(|error| panic!("{error}")).0);
         for tasks in [1, 8, 64, 512] {
@@ -132,7 +131,22 @@ fn main() {
                 });
             });
         }
+        while trail.next_sequence() <= 1_000_000 {
+            in_flight(&trail, &sample, 1).await;
+            trail.flush();
+        }
+        trail.close().await.unwrap_or_else(|error| panic!("{error}"));
+        trail.checkpoint().head
     });
+    let began = RealEnv.boot_now();
+    let verified =
+        Verification::new(&CommittedHeads { first: 1, heads: vec![head] }).run(&RealFiles, dir);
+    let took = RealEnv.boot_now() - began;
+    println!("verified {} records in {took:.2?}", head.sequence);
+    assert!(
+        verified.is_ok_and(|found| found.findings.is_empty() && found.covered == head.sequence)
+    );
+    assert!(took < Duration::from_secs(10));
     best("for comparison: one write(2) of 900 bytes a record", RECORDS, || {
         inline_writes(dir, &[b'x'; 900]);
     });

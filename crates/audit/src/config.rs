@@ -28,6 +28,8 @@ pub struct TrailConfig {
     pub sync: SyncMode,
     /// How long segments are kept.
     pub retention: Retention,
+    /// Whether closed segments are compressed with gzip.
+    pub compress: bool,
 }
 
 impl TrailConfig {
@@ -42,6 +44,7 @@ impl TrailConfig {
             segment_bytes: SEGMENT_BYTES_DEFAULT,
             sync: SyncMode::default(),
             retention: Retention::default(),
+            compress: false,
         }
     }
 }
@@ -59,7 +62,8 @@ pub enum SyncMode {
 }
 
 /// How long segments are kept. The trail removes whole segments, the oldest first, and never the
-/// current one. It records each removal. By default it removes none.
+/// current one. It records each removal, and waits until the node has committed it
+/// ([`crate::Trail::allow_removal`]). By default it removes none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Retention {

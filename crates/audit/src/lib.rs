@@ -9,6 +9,8 @@
 //! * The service uses [`Trail`]. [`Trail::append`] takes a [`Record`] and returns an
 //!   [`AppendFuture`]. The call may complete once that future is ready.
 //! * [`read()`] and [`follow`] read the trail.
+//! * [`Verification`] checks the hash chain (`chain.rs`) against the heads that the node committed
+//!   ([`Trail::checkpoint`]).
 //! * `ring.rs` and `segment.rs` describe the files, and `writer.rs` what happens when a disk fails.
 //!   `docs/decisions/0008-audit-log.md` has the reasons.
 //!
@@ -25,12 +27,15 @@
 //!   [`keyward_env::Env::blocking`].
 //! * After a failed write or sync, a segment is never written or synced again.
 
+mod chain;
+mod compress;
 mod config;
 mod connection;
 mod error;
 mod files;
 mod json;
 mod mapped;
+mod page;
 mod read;
 mod record;
 mod recovery;
@@ -40,16 +45,22 @@ mod scan;
 mod segment;
 pub mod testing;
 mod trail;
+mod verify;
 mod writer;
 
+pub use chain::{ChainHash, ChainHead};
 pub use config::{Retention, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MIN, SyncMode, TrailConfig};
 pub use connection::{Actor, ClientDetails, Tls};
 pub use error::{AuditError, Damage, ReadError};
 pub use files::{Files, MappedFile, RealFiles, SegmentFile};
 pub use json::{Pair, Value};
-pub use read::{Filter, Order, TrailEntry, TrailFollower, TrailReader, follow, read};
+pub use page::RecordPage;
+pub use read::{
+    CallOutcome, Filter, Order, TrailEntry, TrailFollower, TrailReader, event_time, follow, read,
+};
 pub use record::{EventSource, EventType, RECORD_BYTES_MAX, Record, UserIdentity, error_code};
 pub use recovery::{TrailRecovery, TruncatedRecord};
 pub use retention::REMOVAL_EVENT;
 pub use segment::DamageKind;
-pub use trail::{AppendFuture, Health, Trail};
+pub use trail::{AppendFuture, Health, Trail, TrailCheckpoint};
+pub use verify::{CommittedHeads, Finding, Verification, node_of};

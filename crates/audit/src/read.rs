@@ -4,11 +4,12 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use keyward_model::Timestamp;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::error::{Damage, ReadError};
 use crate::files::{Files, SegmentFile};
@@ -18,7 +19,7 @@ use crate::scan::{ScanItem, SegmentScanner};
 use crate::segment::{self, DamageKind};
 
 /// The order of the records.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
     /// From the oldest to the newest record.
     #[default]
@@ -27,9 +28,45 @@ pub enum Order {
     NewestFirst,
 }
 
+/// How a call ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CallOutcome {
+    /// Without an error.
+    Success,
+    /// With any error.
+    Failure,
+    /// With the error `AccessDenied`.
+    Denied,
+}
+
+impl CallOutcome {
+    /// Returns the outcome's name in requests.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Success => "success",
+            Self::Failure => "failure",
+            Self::Denied => "denied",
+        }
+    }
+}
+
+impl std::str::FromStr for CallOutcome {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        let found = [Self::Success, Self::Failure, Self::Denied]
+            .into_iter()
+            .find(|outcome| outcome.name() == name);
+        found.ok_or_else(|| format!("'{name:.32}' is no outcome: use success, failure or denied"))
+    }
+}
+
 /// Selects records. Criteria that are `None` match every record.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Filter {
+    /// The sequence numbers.
+    pub sequences: Option<Range<u64>>,
     /// Earliest time, inclusive.
     pub since: Option<Timestamp>,
     /// Latest time, exclusive.
@@ -38,11 +75,14 @@ pub struct Filter {
     pub principal: Option<String>,
     /// A key, by ARN or id. Matches the record's resources and the keys in the request parameters.
     pub key: Option<String>,
-    /// The operation, by AWS's name.
+    /// The operation, by AWS's name in any case. Also matches the action that a service asked about,
+    /// such as `s3:GetObject` or `GetObject`.
     pub name: Option<String>,
     /// The error code, either as in records (`AccessDenied`) or as in the API
     /// (`AccessDeniedException`).
     pub error: Option<String>,
+    /// How the call ended.
+    pub outcome: Option<CallOutcome>,
     /// Maximum number of records.
     pub limit: Option<usize>,
     /// The order of the records.
@@ -50,7 +90,7 @@ pub struct Filter {
 }
 
 /// A record from the trail.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrailEntry {
     /// The record's sequence number.
     pub sequence: u64,
@@ -72,7 +112,7 @@ struct FilterFields<'a> {
     #[serde(borrow)]
     resources: Vec<Resource<'a>>,
     #[serde(borrow)]
-    request_parameters: Option<KeyParameters<'a>>,
+    request_parameters: Option<FilterParameters<'a>>,
 }
 
 #[derive(Deserialize)]
@@ -90,7 +130,8 @@ struct Resource<'a> {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct KeyParameters<'a> {
+struct FilterParameters<'a> {
+    action_name: Option<Cow<'a, str>>,
     key_id: Option<Cow<'a, str>>,
     target_key_id: Option<Cow<'a, str>>,
     source_key_id: Option<Cow<'a, str>>,
@@ -113,6 +154,10 @@ impl CompiledFilter {
         Self { criteria: filter, since, until }
     }
 
+    fn includes(&self, sequence: u64) -> bool {
+        self.criteria.sequences.as_ref().is_none_or(|range| range.contains(&sequence))
+    }
+
     /// Returns whether a record matches, or `None` if the line is not a record although its
     /// checksum matches.
     fn matches(&self, line: &str) -> Option<bool> {
@@ -126,7 +171,7 @@ impl CompiledFilter {
         Some(
             self.since.as_deref().is_none_or(|since| time >= since)
                 && self.until.as_deref().is_none_or(|until| time < until)
-                && matches(name, Some(&fields.event_name))
+                && name.as_deref().is_none_or(|name| fields.has_name(name))
                 && (matches(principal, fields.user_identity.arn.as_deref())
                     || fields.user_identity.session_context.as_ref().is_some_and(|session| {
                         matches(principal, session["sessionIssuer"]["arn"].as_str())
@@ -134,6 +179,11 @@ impl CompiledFilter {
                     }))
                 && (matches(error, error_code)
                     || matches(error, error_code.map(api_name).as_deref()))
+                && self.criteria.outcome.is_none_or(|outcome| match outcome {
+                    CallOutcome::Success => error_code.is_none(),
+                    CallOutcome::Failure => error_code.is_some(),
+                    CallOutcome::Denied => error_code == Some("AccessDenied"),
+                })
                 && key.as_deref().is_none_or(|key| fields.uses_key(key)),
         )
     }
@@ -145,6 +195,16 @@ fn api_name(code: &str) -> String {
 }
 
 impl FilterFields<'_> {
+    fn has_name(&self, wanted: &str) -> bool {
+        let action = self.request_parameters.as_ref().and_then(|all| all.action_name.as_deref());
+        let action = action.filter(|_| self.event_name == "AuthorizeRequest");
+        let short = action.and_then(|action| action.rsplit(':').next());
+        [Some(&*self.event_name), action, short]
+            .iter()
+            .flatten()
+            .any(|name| name.eq_ignore_ascii_case(wanted))
+    }
+
     fn uses_key(&self, key: &str) -> bool {
         // A key id matches every ARN that ends with the id.
         let identifies = |text: &str| match (text.rsplit_once(":key/"), key.rsplit_once(":key/")) {
@@ -171,22 +231,41 @@ pub(crate) fn time_of(line: &[u8]) -> Option<String> {
     Some(fields.event_time.into_owned())
 }
 
-fn list(files: &dyn Files, dir: &Path) -> Result<Vec<u64>, ReadError> {
-    let names = files.list(dir).map_err(ReadError::file("list", dir.to_owned()))?;
-    Ok(segment::first_sequences(&names))
+/// Returns the `eventTime` of a record, without parsing the rest. The order of these texts is the
+/// order of the times.
+#[must_use]
+pub fn event_time(line: &str) -> Option<&str> {
+    // A caller's text cannot contain this pattern, because its quotes are escaped.
+    Some(line.split_once("},\"eventTime\":\"")?.1.split_once('"')?.0)
 }
 
-fn open_segment(
+pub(crate) fn list(files: &dyn Files, dir: &Path) -> Result<Vec<u64>, ReadError> {
+    let names = || files.list(dir).map_err(ReadError::file("list", dir.to_owned()));
+    // One listing can miss both names of a segment that is being compressed.
+    Ok(segment::first_sequences(&[names()?, names()?].concat()))
+}
+
+/// Returns the first sequence number of each segment, and of its successor.
+pub(crate) fn segments(
+    files: &dyn Files,
+    dir: &Path,
+) -> Result<Vec<(u64, Option<u64>)>, ReadError> {
+    let firsts = list(files, dir)?;
+    let nexts = firsts.iter().skip(1).copied().map(Some).chain([None]);
+    Ok(firsts.iter().copied().zip(nexts).collect())
+}
+
+pub(crate) fn open_segment(
     files: &dyn Files,
     dir: &Path,
     first: u64,
     next_segment: Option<u64>,
 ) -> Result<Option<SegmentScanner>, ReadError> {
     let path = segment::path(dir, first);
-    match files.open(&path, false) {
-        Ok(file) => Ok(Some(SegmentScanner::new(path, file, first, next_segment))),
+    match segment::open(files, dir, first) {
+        Ok((path, file)) => Ok(Some(SegmentScanner::new(path, file, first, next_segment))),
         // The segment was removed after the directory was listed.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(_) if !list(files, dir)?.contains(&first) => Ok(None),
         Err(source) => Err(ReadError::File { what: "open", path, source }),
     }
 }
@@ -197,20 +276,8 @@ fn open_segment(
 /// # Errors
 /// [`ReadError::File`] if the directory cannot be listed.
 pub fn read(files: Arc<dyn Files>, dir: &Path, filter: Filter) -> Result<TrailReader, ReadError> {
-    let firsts = list(&*files, dir)?;
-    let nexts = firsts.iter().skip(1).copied().map(Some).chain([None]);
-    let segments = firsts.iter().copied().zip(nexts).collect();
-    let left = filter.limit.unwrap_or(usize::MAX);
-    Ok(TrailReader {
-        files,
-        dir: dir.to_owned(),
-        segments,
-        left,
-        filter: CompiledFilter::new(filter),
-        ring_start: None,
-        scanner: None,
-        reverse: None,
-    })
+    let segments = segments(&*files, dir)?;
+    Ok(TrailReader::new(files, dir, segments, filter))
 }
 
 /// Returns the record of the call with this request id, as JSON. Searches the newest segment first,
@@ -317,6 +384,25 @@ impl Iterator for TrailReader {
 }
 
 impl TrailReader {
+    pub(crate) fn new(
+        files: Arc<dyn Files>,
+        dir: &Path,
+        segments: Vec<(u64, Option<u64>)>,
+        filter: Filter,
+    ) -> Self {
+        Self {
+            files,
+            dir: dir.to_owned(),
+            // The ring only follows the newest segment.
+            ring_start: segments.last().and_then(|(_, next)| *next),
+            segments: segments.into(),
+            left: filter.limit.unwrap_or(usize::MAX),
+            filter: CompiledFilter::new(filter),
+            scanner: None,
+            reverse: None,
+        }
+    }
+
     fn next_forwards(&mut self) -> Result<Option<TrailEntry>, ReadError> {
         loop {
             let Some(scanner) = &mut self.scanner else {
@@ -324,7 +410,8 @@ impl TrailReader {
                 self.scanner = open_segment(&*self.files, &self.dir, first, next)?;
                 continue;
             };
-            match scanner.next(false).map_err(ReadError::file("read", self.dir.clone()))? {
+            let item = scanner.next(false);
+            match item.map_err(|error| ReadError::file("read", scanner.path().to_owned())(error))? {
                 ScanItem::Record(sequence) => {
                     let at = (scanner.path(), scanner.line_offset());
                     if let Some(entry) = filter_record(&self.filter, sequence, scanner.line(), at)?
@@ -352,7 +439,7 @@ impl TrailReader {
             let Some(reverse) = &mut self.reverse else {
                 let Some((first, next)) = self.segments.pop_back() else { return Ok(None) };
                 let scanner = open_segment(&*self.files, &self.dir, first, next)?;
-                let to_error = || ReadError::file("read", self.dir.clone());
+                let to_error = || ReadError::file("read", segment::path(&self.dir, first));
                 self.reverse = scanner.map(ReverseSegment::new).transpose().map_err(to_error())?;
                 // The newest records are only in the ring, so the ring is read before the last
                 // segment.
@@ -372,6 +459,7 @@ impl TrailReader {
                 continue;
             };
             match reverse.items.pop() {
+                Some(IndexedItem::Record { sequence, .. }) if !self.filter.includes(sequence) => {}
                 Some(IndexedItem::Record { sequence, offset, bytes }) => {
                     let mut line = vec![0; bytes];
                     let to_error = ReadError::file("read", reverse.path.clone());
@@ -416,6 +504,9 @@ fn filter_record(
     line: &[u8],
     (file, offset): (&Path, u64),
 ) -> Result<Option<TrailEntry>, ReadError> {
+    if !filter.includes(sequence) {
+        return Ok(None);
+    }
     let not_a_record = || Damage { file: file.to_owned(), offset, kind: DamageKind::Format };
     let line = std::str::from_utf8(line).map_err(|_| not_a_record())?;
     let matches = filter.matches(line).ok_or_else(not_a_record)?;
@@ -552,9 +643,9 @@ impl TrailFollower {
 
     /// Reopens the current segment, since after a failure another file may have replaced it.
     fn reopen(&mut self) -> Result<(), ReadError> {
-        let Some((_, scanner)) = &mut self.current else { return Ok(()) };
-        match self.files.open(scanner.path(), false) {
-            Ok(file) => scanner.replace_file(file),
+        let Some((first, scanner)) = &mut self.current else { return Ok(()) };
+        match segment::open(&*self.files, &self.dir, *first) {
+            Ok((_, file)) => scanner.replace_file(file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.current = None,
             Err(source) => {
                 return Err(ReadError::File {

@@ -146,7 +146,7 @@ impl<'a> Record<'a> {
         Self { name, read_only: false, event_type: EventType::ServiceEvent(details), ..call }
     }
 
-    /// Writes the body of a line: the part between the node's id and the event's id (see
+    /// Writes the body of a line: the part between the chain hash and the event's id (see
     /// `segment::frame`).
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         // Data for which CloudTrail has no field.
@@ -297,6 +297,7 @@ mod tests {
         let keyward = &mut value["additionalEventData"]["keyward"];
         assert_eq!(keyward["crc32"].take().as_str().map(str::len), Some(8));
         keyward.as_object_mut().unwrap().remove("crc32");
+        keyward.as_object_mut().unwrap().remove("chain").unwrap();
         value
     }
 

@@ -1,20 +1,25 @@
 //! Recovery at start-up: truncates a record that the last run wrote only in part, and finds the
 //! next sequence number.
 
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use crate::chain::ChainHash;
+use crate::compress::Stream;
 use crate::error::{AuditError, Damage};
 use crate::files::{Files, SegmentFile};
 use crate::ring;
 use crate::scan::{ScanItem, SegmentScanner};
-use crate::segment;
+use crate::segment::{self, DamageKind};
 
 /// The result of the recovery at start-up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrailRecovery {
     /// The sequence number of the next record.
     pub next_sequence: u64,
+    /// The chain hash of the last record in a segment.
+    pub(crate) hash: ChainHash,
     /// Number of records that were recovered from the ring, since no segment contained them yet.
     pub from_ring: u64,
     /// Number of existing segments.
@@ -22,10 +27,10 @@ pub struct TrailRecovery {
     /// The bytes that were truncated from the last segment.
     pub truncated: Option<TruncatedRecord>,
     /// Damage in the last segment, if valid records follow it. The damaged bytes are left
-    /// unchanged, because a crash of the process does not cause such damage. (A crash of the
-    /// machine can cause it, in records of its last 100 ms.)
+    /// unchanged, because a crash does not cause such damage.
     pub damaged: Vec<Damage>,
-    /// The new path of the last segment, if it was renamed because it contained nothing readable.
+    /// The file to which data was moved: a last segment without readable records, or the records
+    /// after a hole.
     pub renamed_segment: Option<PathBuf>,
 }
 
@@ -51,6 +56,7 @@ pub(crate) fn recover(files: &dyn Files, dir: &Path) -> Result<TrailRecovery, Au
     let firsts = segment::first_sequences(&names);
     let mut recovery = TrailRecovery {
         next_sequence: 1,
+        hash: ChainHash::default(),
         from_ring: 0,
         segments: firsts.len(),
         truncated: None,
@@ -60,9 +66,34 @@ pub(crate) fn recover(files: &dyn Files, dir: &Path) -> Result<TrailRecovery, Au
     if let Some(first) = firsts.last() {
         let path = segment::path(dir, *first);
         let to_error = AuditError::file("read", path.clone());
-        recover_last(files, dir, path, *first, &mut recovery).map_err(to_error)?;
+        if names.iter().any(|name| path.ends_with(name)) {
+            recover_last(files, dir, path, *first, &mut recovery).map_err(to_error)?;
+        } else {
+            recover_compressed(files, dir, *first, &mut recovery).map_err(to_error)?;
+        }
     }
     Ok(recovery)
+}
+
+/// Finds the end of a compressed segment. It is the last one only if later ones were removed.
+fn recover_compressed(
+    files: &dyn Files,
+    dir: &Path,
+    first: u64,
+    recovery: &mut TrailRecovery,
+) -> io::Result<()> {
+    let (path, file) = segment::open(files, dir, first)?;
+    recovery.hash = segment::read_header(&*file)?.map(|header| header.previous).unwrap_or_default();
+    let mut scanner = SegmentScanner::new(path, file, first, None);
+    loop {
+        match scanner.next(false)? {
+            ScanItem::Record(_) => recovery.hash = ChainHash::stated_in(scanner.line()),
+            ScanItem::Damage(damage) => recovery.damaged.push(damage),
+            ScanItem::End => break,
+        }
+    }
+    recovery.next_sequence = scanner.expected();
+    Ok(())
 }
 
 fn recover_last(
@@ -73,16 +104,30 @@ fn recover_last(
     recovery: &mut TrailRecovery,
 ) -> io::Result<()> {
     let file = files.open(&path, true)?;
-    let mut scanner = SegmentScanner::new(path.clone(), std::sync::Arc::clone(&file), first, None);
+    let mut scanner = SegmentScanner::new(path.clone(), Arc::clone(&file), first, None);
+    recovery.hash = segment::read_header(&*file)?.map(|header| header.previous).unwrap_or_default();
+    let crashed = files.list(dir)?.iter().any(|name| name == ring::FILE_NAME);
+    let maybe_unsynced = file.length()?.saturating_sub(ring::BYTES_MAX);
+    let mut has_hole = false;
     let mut records_end = 0;
     let mut damaged = Vec::new();
     loop {
         match scanner.next(false)? {
             ScanItem::Record(_) => {
                 records_end = scanner.offset();
+                recovery.hash = ChainHash::stated_in(scanner.line());
                 recovery.damaged.append(&mut damaged);
             }
-            ScanItem::Damage(damage) => damaged.push(damage),
+            ScanItem::Damage(damage) => {
+                // A power failure can lose unsynced pages and keep later ones. The chain cannot
+                // continue after such a hole.
+                has_hole =
+                    crashed && damage.kind == DamageKind::Zeros && damage.offset >= maybe_unsynced;
+                damaged.push(damage);
+                if has_hole {
+                    break;
+                }
+            }
             ScanItem::End => break,
         }
     }
@@ -103,6 +148,16 @@ fn recover_last(
         // The segment has a header and no record. The new segment replaces it under the same name.
         return Ok(());
     }
+    if has_hole {
+        let mut name = segment::path(dir, recovery.next_sequence).into_os_string();
+        name.push(segment::DAMAGED);
+        let mut copy = Stream { file: files.create(name.as_ref())?, offset: 0 };
+        let rest = Stream { file: Arc::clone(&file), offset: records_end };
+        io::copy(&mut rest.take(data_end - records_end), &mut copy)?;
+        copy.file.sync()?;
+        files.sync_dir(dir)?;
+        recovery.renamed_segment = Some(name.into());
+    }
     if data_end > records_end {
         let bytes = data_end - records_end;
         recovery.truncated = Some(TruncatedRecord { file: path, offset: records_end, bytes });
@@ -112,7 +167,7 @@ fn recover_last(
     // If the ring still exists, the last run did not close the trail, and one of its syncs may have
     // failed. After a failed sync, the system may treat pages as clean that are not on disk, and
     // another sync would skip them. So the records that were possibly not synced are written again.
-    if files.list(dir)?.iter().any(|name| name == ring::FILE_NAME) {
+    if crashed {
         rewrite(&*file, records_end.saturating_sub(ring::BYTES_MAX), records_end)?;
     }
     file.sync()?;

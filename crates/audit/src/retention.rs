@@ -1,23 +1,37 @@
-//! Removal of old segments according to the configured retention. Segments are removed whole, the
-//! oldest first. Before the first file is removed, a record of the removal is on disk. A removal
-//! without a record would look like tampering.
+//! The archiver, which removes and compresses old segments. Segments are removed whole, the oldest
+//! first. Before the first file is removed, the node has committed the removal. A record alone would
+//! not be enough, because anyone who can remove files can also append a record.
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_model::Timestamp;
 
+use crate::compress::compress;
 use crate::config::Retention;
 use crate::error::AuditError;
 use crate::json::{self, Value};
 use crate::record::Record;
 use crate::scan::{ScanItem, SegmentScanner};
 use crate::segment;
-use crate::trail::TrailInner;
+use crate::trail::{TrailInner, run_blocking};
 
 /// Name of the event that records a removal.
 pub const REMOVAL_EVENT: &str = "RemoveAuditSegments";
+
+/// Time between checks for old segments. A check also follows each new segment.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// A removal that is recorded, and waits for its commit.
+#[derive(Clone, Copy)]
+pub(crate) struct PendingRemoval {
+    /// The sequence number of the removal's record.
+    pub(crate) record: u64,
+    /// The oldest record that stays.
+    pub(crate) keep_from: u64,
+}
 
 /// The segments to remove, which are the oldest ones.
 #[derive(Debug, PartialEq, Eq)]
@@ -66,29 +80,52 @@ fn plan_removal(segments: &[SegmentInfo], retention: Retention, now: Timestamp) 
     (!firsts.is_empty()).then_some(Removal { firsts, last, bytes })
 }
 
-/// Removes segments that exceed the configured age or total size.
-pub(crate) async fn apply<E: Env>(env: &E, inner: &Arc<TrailInner>) {
-    if inner.config.retention == Retention::default() {
-        return;
-    }
-    let planner = Arc::clone(inner);
-    let planned = env.blocking(move || plan(&planner)).await;
-    let removed = match planned {
-        Ok(None) => return,
-        Ok(Some(removal)) => remove(env, inner, removal).await,
-        Err(error) => Err(error),
-    };
-    if let Err(error) = removed {
-        // No data is lost. The next attempt is when a new segment is started, or in an hour.
-        tracing::warn!(%error, "old audit segments were not removed");
+/// The archiver task.
+pub(crate) async fn run_archiver<E: Env>(env: E, inner: Arc<TrailInner>) {
+    let has_work = inner.config.compress || inner.config.retention != Retention::default();
+    while has_work && !inner.is_closed() {
+        match run_blocking(&env, &inner, archive).await {
+            Ok(true) => continue,
+            Ok(false) => {}
+            // No data is lost. The next attempt is when a new segment is started, or in an hour.
+            Err(error) => tracing::warn!(%error, "cannot remove or compress old audit segments"),
+        }
+        env.timeout(CHECK_INTERVAL, inner.archive.notified()).await;
     }
 }
 
-async fn remove<E: Env>(
-    env: &E,
-    inner: &Arc<TrailInner>,
-    removal: Removal,
-) -> Result<(), AuditError> {
+/// Does the next step. Returns true if another one may be due.
+fn archive(inner: &Arc<TrailInner>) -> Result<bool, AuditError> {
+    let (dir, current) = (&inner.config.dir, inner.current_segment());
+    let names = inner.files.list(dir).map_err(AuditError::file("list", dir.clone()))?;
+    let firsts = segment::first_sequences(&names).into_iter().filter(|first| *first <= current);
+    let pending = *inner.removal.lock();
+    match pending {
+        Some(removal) if removal.keep_from <= inner.kept_from() => {
+            remove(inner, firsts.filter(|first| *first < removal.keep_from))?;
+            inner.time_ranges.lock().retain(|(first, _), _| *first >= removal.keep_from);
+            *inner.removal.lock() = None;
+            return Ok(true);
+        }
+        None if inner.config.retention != Retention::default() => {
+            let segments: Result<Vec<_>, _> =
+                firsts.map(|first| inspect_segment(inner, first)).collect();
+            if let Some(removal) = plan_removal(&segments?, inner.config.retention, inner.now()) {
+                return record_removal(inner, &removal).map(|()| true);
+            }
+        }
+        _ => {}
+    }
+    let oldest = names.iter().filter_map(|name| segment::first_in_name(name)).min();
+    let Some(first) = oldest.filter(|first| inner.config.compress && *first < current) else {
+        return Ok(false);
+    };
+    compress(&*inner.files, dir, first, || inner.is_closed())
+        .map_err(AuditError::file("compress", segment::path(dir, first)))?;
+    Ok(true)
+}
+
+fn record_removal(inner: &Arc<TrailInner>, removal: &Removal) -> Result<(), AuditError> {
     let int = |number: u64| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
     let details = [
         ("firstSequence", int(removal.firsts[0])),
@@ -98,18 +135,15 @@ async fn remove<E: Env>(
     ];
     let region = &inner.config.region;
     let record = Record::service_event(REMOVAL_EVENT, inner.now(), region, &details);
-    let future = inner.append(&record)?;
-    let sequence = future.sequence();
-    future.await?;
-    let inner = Arc::clone(inner);
-    env.blocking(move || {
-        inner.write_and_sync();
-        if !inner.is_synced(sequence) {
-            return Ok(());
-        }
-        let dir = &inner.config.dir;
-        for first in removal.firsts {
-            let path = segment::path(dir, first);
+    let record = inner.append(&record)?.sequence();
+    *inner.removal.lock() = Some(PendingRemoval { record, keep_from: removal.last + 1 });
+    Ok(())
+}
+
+fn remove(inner: &TrailInner, firsts: impl Iterator<Item = u64>) -> Result<(), AuditError> {
+    let dir = &inner.config.dir;
+    for first in firsts {
+        for path in [segment::compressed_path(dir, first), segment::path(dir, first)] {
             match inner.files.remove(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(AuditError::file("remove", path)(error));
@@ -117,29 +151,19 @@ async fn remove<E: Env>(
                 _ => {}
             }
         }
-        inner.files.sync_dir(dir).map_err(AuditError::file("sync", dir.clone()))
-    })
-    .await
-}
-
-fn plan(inner: &TrailInner) -> Result<Option<Removal>, AuditError> {
-    let dir = &inner.config.dir;
-    let names = inner.files.list(dir).map_err(AuditError::file("list", dir.clone()))?;
-    let firsts = segment::first_sequences(&names);
-    let segments: Result<Vec<SegmentInfo>, AuditError> =
-        firsts.into_iter().map(|first| inspect_segment(inner, first)).collect();
-    Ok(plan_removal(&segments?, inner.config.retention, inner.now()))
+    }
+    inner.files.sync_dir(dir).map_err(AuditError::file("sync", dir.clone()))
 }
 
 fn inspect_segment(inner: &TrailInner, first: u64) -> Result<SegmentInfo, AuditError> {
     let path = segment::path(&inner.config.dir, first);
     let read = || -> io::Result<SegmentInfo> {
-        let file = inner.files.open(&path, false)?;
+        let (path, file) = segment::open(&*inner.files, &inner.config.dir, first)?;
         let bytes = file.length()?;
-        let mut scanner = SegmentScanner::new(path.clone(), file, first, None);
-        let begins = match scanner.next(true)? {
-            ScanItem::Record(_) => crate::read::time_of(scanner.line()),
-            ScanItem::Damage(_) | ScanItem::End => None,
+        let mut scanner = SegmentScanner::new(path, file, first, None);
+        let begins = match scanner.next(true) {
+            Ok(ScanItem::Record(_)) => crate::read::time_of(scanner.line()),
+            Ok(ScanItem::Damage(_) | ScanItem::End) | Err(_) => None,
         };
         Ok(SegmentInfo { first, bytes, begins })
     };

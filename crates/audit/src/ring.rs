@@ -14,6 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::chain::ChainHash;
 use crate::config::TrailConfig;
 use crate::error::AuditError;
 use crate::files::{Files, MappedFile, SegmentFile};
@@ -42,6 +43,8 @@ pub(crate) struct RingCursor {
     pub(crate) position: u64,
     /// The sequence number of the next record.
     pub(crate) sequence: u64,
+    /// The chain hash of the record before this point.
+    pub(crate) hash: ChainHash,
 }
 
 /// A ring buffer that keeps the last bytes of a stream. It has one writer at a time. Readers only
@@ -67,6 +70,8 @@ impl Ring {
             let _ = files.remove(&path);
             AuditError::file("allocate space for", path)(error)
         })?;
+        // After a power failure, the file shows that the trail was not closed.
+        files.sync_dir(&config.dir).map_err(AuditError::file("sync", config.dir.clone()))?;
         Ok(Self { memory, size })
     }
 
@@ -166,6 +171,20 @@ pub(crate) fn recover_lines(files: &dyn Files, dir: &Path, first: u64) -> io::Re
     Ok(lines_from(&contents[..read], first))
 }
 
+/// Keeps the first lines that continue the chain at `start`, and returns their end. After two power
+/// failures, the file can have lines of an earlier run with the same sequence numbers.
+pub(crate) fn retain_chained(lines: &mut Vec<u8>, start: RingCursor) -> RingCursor {
+    let (mut end, mut bytes) = (start, 0);
+    while let Some((line, _)) = segment::split_line(&lines[bytes..])
+        && let Some(hash) = end.hash.follow(line)
+    {
+        end = RingCursor { sequence: end.sequence + 1, hash, ..end };
+        bytes += line.len() + 1;
+    }
+    lines.truncate(bytes);
+    end
+}
+
 /// Returns a scanner for the lines of the file from record `first` on, or `None` if there are none.
 /// These lines are the end of the trail, which no segment contains yet.
 ///
@@ -180,7 +199,7 @@ pub(crate) fn scan(
     if lines.is_empty() {
         return Ok(None);
     }
-    let text = [segment::header(0, first), lines].concat();
+    let text = [segment::header(0, first, ChainHash::default()), lines].concat();
     Ok(Some(SegmentScanner::new(path(dir), Arc::new(MemoryFile(text)), first, None)))
 }
 

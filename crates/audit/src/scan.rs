@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::error::Damage;
 use crate::files::SegmentFile;
-use crate::segment::{DamageKind, LineItem, LineReader, check_header, check_line};
+use crate::segment::{DamageKind, LineItem, LineReader, check_line, parse_header};
 
 /// A result of [`SegmentScanner::next`].
 #[derive(Debug)]
@@ -107,7 +107,8 @@ impl SegmentScanner {
             }
             let kind = match self.lines.next(growing)? {
                 LineItem::Line if self.lines.line_offset() == 0 => {
-                    if check_header(self.lines.line()) {
+                    let header = parse_header(self.lines.line());
+                    if header.is_some_and(|header| header.first_sequence == self.expected) {
                         continue;
                     }
                     DamageKind::Header
@@ -140,7 +141,7 @@ impl SegmentScanner {
     }
 
     fn record_item(&mut self, found: u64) -> ScanItem {
-        self.expected = found + 1;
+        self.expected = found.saturating_add(1);
         self.damage_reported = false;
         ScanItem::Record(found)
     }

@@ -1,16 +1,14 @@
 //! The format of a segment: its name, its header, its lines, and how lines are read back.
 //!
 //! ```text
-//! {"keywardAuditSegment":{"crc32":"...","version":1,"nodeId":1,"firstSequence":42}}
-//! {"additionalEventData":{"keyward":{"crc32":"...","sequence":42,"nodeId":1,...}},...}
-//! {"additionalEventData":{"keyward":{"crc32":"...","sequence":43,"nodeId":1,...}},...}
-//! NUL bytes up to the allocated length, while this is the last segment
+//! {"keywardAuditSegment":{"crc32":"...","version":2,"nodeId":1,"firstSequence":42,"previous":"..."}}
+//! {"additionalEventData":{"keyward":{"crc32":"...","sequence":42,"nodeId":1,"chain":"..."}},...}
+//! {"additionalEventData":{"keyward":{"crc32":"...","sequence":43,"nodeId":1,"chain":"..."}},...}
 //! ```
 //!
 //! Every line contains the CRC-32 (ISO-HDLC, as in gzip) of all bytes after the checksum's closing
-//! quote, without the line break. The checksum detects a damaged disk, but not tampering. To detect
-//! tampering, a later version will chain the lines by hash. The header's `version` identifies the
-//! format of the segment.
+//! quote, without the line break. The checksum detects a damaged disk, and the chain hash detects
+//! tampering (`chain.rs`). Version 1 has neither `previous` nor `chain`.
 
 use std::io::{self, BufRead};
 use std::ops::Range;
@@ -18,16 +16,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use keyward_model::NodeId;
+use serde::Deserialize;
 
-use crate::files::SegmentFile;
+use crate::chain::{BEFORE_HASH, BodyHash, ChainHash, HASH_DIGITS};
+use crate::compress::CompressedFile;
+use crate::files::{Files, SegmentFile};
 use crate::json;
 use crate::record::RECORD_BYTES_MAX;
 
 /// The version of lines and header.
-const VERSION: u64 = 1;
+const VERSION: u64 = 2;
 
 const PREFIX: &str = "audit-";
 const SUFFIX: &str = ".jsonl";
+/// Further suffix of a compressed segment.
+const COMPRESSED: &str = ".gz";
 /// Number of digits of the sequence number in a file name: as many as the largest number has.
 const NAME_DIGITS: usize = 20;
 /// Suffix of a segment's name while the segment is being created.
@@ -48,11 +51,40 @@ pub(crate) const BEFORE_BODY_BYTES: usize = LINE_START.len()
     + BEFORE_SEQUENCE.len()
     + NUMBER_DIGITS
     + BEFORE_NODE.len()
-    + NUMBER_DIGITS;
+    + NUMBER_DIGITS
+    + CHAIN_BYTES;
+/// Size of the member with the chain hash.
+const CHAIN_BYTES: usize = BEFORE_HASH.len() + HASH_DIGITS + 1;
+/// Where the checksum's digits end in a line.
+pub(crate) const NUMBERS_OFFSET: usize = LINE_START.len() + CRC_DIGITS;
+/// Maximum size of a header in bytes.
+const HEADER_BYTES_MAX: usize = 256;
 
 /// Returns the path of the segment whose first record has the sequence number `first`.
 pub(crate) fn path(dir: &Path, first: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{first:0NAME_DIGITS$}{SUFFIX}"))
+}
+
+/// Returns the path that a segment has once it is compressed.
+pub(crate) fn compressed_path(dir: &Path, first: u64) -> PathBuf {
+    dir.join(format!("{PREFIX}{first:0NAME_DIGITS$}{SUFFIX}{COMPRESSED}"))
+}
+
+/// Opens a segment for reading, whether it is compressed or not. Returns its path too.
+pub(crate) fn open(
+    files: &dyn Files,
+    dir: &Path,
+    first: u64,
+) -> io::Result<(PathBuf, Arc<dyn SegmentFile>)> {
+    let path = path(dir, first);
+    match files.open(&path, false) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let path = compressed_path(dir, first);
+            let file = files.open(&path, false)?;
+            Ok((path, Arc::new(CompressedFile::new(file))))
+        }
+        opened => Ok((path, opened?)),
+    }
 }
 
 /// Returns the path that the segment with the first sequence number `first` has while it is being
@@ -66,17 +98,25 @@ pub(crate) fn is_unfinished(name: &str) -> bool {
     name.strip_suffix(UNFINISHED).is_some_and(|name| first_in_name(name).is_some())
 }
 
-/// Returns the first sequence number from a segment's name.
+/// Returns true for a name that log shippers take for a segment's, but that no segment has.
+pub(crate) fn is_lookalike(name: &str) -> bool {
+    let name = name.strip_suffix(COMPRESSED).unwrap_or(name);
+    name.ends_with(SUFFIX) && first_in_name(name).is_none()
+}
+
+/// Returns the first sequence number from the name of a segment that is not compressed.
 pub(crate) fn first_in_name(name: &str) -> Option<u64> {
     let digits = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
     let is_number = digits.len() == NAME_DIGITS && digits.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then(|| digits.parse().ok())?
+    is_number.then(|| digits.parse().ok())?.filter(|first| *first > 0)
 }
 
 /// Returns the first sequence numbers of all segments among the file names, in ascending order.
 pub(crate) fn first_sequences(names: &[String]) -> Vec<u64> {
-    let mut firsts: Vec<u64> = names.iter().filter_map(|name| first_in_name(name)).collect();
+    let names = names.iter().map(|name| name.strip_suffix(COMPRESSED).unwrap_or(name));
+    let mut firsts: Vec<u64> = names.filter_map(first_in_name).collect();
     firsts.sort_unstable();
+    firsts.dedup();
     firsts
 }
 
@@ -90,8 +130,8 @@ fn finish_line(out: &mut Vec<u8>, start: usize, opening: &[u8]) {
 }
 
 /// Returns a segment's first line.
-pub(crate) fn header(node: NodeId, first: u64) -> Vec<u8> {
-    let mut out = Vec::with_capacity(128);
+pub(crate) fn header(node: NodeId, first: u64, previous: ChainHash) -> Vec<u8> {
+    let mut out = Vec::with_capacity(HEADER_BYTES_MAX);
     out.extend_from_slice(HEADER_START);
     out.extend_from_slice(&[b'0'; CRC_DIGITS]);
     out.extend_from_slice(b"\",\"version\":");
@@ -100,24 +140,33 @@ pub(crate) fn header(node: NodeId, first: u64) -> Vec<u8> {
     json::uint(&mut out, node);
     out.extend_from_slice(b",\"firstSequence\":");
     json::uint(&mut out, first);
+    json::member(&mut out, "previous", &previous.to_string());
     out.extend_from_slice(b"}}");
     finish_line(&mut out, 0, HEADER_START);
     out
 }
 
-/// Turns a record's body into a line in place: adds the checksum, the sequence number and the
-/// node's id in front of the body, and the event's id after it. The body begins
+/// Turns a record's body into a line in place: adds the checksum, the sequence number, the node's id
+/// and the chain hash in front of the body, and the event's id after it. The body begins
 /// [`BEFORE_BODY_BYTES`] after the start of the buffer. Returns where the line starts in the
-/// buffer.
-///
-/// All lines pass through this function one by one, in order. A later version can chain them by
-/// hash here: the hash of the previous line goes between checksum and sequence number.
-pub(crate) fn frame(buffer: &mut Vec<u8>, sequence: u64, node: NodeId, boot: u64) -> usize {
+/// buffer, and its chain hash.
+pub(crate) fn frame(
+    buffer: &mut Vec<u8>,
+    body: BodyHash,
+    sequence: u64,
+    previous: ChainHash,
+    node: NodeId,
+    boot: u64,
+) -> (usize, ChainHash) {
+    let body_end = buffer.len();
     let mut start = BEFORE_BODY_BYTES;
     let mut prepend = |bytes: &[u8]| {
         start -= bytes.len();
         buffer[start..start + bytes.len()].copy_from_slice(bytes);
     };
+    prepend(b"\"");
+    prepend(&[b'0'; HASH_DIGITS]);
+    prepend(BEFORE_HASH);
     prepend(json::Digits::new(node).bytes());
     prepend(BEFORE_NODE);
     prepend(json::Digits::new(sequence).bytes());
@@ -127,8 +176,11 @@ pub(crate) fn frame(buffer: &mut Vec<u8>, sequence: u64, node: NodeId, boot: u64
     json::name(buffer, "eventID");
     json::uuid(buffer, &event_id(boot, sequence));
     buffer.push(b'}');
+    let numbers = &buffer[start + NUMBERS_OFFSET..BEFORE_BODY_BYTES - CHAIN_BYTES];
+    let hash = body.link(&buffer[body_end..], numbers, previous);
+    buffer[BEFORE_BODY_BYTES - 1 - HASH_DIGITS..][..HASH_DIGITS].copy_from_slice(&hash.digits());
     finish_line(buffer, start, LINE_START);
-    start
+    (start, hash)
 }
 
 /// Appends the line for a body in another buffer.
@@ -136,7 +188,8 @@ pub(crate) fn frame(buffer: &mut Vec<u8>, sequence: u64, node: NodeId, boot: u64
 pub(crate) fn line(out: &mut Vec<u8>, sequence: u64, node: NodeId, boot: u64, body: &[u8]) {
     let mut buffer = vec![0; BEFORE_BODY_BYTES];
     buffer.extend_from_slice(body);
-    let start = frame(&mut buffer, sequence, node, boot);
+    let (start, _) =
+        frame(&mut buffer, BodyHash::new(body), sequence, ChainHash::default(), node, boot);
     out.extend_from_slice(&buffer[start..]);
 }
 
@@ -168,7 +221,7 @@ pub enum DamageKind {
     #[error("zeros before further records")]
     Zeros,
     /// The segment's first line is not a header of this version.
-    #[error("the segment's header is not one of this version")]
+    #[error("the segment's header is damaged, or of a later version")]
     Header,
     /// Records are missing.
     #[error("records are missing: expected {expected}, found {found}")]
@@ -239,11 +292,33 @@ pub(crate) fn split_line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     find(b'\n', bytes).map(|end| (&bytes[..end], &bytes[end + 1..]))
 }
 
-/// Returns true if the line is a header of this version.
-pub(crate) fn check_header(line: &[u8]) -> bool {
-    check_crc(line, HEADER_START).is_ok_and(|rest| {
-        rest.strip_prefix(b"\",\"version\":1,").is_some_and(|rest| rest.ends_with(b"}}"))
-    })
+/// The first line of a segment.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct SegmentHeader {
+    #[serde(rename = "crc32")]
+    _crc32: serde::de::IgnoredAny,
+    version: u64,
+    pub(crate) node_id: NodeId,
+    pub(crate) first_sequence: u64,
+    /// The chain hash of the record before the segment.
+    #[serde(default)]
+    pub(crate) previous: ChainHash,
+}
+
+/// Parses a header of this version or of an earlier one.
+pub(crate) fn parse_header(line: &[u8]) -> Option<SegmentHeader> {
+    check_crc(line, HEADER_START).ok().filter(|_| line.len() < HEADER_BYTES_MAX)?;
+    let members = line[find(b':', line)? + 1..].strip_suffix(b"}")?;
+    let header: SegmentHeader = serde_json::from_slice(members).ok()?;
+    (1..=VERSION).contains(&header.version).then_some(header)
+}
+
+/// Reads the header of a segment. Returns `None` if it is damaged.
+pub(crate) fn read_header(file: &dyn SegmentFile) -> io::Result<Option<SegmentHeader>> {
+    let mut bytes = [0; HEADER_BYTES_MAX];
+    let read = file.read_at(0, &mut bytes)?;
+    Ok(split_line(&bytes[..read]).and_then(|(line, _)| parse_header(line)))
 }
 
 /// A result of [`LineReader::next`].

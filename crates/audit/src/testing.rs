@@ -217,6 +217,15 @@ impl FaultyFiles {
         Some(disk.inodes[disk.names.get(path)?].visible.bytes.clone())
     }
 
+    /// Returns true if a record with this chain hash would survive a power failure.
+    #[must_use]
+    pub fn is_durable(&self, hash: crate::ChainHash) -> bool {
+        let disk = self.0.lock();
+        let files = disk.durable_names.values().rev().map(|id| &disk.inodes[id].durable.bytes);
+        let mut lines = files.flat_map(|bytes| bytes.rsplit(|byte| *byte == b'\n'));
+        lines.any(|line| crate::ChainHash::stated_in(line) == hash)
+    }
+
     /// Creates a file that is already synced.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
         let mut disk = self.0.lock();

@@ -3,13 +3,15 @@
 //! ```text
 //! calls         append a line to the ring, a mapped file     (one short lock, no I/O)
 //! writer        writes the ring's contents to the segment    (not on an async thread)
-//! maintenance   syncs the segment within 100 ms, recovers from failures, removes old segments
+//! maintenance   syncs the segment within 100 ms, recovers from failures
+//! archiver      removes and compresses old segments
 //! ```
 
 mod append_future;
+mod commits;
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Poll, Waker};
@@ -20,18 +22,20 @@ use keyward_model::Timestamp;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
+use crate::chain::BodyHash;
 use crate::config::{SyncMode, TrailConfig};
 use crate::error::AuditError;
 use crate::files::Files;
 use crate::json::Value;
 use crate::record::{RECORD_BYTES_MAX, Record};
 use crate::recovery::{TrailRecovery, recover};
-use crate::retention;
+use crate::retention::{self, PendingRemoval};
 use crate::ring::{self, Ring, RingCursor};
 use crate::segment;
 use crate::writer::SegmentWriter;
 
 pub use append_future::AppendFuture;
+pub use commits::TrailCheckpoint;
 
 /// Time that the writer waits after the first unwritten record, so that it can write more records
 /// at once. Each write takes two thread switches, which cost as much CPU as 20 records.
@@ -41,8 +45,6 @@ const WRITE_DELAY: Duration = Duration::from_millis(10);
 const SYNC_DELAY: Duration = Duration::from_millis(40);
 /// Time between attempts to recover a failed trail.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Time between checks for old segments. A check also follows each new segment.
-const RETENTION_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum time that a call waits for free space in the ring.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between preparations of the ring's next bytes, if nothing is appended, and between checks
@@ -104,6 +106,15 @@ pub(crate) struct TrailInner {
     work: Notify,
     /// Wakes the maintenance task.
     maintenance: Notify,
+    /// Wakes the archiver task.
+    pub(crate) archive: Notify,
+    pub(crate) removal: Mutex<Option<PendingRemoval>>,
+    /// The oldest record that must exist, as the node has committed it. Zero while it is unknown.
+    kept_from: AtomicU64,
+    /// The sequence number of this run's first record.
+    opened_at: u64,
+    /// The earliest and the latest time in closed segments, by their ranges of sequence numbers.
+    pub(crate) time_ranges: Mutex<BTreeMap<(u64, u64), [String; 2]>>,
     /// Notified when space in the ring is freed.
     freed: Notify,
     health: watch::Sender<Health>,
@@ -114,8 +125,8 @@ pub(crate) struct TrailInner {
 struct Queue {
     /// The end of the newest record.
     head: RingCursor,
-    /// The ring's bytes before this position are free.
-    tail: u64,
+    /// The end of the synced records. The ring's bytes before it are free.
+    tail: RingCursor,
     /// The wakers of the calls that wait for the disk, one entry for each unsynced record. The
     /// first entry belongs to record `TrailInner::first_unsynced`. Empty unless
     /// [`SyncMode::Always`] is set.
@@ -149,12 +160,13 @@ impl Trail {
         config: TrailConfig,
     ) -> Result<(Self, TrailRecovery), AuditError> {
         let mut recovery = recover(&*files, &config.dir)?;
-        let first = recovery.next_sequence;
-        let recovered = ring::recover_lines(&*files, &config.dir, first)
+        let first =
+            RingCursor { position: 0, sequence: recovery.next_sequence, hash: recovery.hash };
+        let mut recovered = ring::recover_lines(&*files, &config.dir, first.sequence)
             .map_err(AuditError::file("read", ring::path(&config.dir)))?;
-        recovery.from_ring = recovered.iter().filter(|byte| **byte == b'\n').count() as u64;
-        recovery.next_sequence += recovery.from_ring;
-        let head = RingCursor { position: 0, sequence: recovery.next_sequence };
+        let head = ring::retain_chained(&mut recovered, first);
+        recovery.from_ring = head.sequence - first.sequence;
+        recovery.next_sequence = head.sequence;
         let writer = SegmentWriter::open(Arc::clone(&files), &config, first, &recovered, head)?;
         // The old ring may be replaced only now, since its contents are in the segment.
         let ring = Ring::create(&*files, &config)?;
@@ -169,7 +181,7 @@ impl Trail {
             ring,
             queue: Mutex::new(Queue {
                 head,
-                tail: 0,
+                tail: head,
                 waiters: VecDeque::new(),
                 writer_notified: false,
                 failure: None,
@@ -181,12 +193,18 @@ impl Trail {
             sync_ended: Condvar::new(),
             work: Notify::new(),
             maintenance: Notify::new(),
+            archive: Notify::new(),
+            removal: Mutex::default(),
+            kept_from: AtomicU64::new(0),
+            opened_at: head.sequence,
+            time_ranges: Mutex::default(),
             freed: Notify::new(),
             health: watch::Sender::new(Health::Healthy),
             finished: watch::Sender::new(None),
         });
         env.spawn(run_writer(env.clone(), Arc::clone(&inner)));
         env.spawn(run_maintenance(env.clone(), Arc::clone(&inner)));
+        env.spawn(retention::run_archiver(env.clone(), Arc::clone(&inner)));
         Ok((Self(inner), recovery))
     }
 
@@ -342,6 +360,7 @@ impl TrailInner {
         if bytes > RECORD_BYTES_MAX {
             return Err(AuditError::TooLarge { bytes });
         }
+        let body = BodyHash::new(&line[segment::BEFORE_BODY_BYTES..]);
         let mut queue = self.queue.lock();
         if let Some(failure) = &queue.failure {
             return Err(failure.clone());
@@ -349,15 +368,15 @@ impl TrailInner {
         if queue.closed {
             return Err(AuditError::Closed);
         }
-        let RingCursor { position, sequence } = queue.head;
-        let start = segment::frame(line, sequence, self.config.node, self.boot);
+        let RingCursor { position, sequence, hash } = queue.head;
+        let (start, hash) = segment::frame(line, body, sequence, hash, self.config.node, self.boot);
         let line = &line[start..];
-        let (used, bytes) = (position - queue.tail, line.len() as u64);
+        let (used, bytes) = (position - queue.tail.position, line.len() as u64);
         if used + bytes > self.ring.size() {
             return Err(AuditError::Busy { bytes: used });
         }
         self.ring.write(position, line);
-        queue.head = RingCursor { position: position + bytes, sequence: sequence + 1 };
+        queue.head = RingCursor { position: position + bytes, sequence: sequence + 1, hash };
         let waits = self.config.sync == SyncMode::Always;
         if waits {
             queue.waiters.push_back(None);
@@ -372,16 +391,21 @@ impl TrailInner {
 
     fn begin_close(&self) {
         self.queue.lock().closed = true;
+        self.archive.notify_one();
         self.work.notify_one();
         self.maintenance.notify_one();
     }
 
-    /// Returns true if the record is on disk.
-    pub(crate) fn is_synced(&self, sequence: u64) -> bool {
-        self.writer.lock().synced().sequence > sequence
+    /// Returns the first sequence number of the current segment. Blocks on the disk.
+    pub(crate) fn current_segment(&self) -> u64 {
+        self.writer.lock().current()
     }
 
-    fn is_closed(&self) -> bool {
+    pub(crate) fn kept_from(&self) -> u64 {
+        self.kept_from.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
         self.queue.lock().closed
     }
 
@@ -423,7 +447,7 @@ impl TrailInner {
     /// Handles that all records up to `synced` are on disk: frees their space in the ring, and
     /// returns the wakers of their calls.
     fn release_synced(&self, queue: &mut Queue, synced: RingCursor) -> Vec<Waker> {
-        if std::mem::replace(&mut queue.tail, synced.position) != synced.position {
+        if std::mem::replace(&mut queue.tail, synced) != synced {
             self.freed.notify_waiters();
         }
         let before = self.first_unsynced.swap(synced.sequence, Ordering::AcqRel);
@@ -465,6 +489,7 @@ impl TrailInner {
     /// Syncs the written records. The writer continues at the same time.
     pub(crate) fn sync(&self) {
         let mut writer = self.writer.lock();
+        self.sync_ended.wait_while(&mut writer, |writer| writer.is_syncing());
         let Some(sync) = writer.begin_sync() else { return };
         let result = MutexGuard::unlocked(&mut writer, || sync.run());
         let ended = writer.end_sync(sync, result);
@@ -557,7 +582,7 @@ impl TrailInner {
     }
 }
 
-async fn run_blocking<E: Env, T: Send + 'static>(
+pub(crate) async fn run_blocking<E: Env, T: Send + 'static>(
     env: &E,
     inner: &Arc<TrailInner>,
     work: impl FnOnce(&Arc<TrailInner>) -> T + Send + 'static,
@@ -619,9 +644,7 @@ async fn run_writer<E: Env>(env: E, inner: Arc<TrailInner>) {
 
 /// The maintenance task. The writer notifies it when there are records to sync.
 async fn run_maintenance<E: Env>(env: E, inner: Arc<TrailInner>) {
-    retention::apply(&env, &inner).await;
-    let mut retention_applied_at = env.boot_now();
-    let mut files_checked_at = retention_applied_at;
+    let mut files_checked_at = env.boot_now();
     loop {
         let notified = env.timeout(PREPARE_INTERVAL, inner.maintenance.notified()).await;
         while inner.failing.load(Ordering::Acquire) && !inner.is_closed() {
@@ -649,9 +672,8 @@ async fn run_maintenance<E: Env>(env: E, inner: Arc<TrailInner>) {
             inner.prepare();
             inner.writer.lock().take_rolled()
         });
-        if rolled.await || env.boot_now() > retention_applied_at + RETENTION_INTERVAL {
-            retention::apply(&env, &inner).await;
-            retention_applied_at = env.boot_now();
+        if rolled.await {
+            inner.archive.notify_one();
         }
     }
 }

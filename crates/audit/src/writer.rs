@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use keyward_model::NodeId;
 
+use crate::chain::ChainHash;
 use crate::config::{SEGMENT_BYTES_MIN, TrailConfig};
 use crate::error::AuditError;
 use crate::files::{Files, SegmentFile};
@@ -20,8 +21,8 @@ const WRITE_BYTES_MAX: u64 = RECORD_BYTES_MAX as u64;
 struct OpenSegment {
     file: Arc<dyn SegmentFile>,
     path: PathBuf,
-    /// The sequence number of its first record.
-    first: u64,
+    /// The start of its first record.
+    first: RingCursor,
     /// Size of the header in bytes.
     header: u64,
     /// Number of bytes written.
@@ -72,12 +73,12 @@ impl SegmentSync {
 
 impl SegmentWriter {
     /// Opens a writer and creates its first segment. The segment begins with the lines `recovered`,
-    /// which the previous run left in the ring, and whose first record is `first`. `start` is the
+    /// which the previous run left in the ring, and which begin at `first`. `start` is the
     /// beginning of the new ring.
     pub(crate) fn open(
         files: Arc<dyn Files>,
         config: &TrailConfig,
-        first: u64,
+        first: RingCursor,
         recovered: &[u8],
         start: RingCursor,
     ) -> Result<Self, AuditError> {
@@ -96,6 +97,11 @@ impl SegmentWriter {
         };
         writer.replace_segment(first, recovered)?;
         Ok(writer)
+    }
+
+    /// Returns the first sequence number of the current segment.
+    pub(crate) fn current(&self) -> u64 {
+        self.segment.as_ref().map_or(0, |segment| segment.first.sequence)
     }
 
     pub(crate) fn is_syncing(&self) -> bool {
@@ -142,8 +148,10 @@ impl SegmentWriter {
             segment.length += bytes as u64;
             self.written.position += bytes as u64;
             if self.written.position == to.position {
-                self.written.sequence = to.sequence;
+                self.written = to;
             } else {
+                let last = lines.rsplit(|byte| *byte == b'\n').nth(1).unwrap_or_default();
+                self.written.hash = ChainHash::stated_in(last);
                 let lines = lines.iter().filter(|byte| **byte == b'\n').count();
                 self.written.sequence += lines as u64;
             }
@@ -161,7 +169,7 @@ impl SegmentWriter {
         assert!(self.syncing.is_none(), "a sync of the segment is running");
         self.sync()?;
         self.restore_removed()?;
-        self.replace_segment(self.written.sequence, &[])?;
+        self.replace_segment(self.written, &[])?;
         self.rolled = true;
         Ok(())
     }
@@ -222,7 +230,7 @@ impl SegmentWriter {
     ) -> Result<(), AuditError> {
         let mut lines = vec![0; to_usize(to.position - self.synced.position)];
         ring.read(self.synced.position, &mut lines);
-        self.replace_segment(self.synced.sequence, &lines)?;
+        self.replace_segment(self.synced, &lines)?;
         (self.written, self.synced) = (to, to);
         Ok(())
     }
@@ -244,6 +252,7 @@ impl SegmentWriter {
         lines.truncate(read);
         self.replace_segment(first, &lines)?;
         self.synced = self.written;
+        let first = first.sequence;
         tracing::error!(first, "the current audit segment was removed, and was written again");
         Ok(Some(first))
     }
@@ -253,9 +262,9 @@ impl SegmentWriter {
     ///
     /// The new segment contains all records that the old one has after its last successful sync. So
     /// the old segment is truncated there. If the truncation fails, readers skip these records.
-    fn replace_segment(&mut self, first: u64, lines: &[u8]) -> Result<(), AuditError> {
+    fn replace_segment(&mut self, first: RingCursor, lines: &[u8]) -> Result<(), AuditError> {
         assert!(self.syncing.is_none(), "a sync is running");
-        let unfinished = segment::unfinished_path(&self.dir, first);
+        let unfinished = segment::unfinished_path(&self.dir, first.sequence);
         let segment = self.create_segment(&unfinished, first, lines).inspect_err(|_| {
             // Removes the incomplete file, since its space is needed. If that fails, the next start
             // removes it.
@@ -273,13 +282,13 @@ impl SegmentWriter {
     fn create_segment(
         &self,
         unfinished: &Path,
-        first: u64,
+        first: RingCursor,
         lines: &[u8],
     ) -> Result<OpenSegment, AuditError> {
         let dir = &self.dir;
-        let path = segment::path(dir, first);
+        let path = segment::path(dir, first.sequence);
         let to_error = |what| AuditError::file(what, unfinished.to_owned());
-        let header = segment::header(self.node, first);
+        let header = segment::header(self.node, first.sequence, first.hash);
         let length = (header.len() + lines.len()) as u64;
         self.files.create_dir(dir).map_err(AuditError::file("create", dir.clone()))?;
         let file = self.files.create(unfinished).map_err(to_error("create"))?;
@@ -327,8 +336,8 @@ mod tests {
         let region = "eu-west-1".parse().expect("a Region");
         let config = TrailConfig::new(PathBuf::from("/audit"), 1, region);
         let ring = Ring::create(&*files, &config).expect("a ring");
-        let mut end = RingCursor { position: 0, sequence: 1 };
-        let mut writer = SegmentWriter::open(files, &config, 1, &[], end).expect("a segment");
+        let mut end = RingCursor { position: 0, sequence: 1, hash: ChainHash::default() };
+        let mut writer = SegmentWriter::open(files, &config, end, &[], end).expect("a segment");
         let line = |sequence| {
             let mut line = Vec::new();
             segment::line(&mut line, sequence, 1, 0, b"}}");
@@ -360,7 +369,8 @@ mod tests {
         assert!(!writer.is_covered());
         writer.finish().expect("synced");
         let text = disk.content(&segment::path(&config.dir, 1)).expect("the segment");
-        let whole = [segment::header(1, 1), line(1), line(2), line(3), line(4), line(5)].concat();
+        let whole =
+            [segment::header(1, 1, end.hash), line(1), line(2), line(3), line(4), line(5)].concat();
         assert_eq!(text, whole);
     }
 }

@@ -10,6 +10,7 @@ use keyward_api::actions::Action;
 use keyward_env::{Env, RealEnv};
 use keyward_model::describe;
 use keyward_proto::v1::access_service_client::AccessServiceClient;
+use keyward_proto::v1::audit_service_client::AuditServiceClient;
 use keyward_proto::v1::join_service_client::JoinServiceClient;
 use keyward_proto::v1::key_service_client::KeyServiceClient;
 use keyward_proto::v1::operator_service_client::OperatorServiceClient;
@@ -466,6 +467,8 @@ services! {
     region: RegionServiceClient,
     /// Calls the snapshot service.
     snapshot: SnapshotServiceClient,
+    /// Calls the audit service.
+    audit: AuditServiceClient,
     /// Calls the join service.
     joining: JoinServiceClient,
 }

@@ -97,21 +97,21 @@ impl AccessCommand {
 
 /// An action and its parameters, as in AWS's Query protocol.
 #[derive(Clone)]
-struct Request {
+pub(crate) struct Request {
     action: String,
     parameters: BTreeMap<String, String>,
 }
 
 impl Request {
-    fn new(action: &str) -> Self {
+    pub(crate) fn new(action: &str) -> Self {
         Self { action: action.to_owned(), parameters: BTreeMap::new() }
     }
 
-    fn with(self, name: &str, value: &str) -> Self {
+    pub(crate) fn with(self, name: &str, value: &str) -> Self {
         self.optional(name, Some(value))
     }
 
-    fn optional(mut self, name: &str, value: Option<impl ToString>) -> Self {
+    pub(crate) fn optional(mut self, name: &str, value: Option<impl ToString>) -> Self {
         self.parameters.extend(value.map(|value| (name.to_owned(), value.to_string())));
         self
     }
@@ -132,7 +132,7 @@ impl Request {
 }
 
 /// Calls actions in one account, and prints their results.
-struct Actions {
+pub(crate) struct Actions {
     client: Client,
     account: Option<AccountId>,
     format: Format,
@@ -140,7 +140,10 @@ struct Actions {
 
 impl Actions {
     /// Calls with the certificate that [`CALLER_HELP`] describes.
-    fn as_operator(connect: &ConnectArgs, account: Option<AccountId>) -> Result<Self, Failure> {
+    pub(crate) fn as_operator(
+        connect: &ConnectArgs,
+        account: Option<AccountId>,
+    ) -> Result<Self, Failure> {
         let client =
             if connect.cert_overrides_operator() { connect.client() } else { connect.operator() };
         Ok(Self { client: client?, account, format: connect.output })
@@ -159,7 +162,11 @@ impl Actions {
     }
 
     /// Returns the last page, with the items of all pages in its member `list`.
-    async fn all_pages(&self, mut request: Request, list: &str) -> Result<Value, Failure> {
+    pub(crate) async fn all_pages(
+        &self,
+        mut request: Request,
+        list: &str,
+    ) -> Result<Value, Failure> {
         let mut all = Vec::new();
         loop {
             let mut page = self.call(request.clone()).await?;

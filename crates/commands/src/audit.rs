@@ -1,17 +1,27 @@
-//! `keyward audit`: reads the audit trail of this machine's node, directly from its files.
+//! `keyward audit`: searches, verifies and exports audit trails.
 
-use std::path::PathBuf;
+mod cloudtrail;
+mod export;
+mod query;
+mod remote;
+mod signing;
+mod verify;
+mod verify_export;
+
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use keyward_audit::{Filter, Order, ReadError, RealFiles, TrailEntry, follow, read};
-use keyward_console::Failure;
+use keyward_audit::{CallOutcome, Filter, ReadError, RealFiles, follow};
 use keyward_console::output::{Format, errln, print_line};
+use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_node::{Config, ConfigFile, Overrides};
 use serde_json::Value;
+
+use crate::usage::parse_time;
 
 /// The interval between checks for new records.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -19,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The commands of `keyward audit`.
 #[derive(Subcommand)]
 pub enum AuditCommand {
-    /// Print new records as they are written
+    /// Print the new records of this machine's node as they are written
     #[command(
         after_help = "Example:\n  keyward audit tail --directory /var/lib/keyward/audit --error \
                       AccessDenied"
@@ -30,28 +40,47 @@ pub enum AuditCommand {
         #[command(flatten)]
         matching: RecordFilter,
     },
-    /// Search the audit trail
+    /// Search the audit trails of all nodes (operators only), or local files
     #[command(after_help = "Examples:
-  keyward audit query --directory /var/lib/keyward/audit --key-id 1234abcd-12ab-34cd-56ef-1234567890ab --newest --limit 20
-  keyward audit query --directory /var/lib/keyward/audit --since 2026-11-01T00:00:00Z --event ScheduleKeyDeletion")]
-    Query {
-        #[command(flatten)]
-        location: TrailLocation,
-        #[command(flatten)]
-        matching: RecordFilter,
-        /// Only records since this time (RFC 3339)
-        #[arg(long, value_name = "TIME", value_parser = parse_time)]
-        since: Option<Timestamp>,
-        /// Only records before this time (RFC 3339)
-        #[arg(long, value_name = "TIME", value_parser = parse_time)]
-        until: Option<Timestamp>,
-        /// Maximum number of records
-        #[arg(long, value_name = "RECORDS")]
-        limit: Option<usize>,
-        /// Print the newest records first
-        #[arg(long)]
-        newest: bool,
-    },
+  keyward audit query --key-id 1234abcd-12ab-34cd-56ef-1234567890ab --newest --limit 20
+  keyward audit query --since 2026-11-01T00:00:00Z --outcome denied
+  keyward audit query --directory /var/lib/keyward/audit --event ScheduleKeyDeletion")]
+    Query(query::QueryArgs),
+    /// Check that no record was changed or removed
+    #[command(after_help = "Examples:
+  keyward audit verify
+  keyward audit verify --directory copy --node 2 --heads heads.json --public-key audit.pub
+  keyward audit verify --export november --public-key audit.pub")]
+    Verify(verify::VerifyArgs),
+    /// Save and sign the committed chain heads, to verify files offline (operators only)
+    #[command(
+        after_help = "Example:\n  keyward audit heads --out heads.json --signing-key audit.key"
+    )]
+    Heads(verify::HeadsArgs),
+    /// Write verified records as CloudTrail's log files and signed digests (operators only)
+    #[command(after_help = "Example:
+  keyward audit export --out november --signing-key audit.key --since 2026-11-01 --until 2026-12-01")]
+    Export(export::ExportArgs),
+}
+
+/// The times of the selected records.
+#[derive(Args)]
+pub struct TimeRange {
+    /// Only records since this date or time (RFC 3339)
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<Timestamp>,
+    /// Only records before this date or time (RFC 3339)
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<Timestamp>,
+}
+
+impl TimeRange {
+    fn restrict(&self, filter: Filter) -> Result<Filter, Failure> {
+        if self.since.zip(self.until).is_some_and(|(since, until)| since >= until) {
+            return Err(Failure::usage("--since must be earlier than --until"));
+        }
+        Ok(Filter { since: self.since, until: self.until, ..filter })
+    }
 }
 
 /// The location of the audit trail.
@@ -71,35 +100,36 @@ pub struct RecordFilter {
     #[arg(long, value_name = "ARN")]
     principal: Option<String>,
     /// Only calls on this key: its id or ARN
-    #[arg(long)]
+    #[arg(long, value_parser = parse_key)]
     key_id: Option<String>,
-    /// Only calls of this operation, such as Decrypt
+    /// Only calls of this operation, such as Decrypt or s3:GetObject
     #[arg(long, value_name = "OPERATION")]
     event: Option<String>,
     /// Only calls that were rejected with this error, such as AccessDenied
     #[arg(long)]
     error: Option<String>,
+    /// Only calls with this outcome: success, failure (any error) or denied
+    #[arg(long)]
+    outcome: Option<CallOutcome>,
 }
 
-fn parse_time(text: &str) -> Result<Timestamp, String> {
-    let format = &time::format_description::well_known::Rfc3339;
-    let at = time::OffsetDateTime::parse(text, format).map_err(|_| {
-        format!("'{text}' is not a time: expected for example 2026-11-25T12:00:00Z")
-    })?;
-    Ok(Timestamp(at.unix_timestamp() * 1000 + i64::from(at.millisecond())))
-}
-
-impl TrailLocation {
-    fn directory(self) -> Result<PathBuf, Failure> {
-        if let Some(directory) = self.directory {
-            return Ok(directory);
-        }
-        let config = Config::load(&self.node.config, &Overrides::default()).map_err(|e| {
-            Failure::from_error(e)
-                .next("pass --directory, or --config with the node's configuration")
-        })?;
-        Ok(config.audit_directory())
+fn parse_key(text: &str) -> Result<String, &'static str> {
+    if text.contains("alias/") {
+        return Err("most records do not name the alias: pass the id from `keyward alias list`");
     }
+    Ok(text.to_owned())
+}
+
+/// Formats seconds since 1970 as RFC 3339.
+fn format_time(seconds: i64) -> String {
+    keyward_console::output::date(Some(&prost_types::Timestamp { seconds, nanos: 0 }))
+}
+
+fn configured_directory(config: &Path) -> Result<PathBuf, Failure> {
+    let config = Config::load(config, &Overrides::default()).map_err(|e| {
+        Failure::from_error(e).next("pass --directory, or --config with the node's configuration")
+    })?;
+    Ok(config.audit_directory())
 }
 
 impl RecordFilter {
@@ -109,18 +139,19 @@ impl RecordFilter {
             key: self.key_id,
             name: self.event,
             error: self.error,
+            outcome: self.outcome,
             ..Filter::default()
         }
     }
 }
 
 /// Prints a record on one line: when, what, who, on which key, and the outcome.
-fn print_record(format: Format, entry: &TrailEntry) {
+fn print_record(format: Format, line: &str) {
     if format == Format::Json {
-        print_line(&entry.line);
+        print_line(line);
         return;
     }
-    let record: Value = serde_json::from_str(&entry.line).unwrap_or_default();
+    let record: Value = serde_json::from_str(line).unwrap_or_default();
     let text = |pointer: &str| record.pointer(pointer).and_then(Value::as_str).unwrap_or("-");
     let outcome = match record.get("errorCode").and_then(Value::as_str) {
         Some(code) => format!("{code}: {}", text("/errorMessage")),
@@ -131,12 +162,15 @@ fn print_record(format: Format, entry: &TrailEntry) {
         .or_else(|| record.pointer("/userIdentity/invokedBy"))
         .and_then(Value::as_str)
         .unwrap_or("unknown");
-    print_line(&format!(
-        "{}  {:<22}  {who}  {}  {outcome}",
-        text("/eventTime"),
-        text("/eventName"),
-        text("/resources/0/ARN"),
-    ));
+    let (name, resource) = match (text("/eventName"), text("/requestParameters/actionName")) {
+        ("AuthorizeRequest", action) if action != "-" => {
+            (action, text("/requestParameters/resources.member.1"))
+        }
+        (name, _) => (name, text("/resources/0/ARN")),
+    };
+    let line = format!("{}  {name:<22}  {who}  {resource}  {outcome}", text("/eventTime"));
+    // A caller's text must not be able to fake further lines.
+    print_line(&line.replace(char::is_control, " "));
 }
 
 fn report_damage(error: ReadError) -> Result<(), Failure> {
@@ -150,33 +184,26 @@ fn report_damage(error: ReadError) -> Result<(), Failure> {
     }
 }
 
-pub async fn audit(format: Format, command: AuditCommand) -> Result<(), Failure> {
+pub async fn audit(connect: &ConnectArgs, command: AuditCommand) -> Result<(), Failure> {
     match command {
-        AuditCommand::Query { location, matching, since, until, limit, newest } => {
-            let order = if newest { Order::NewestFirst } else { Order::OldestFirst };
-            let filter = Filter { since, until, limit, order, ..matching.filter() };
-            let directory = location.directory()?;
-            for entry in
-                read(Arc::new(RealFiles), &directory, filter).map_err(Failure::from_error)?
-            {
-                match entry {
-                    Ok(entry) => print_record(format, &entry),
-                    Err(error) => report_damage(error)?,
-                }
-            }
-        }
+        AuditCommand::Query(args) => query::query(connect, args).await,
+        AuditCommand::Verify(args) => verify::verify(connect, args).await,
+        AuditCommand::Heads(args) => verify::save_heads(connect, args).await,
+        AuditCommand::Export(args) => export::export(connect, args).await,
         AuditCommand::Tail { location, matching } => {
-            let directory = location.directory()?;
+            let directory = match location.directory {
+                Some(directory) => directory,
+                None => configured_directory(&location.node.config)?,
+            };
             let mut following = follow(Arc::new(RealFiles), &directory, matching.filter(), None)
                 .map_err(Failure::from_error)?;
             loop {
                 match following.poll_next() {
-                    Ok(Some(entry)) => print_record(format, &entry),
+                    Ok(Some(entry)) => print_record(connect.output, &entry.line),
                     Ok(None) => RealEnv.sleep(POLL_INTERVAL).await,
                     Err(error) => report_damage(error)?,
                 }
             }
         }
     }
-    Ok(())
 }

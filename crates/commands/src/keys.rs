@@ -26,7 +26,7 @@ macro_rules! query {
 mod encryption;
 mod grants;
 mod import;
-mod input;
+pub(crate) mod input;
 mod policy;
 mod shared_secrets;
 mod signatures;

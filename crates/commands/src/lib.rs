@@ -20,6 +20,7 @@ mod principals;
 mod quotas;
 mod regions;
 mod roots;
+mod usage;
 
 use clap::Subcommand;
 use keyward_console::{ConnectArgs, Failure};
@@ -38,6 +39,7 @@ pub use principals::PrincipalCommand;
 pub use quotas::QuotaCommand;
 pub use regions::{RegionCommand, add as add_region, peer_bundle};
 pub use roots::RootCommand;
+pub use usage::UsageCommand;
 
 /// A command.
 #[derive(Subcommand)]
@@ -86,9 +88,12 @@ pub enum Command {
     Snapshot(SnapshotCommand),
     /// Measure a deployment under load
     Bench(Box<BenchCommand>),
-    /// Read the audit trail of this machine's node
+    /// Search, verify and export the audit trails
     #[command(subcommand)]
     Audit(AuditCommand),
+    /// Show who uses which keys, and what AWS would have charged
+    #[command(subcommand)]
+    Usage(UsageCommand),
 }
 
 impl Command {
@@ -137,8 +142,9 @@ impl Command {
             Self::Region(command) => regions::region(&connect.operator()?, format, command).await,
             Self::Root(command) => roots::root(&connect.operator()?, format, command).await,
             Self::Snapshot(command) => keyward_node::snapshot(connect, format, command).await,
+            Self::Usage(command) => command.run(connect).await,
             Self::Bench(command) => bench::bench(connect, format, *command).await,
-            Self::Audit(command) => audit::audit(format, command).await,
+            Self::Audit(command) => audit::audit(connect, command).await,
         }
     }
 }

@@ -143,9 +143,9 @@ impl From<keyward_client::CallError> for Failure {
             Some("AccessDeniedException") => denial.as_deref().or(Some(
                 "`keyward principal list` (as an operator) shows what each principal may do",
             )),
-            Some("MalformedPolicyDocumentException") => {
-                Some("correct the policy. `keyward policy lint --file FILE` checks it")
-            }
+            Some("MalformedPolicyDocumentException") => Some(
+                "correct the policy. `keyward policy lint --file FILE` checks its syntax and principals",
+            ),
             Some("InvalidGrantIdException" | "InvalidGrantTokenException") => {
                 Some("`keyward grant list KEY` shows the grants and their ids")
             }

@@ -1,8 +1,8 @@
 //! The processes of a Region's nodes.
 
 use std::fs;
-use std::path::PathBuf;
-use std::process::Stdio;
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use keyward_console::Failure;
@@ -10,6 +10,49 @@ use keyward_env::{Env, RealEnv};
 use tokio::process::{Child, Command};
 
 use super::{DevRegion, POLL_INTERVAL, READY_TIMEOUT, RESTART_DELAY, io_failure, print_status};
+
+pub(super) fn this_program() -> Result<PathBuf, Failure> {
+    std::env::current_exe()
+        .map_err(|e| Failure::new(format!("cannot find the path of this program: {e}")))
+}
+
+/// Returns the command for a child of the supervisor. The child appends its errors to `log`.
+pub(super) fn supervised_command(program: &Path, log: &Path) -> Result<Command, Failure> {
+    let file = fs::OpenOptions::new().create(true).append(true).open(log);
+    let mut command = Command::new(program);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(file.map_err(io_failure("write", log))?)
+        // Ctrl-C only reaches the supervisor, which stops its children gracefully.
+        .process_group(0)
+        .kill_on_drop(true);
+    Ok(command)
+}
+
+pub(super) fn send_signal(child: &Child, signal: rustix::process::Signal) {
+    if let Some(pid) = child.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed())) {
+        // The process may have exited already.
+        let _ = rustix::process::kill_process(pid, signal);
+    }
+}
+
+/// Waits until a process exits. Kills it after 8 s.
+pub(super) async fn wait_or_kill(mut child: Child) {
+    if RealEnv.timeout(Duration::from_secs(8), child.wait()).await.is_none() {
+        drop(child.kill().await);
+    }
+}
+
+/// Returns the error for a process that has exited, with the end of its log.
+pub(super) fn exit_failure(name: &str, status: ExitStatus, log: &Path) -> Failure {
+    let text = fs::read_to_string(log).unwrap_or_default();
+    let lines: Vec<&str> = text.lines().collect();
+    let start = lines.iter().rposition(|line| line.starts_with("error:"));
+    let last = &lines[start.unwrap_or(lines.len().saturating_sub(3))..];
+    Failure::new(format!("{name} exited ({status}): {}", last.join("\n  ")))
+        .next(format!("its log is {}", log.display()))
+}
 
 /// The node processes of a development Region.
 pub struct Fleet {
@@ -21,33 +64,20 @@ pub struct Fleet {
 impl Fleet {
     /// Returns a fleet without running processes.
     pub fn new(region: &DevRegion) -> Result<Self, Failure> {
-        let program = std::env::current_exe()
-            .map_err(|e| Failure::new(format!("cannot find the path of this program: {e}")))?;
+        let program = this_program()?;
         let children = (0..region.config.nodes).map(|_| None).collect();
         Ok(Self { region: region.clone(), program, children })
     }
 
     /// Starts a node. Its log goes to `node.log` in its directory.
     pub fn start(&mut self, node: u16) -> Result<(), Failure> {
-        let path = self.region.node_directory(node).join("node.log");
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&path)
-            .map_err(io_failure("write", &path))?;
-        let child = Command::new(&self.program)
+        let child = supervised_command(&self.program, &self.log_file(node))?
             .args(["dev", "node", "--config"])
             .arg(self.region.config_path(node))
             .arg("--clock-offset")
             .arg(self.region.skew_file(node))
             .arg("--isolated-nodes")
             .arg(self.region.isolated_file())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            // Ctrl-C only reaches the supervisor, which stops the nodes gracefully.
-            .process_group(0)
-            .kill_on_drop(true)
             .spawn()
             .map_err(|e| Failure::new(format!("cannot start node {node}: {e}")))?;
         self.children[usize::from(node) - 1] = Some(child);
@@ -74,7 +104,7 @@ impl Fleet {
             if let Some(child) = &mut self.children[usize::from(node) - 1]
                 && let Ok(Some(status)) = child.try_wait()
             {
-                return Err(self.exit_failure(node, status));
+                return Err(exit_failure(&format!("node {node}"), status, &self.log_file(node)));
             }
             if RealEnv.boot_now() >= end {
                 return Err(Failure::new(format!(
@@ -86,14 +116,8 @@ impl Fleet {
         Ok(())
     }
 
-    fn exit_failure(&self, node: u16, status: std::process::ExitStatus) -> Failure {
-        let path = self.region.node_directory(node).join("node.log");
-        let log = fs::read_to_string(&path).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        let start = lines.iter().rposition(|line| line.starts_with("error:"));
-        let last = &lines[start.unwrap_or(lines.len().saturating_sub(3))..];
-        Failure::new(format!("node {node} exited ({status}): {}", last.join("\n  ")))
-            .next(format!("its log is {}", path.display()))
+    fn log_file(&self, node: u16) -> PathBuf {
+        self.region.node_directory(node).join("node.log")
     }
 
     /// Kills a node with SIGKILL, as a power failure would.
@@ -109,13 +133,8 @@ impl Fleet {
 
     /// Sends a signal to a node, if it is running.
     pub fn signal(&self, node: u16, signal: rustix::process::Signal) {
-        let child = self.children[usize::from(node) - 1].as_ref();
-        if let Some(pid) = child
-            .and_then(Child::id)
-            .and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()))
-        {
-            // The process may have exited already.
-            let _ = rustix::process::kill_process(pid, signal);
+        if let Some(child) = &self.children[usize::from(node) - 1] {
+            send_signal(child, signal);
         }
     }
 
@@ -143,27 +162,16 @@ impl Fleet {
     }
 
     /// Returns the exit status of a node that has exited.
-    pub fn exit_status(&mut self, node: u16) -> Option<std::process::ExitStatus> {
+    pub fn exit_status(&mut self, node: u16) -> Option<ExitStatus> {
         let child = self.children[usize::from(node) - 1].as_mut();
         child.and_then(|child| child.try_wait().ok().flatten())
     }
 
     /// Stops every node gracefully. Kills those that still run after 8 s.
     pub async fn stop_all(&mut self) {
-        for child in self.children.iter().flatten() {
-            if let Some(pid) =
-                child.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()))
-            {
-                // The process may have exited already.
-                let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-            }
-        }
-        for slot in &mut self.children {
-            if let Some(mut child) = slot.take()
-                && RealEnv.timeout(Duration::from_secs(8), child.wait()).await.is_none()
-            {
-                drop(child.kill().await);
-            }
+        self.signal_all(rustix::process::Signal::TERM);
+        for child in self.children.iter_mut().filter_map(Option::take) {
+            wait_or_kill(child).await;
         }
     }
 

@@ -9,6 +9,7 @@ mod node;
 mod proxy;
 mod region;
 mod regions;
+mod s3;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use fleet::Fleet;
 use region::io_failure;
+use s3::S3Servers;
 
 pub use fault::{FaultCommand, check as check_fault};
 pub use region::{DevRegion, DevRegionConfig, http_get};
@@ -52,6 +54,7 @@ pub enum DevCommand {
     #[command(after_help = "Examples:
   keyward dev up                      one node, in ./keyward-dev
   keyward dev up --nodes 3            three nodes, each in a process of its own
+  keyward dev up --s3                 with an S3 server that encrypts with Keyward
   keyward dev up --regions us-east-1,eu-west-1,ap-southeast-2 --nodes 3
                                       three linked Regions of three nodes each
   eval \"$(keyward dev env)\"           in another terminal: connects the other commands")]
@@ -87,6 +90,9 @@ pub enum DevCommand {
         /// Account id of the principals that are created
         #[arg(long, default_value = "111122223333")]
         account: AccountId,
+        /// The options for S3
+        #[command(flatten)]
+        s3: s3::S3Args,
     },
     /// Print the environment variables that connect other commands to a Region of `dev up`
     Env {
@@ -98,6 +104,10 @@ pub enum DevCommand {
         region: Option<String>,
     },
     /// Inject faults into Regions of `dev up --regions`: cut links, kill nodes, fill disks
+    #[command(
+        after_help = "The S3 server of `dev up --s3` stops with its Region: after kill, down, lose, restart or pause of all nodes.
+It keeps its objects. Other faults only affect the nodes."
+    )]
     Fault {
         /// Directory of `dev up`
         #[arg(long, global = true, default_value = "keyward-dev", value_name = "DIR")]
@@ -112,6 +122,9 @@ pub enum DevCommand {
     /// Run a node of a development Region. Only `dev up` calls this
     #[command(hide = true)]
     Node(node::NodeArgs),
+    /// Run the S3 server of a development Region. Only `dev up` calls this
+    #[command(hide = true)]
+    S3Server(s3::ExecArgs),
     /// Demonstrate the loss of a Region: decrypt elsewhere, promote a replica, bring the Region
     /// back
     DemoRegions {
@@ -195,6 +208,7 @@ pub async fn run(command: DevCommand, connect: &ConnectArgs) -> Result<(), Failu
             account,
             aws_like_delays,
             root_grace,
+            s3,
         } if !regions.is_empty() || regions::DevRegions::is_in(&data) => {
             let (nodes, port_base) = node_count_and_ports(&data, nodes, port_base)?;
             let dev_regions = if regions.is_empty() {
@@ -206,7 +220,7 @@ pub async fn run(command: DevCommand, connect: &ConnectArgs) -> Result<(), Failu
                     ..regions::configure(&regions, account, nodes, port_base)?
                 }
             };
-            regions::up(dev_regions, &data).await
+            regions::up(dev_regions, &data, S3Servers::new(&s3, &data)?).await
         }
         DevCommand::Up {
             nodes,
@@ -217,6 +231,7 @@ pub async fn run(command: DevCommand, connect: &ConnectArgs) -> Result<(), Failu
             account,
             aws_like_delays: _,
             root_grace: _,
+            s3,
         } => {
             let (nodes, port_base) = node_count_and_ports(&data, nodes, port_base)?;
             let config = DevRegionConfig {
@@ -228,7 +243,7 @@ pub async fn run(command: DevCommand, connect: &ConnectArgs) -> Result<(), Failu
                 root_grace_seconds: None,
                 ready: false,
             };
-            up(config, &data).await
+            up(config, &data, S3Servers::new(&s3, &data)?).await
         }
         DevCommand::Fault { data, command } => fault::run(&data, command, connect.output),
         DevCommand::Env { data, region } => {
@@ -239,10 +254,12 @@ pub async fn run(command: DevCommand, connect: &ConnectArgs) -> Result<(), Failu
             } else {
                 DevRegion::open(&data)?
             };
-            print_line(dev_region.exports()?.trim_end());
+            let s3 = s3::environment(&data, &dev_region.config)?;
+            print_line(dev_region.exports(s3)?.trim_end());
             Ok(())
         }
         DevCommand::Node(args) => node::run(args).await,
+        DevCommand::S3Server(args) => Err(s3::exec(&args)),
         DevCommand::DemoRegions { port_base } => demo_regions::run(port_base).await,
         DevCommand::Demo { data, port_base, file } => demo::run(data, port_base, file).await,
     }
@@ -278,21 +295,23 @@ fn node_count_and_ports(
     Ok((kept_nodes, kept_ports))
 }
 
-async fn up(config: DevRegionConfig, directory: &Path) -> Result<(), Failure> {
+async fn up(config: DevRegionConfig, directory: &Path, mut s3: S3Servers) -> Result<(), Failure> {
     let began = RealEnv.boot_now();
     let (mut dev_region, authority) = if directory.join("dev.json").exists() {
         let dev_region = DevRegion::open(directory)?;
         dev_region.config.check_ports()?;
+        s3.check_port(&dev_region.config)?;
         (dev_region, None)
     } else {
         config.check_ports()?;
+        s3.check_port(&config)?;
         let (dev_region, authority) = DevRegion::create(directory, config)?;
         (dev_region, Some(authority))
     };
     if dev_region.config.nodes == 1 {
-        up_one(&mut dev_region, authority, began).await
+        up_one(&mut dev_region, authority, &mut s3, began).await
     } else {
-        up_many(&mut dev_region, authority, began).await
+        up_many(&mut dev_region, authority, &mut s3, began).await
     }
 }
 
@@ -300,15 +319,17 @@ async fn up(config: DevRegionConfig, directory: &Path) -> Result<(), Failure> {
 async fn bring_up(
     dev_region: &mut DevRegion,
     authority: Option<Authority>,
+    s3: &mut S3Servers,
     began: Duration,
 ) -> Result<(), Failure> {
     if let Some(authority) = authority {
         dev_region.bootstrap(&authority).await?;
     }
     dev_region.wait_serving(RealEnv.boot_now() + READY_TIMEOUT).await?;
+    s3.start(std::slice::from_ref(dev_region)).await?;
     let took = RealEnv.boot_now() - began;
     print_status(&format!(
-        "Region {} is up: {} node(s), ready in {:.1} s\n  gRPC    {}\n  AWS     {}\n  health  \
+        "Region {} is up: {} node(s), ready in {:.1} s\n  gRPC    {}\n  AWS     {}{}\n  health  \
          http://127.0.0.1:{}/readyz\n\nIn another terminal:\n  eval \"$(keyward dev env --data \
          {})\"\n  keyward key create --alias alias/demo\n  aws kms list-aliases\n\nCtrl-C stops \
          it; the data is kept.",
@@ -316,7 +337,8 @@ async fn bring_up(
         dev_region.config.nodes,
         took.as_secs_f64(),
         dev_region.endpoints().join(" "),
-        dev_region.aws_endpoint(),
+        dev_region.aws_endpoint(1),
+        s3.url(&dev_region.config).map(|url| format!("\n  S3      {url}")).unwrap_or_default(),
         dev_region.config.port_base + 1 + OBSERVE_OFFSET,
         dev_region.directory.display(),
     ));
@@ -326,6 +348,7 @@ async fn bring_up(
 async fn up_one(
     dev_region: &mut DevRegion,
     authority: Option<Authority>,
+    s3: &mut S3Servers,
     began: Duration,
 ) -> Result<(), Failure> {
     let overrides =
@@ -345,20 +368,26 @@ async fn up_one(
         }
     });
     tokio::pin!(node);
-    let is_up = tokio::select! {
-        // The node could not start, or was stopped.
-        ended = &mut node => return ended,
-        is_up = bring_up(dev_region, authority, began) => is_up,
+    let supervisor = async {
+        bring_up(dev_region, authority, s3, began).await?;
+        Err::<(), _>(s3.supervise().await)
     };
-    if is_up.is_err() {
-        stop.notify_one();
-    }
-    is_up.and(node.await)
+    let result = tokio::select! {
+        // The node could not start, or was stopped.
+        ended = &mut node => ended,
+        failed = supervisor => {
+            stop.notify_one();
+            failed.and(node.await)
+        }
+    };
+    s3.stop().await;
+    result
 }
 
 async fn up_many(
     dev_region: &mut DevRegion,
     authority: Option<Authority>,
+    s3: &mut S3Servers,
     began: Duration,
 ) -> Result<(), Failure> {
     let mut fleet = Fleet::new(dev_region)?;
@@ -366,11 +395,15 @@ async fn up_many(
         () = shutdown_signal() => Ok(()),
         result = async {
             fleet.start_all().await?;
-            bring_up(dev_region, authority, began).await?;
-            Err(fleet.supervise().await)
+            bring_up(dev_region, authority, s3, began).await?;
+            tokio::select! {
+                failure = fleet.supervise() => Err(failure),
+                failure = s3.supervise() => Err(failure),
+            }
         } => result,
     };
     print_status("stopping");
+    s3.stop().await;
     fleet.stop_all().await;
     result
 }

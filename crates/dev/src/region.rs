@@ -67,15 +67,29 @@ impl DevRegionConfig {
         for node in 1..=self.nodes {
             let port = self.port_base + node;
             for port in [port, port + OBSERVE_OFFSET, port + AWS_OFFSET] {
-                if let Err(error) = std::net::TcpListener::bind(("127.0.0.1", port)) {
-                    return Err(Failure::new(format!("cannot use port {port}: {error}")).next(
-                        "stop the process that uses it, or choose other ports with --port-base",
-                    ));
-                }
+                check_port(port)?;
             }
         }
         Ok(())
     }
+}
+
+/// Fails if a port is in use.
+pub(super) fn check_port(port: u16) -> Result<(), Failure> {
+    std::net::TcpListener::bind(("127.0.0.1", port)).map(drop).map_err(|error| {
+        Failure::new(format!("cannot use port {port}: {error}"))
+            .next("stop the process that uses it, or choose other ports with --port-base")
+    })
+}
+
+/// Attaches a built-in policy to the user `dev`.
+pub(super) async fn attach_to_dev_user(operator: &Client, policy: &str) -> Result<(), Failure> {
+    let parameters = [
+        ("UserName".to_owned(), "dev".to_owned()),
+        ("PolicyArn".to_owned(), format!("arn:aws:iam::aws:policy/{policy}")),
+    ];
+    operator.call_action("AttachUserPolicy", parameters.into()).await?;
+    Ok(())
 }
 
 /// An access key, as saved in `pki/dev.access-key.json`.
@@ -248,7 +262,7 @@ impl DevRegion {
         format!("arn:aws:iam::{}:user/operator", self.config.account)
     }
 
-    fn pki(&self, name: &str) -> PathBuf {
+    pub(super) fn pki(&self, name: &str) -> PathBuf {
         self.directory.join("pki").join(name)
     }
 
@@ -327,9 +341,9 @@ impl DevRegion {
         format!("127.0.0.1:{}", self.config.port_base + node + OBSERVE_OFFSET)
     }
 
-    /// Returns the URL of the first node for AWS's protocols.
-    pub(super) fn aws_endpoint(&self) -> String {
-        format!("http://127.0.0.1:{}", self.config.port_base + 1 + AWS_OFFSET)
+    /// Returns the URL of a node for AWS's protocols.
+    pub(super) fn aws_endpoint(&self, node: u16) -> String {
+        format!("http://127.0.0.1:{}", self.config.port_base + node + AWS_OFFSET)
     }
 
     pub(super) fn endpoints(&self) -> Vec<String> {
@@ -377,9 +391,9 @@ impl DevRegion {
             ("AWS_SECRET_ACCESS_KEY", key.secret_access_key),
             ("AWS_REGION", region.clone()),
             ("AWS_DEFAULT_REGION", region),
-            ("AWS_ENDPOINT_URL_KMS", self.aws_endpoint()),
-            ("AWS_ENDPOINT_URL_STS", self.aws_endpoint()),
-            ("AWS_ENDPOINT_URL_IAM", self.aws_endpoint()),
+            ("AWS_ENDPOINT_URL_KMS", self.aws_endpoint(1)),
+            ("AWS_ENDPOINT_URL_STS", self.aws_endpoint(1)),
+            ("AWS_ENDPOINT_URL_IAM", self.aws_endpoint(1)),
         ])
     }
 
@@ -396,13 +410,13 @@ impl DevRegion {
         ]
     }
 
-    /// Returns the commands that set the environment variables in a shell.
-    pub(super) fn exports(&self) -> Result<String, Failure> {
+    /// Returns the commands that set the environment variables, and those of `s3`, in a shell.
+    pub(super) fn exports(&self, s3: Vec<(&'static str, String)>) -> Result<String, Failure> {
         let aws = self.aws_environment()?;
         // SDKs would send the session token of earlier credentials with this access key.
         let unset =
             (!aws.is_empty()).then(|| "unset AWS_SESSION_TOKEN AWS_SECURITY_TOKEN\n".to_owned());
-        let pairs = self.environment().into_iter().chain(aws);
+        let pairs = self.environment().into_iter().chain(aws).chain(s3);
         let quoted = |text: String| format!("'{}'", text.replace('\'', r"'\''"));
         let exports = pairs.map(|(name, value)| format!("export {name}={}\n", quoted(value)));
         Ok(exports.chain(unset).collect())
@@ -457,11 +471,7 @@ impl DevRegion {
         let certificate = created.certificate.unwrap_or_default();
         pem::write(&self.pki("dev.pem"), "CERTIFICATE", &certificate, 0o644)?;
         for policy in ["IAMFullAccess", "KeywardAccessAuditor"] {
-            let parameters = [
-                ("UserName".to_owned(), "dev".to_owned()),
-                ("PolicyArn".to_owned(), format!("arn:aws:iam::aws:policy/{policy}")),
-            ];
-            operator.call_action("AttachUserPolicy", parameters.into()).await?;
+            attach_to_dev_user(&operator, policy).await?;
         }
         let request = v1::CreateAccessKeyRequest { arn, local: false };
         let created =
@@ -514,13 +524,19 @@ impl DevRegion {
         Ok(())
     }
 
-    /// Waits until every node has `count` access keys, including those of linked Regions.
-    pub(super) async fn wait_access_keys(&self, count: usize) -> Result<(), Failure> {
+    /// Waits until every node has `count` access keys, including those of linked Regions. With
+    /// `arn`, only the access keys of that principal count.
+    pub(super) async fn wait_access_keys(
+        &self,
+        arn: Option<&str>,
+        count: usize,
+    ) -> Result<(), Failure> {
         let end = RealEnv.boot_now() + READY_TIMEOUT;
         for node in 1..=self.config.nodes {
             let operator = self.client("operator", &[node], HTTP_TIMEOUT)?;
             let list = || {
-                let request = v1::ListAccessKeysRequest::default();
+                let request =
+                    v1::ListAccessKeysRequest { arn: arn.map(str::to_owned), marker: None };
                 operator.operator(Retry::Safe, request, |mut c, r| async move {
                     c.list_access_keys(r).await
                 })

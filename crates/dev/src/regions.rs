@@ -18,6 +18,7 @@ use tokio::net::TcpListener;
 
 use super::fault::{self, RequestedFaults};
 use super::proxy::{self, LinkCondition};
+use super::s3::S3Servers;
 use super::{
     DevRegion, DevRegionConfig, Fleet, POLL_INTERVAL, READY_TIMEOUT, RESTART_DELAY, io_failure,
     print_status,
@@ -158,7 +159,11 @@ struct Supervisor {
 }
 
 /// Starts the Regions and supervises them until shutdown.
-pub async fn up(requested: DevRegions, directory: &Path) -> Result<(), Failure> {
+pub(super) async fn up(
+    requested: DevRegions,
+    directory: &Path,
+    mut s3: S3Servers,
+) -> Result<(), Failure> {
     let began = RealEnv.boot_now();
     let config = if DevRegions::is_in(directory) {
         let config = DevRegions::open(directory)?;
@@ -180,7 +185,9 @@ pub async fn up(requested: DevRegions, directory: &Path) -> Result<(), Failure> 
         requested
     };
     for at in 0..config.regions.len() {
-        config.region_config(at)?.check_ports()?;
+        let region = config.region_config(at)?;
+        region.check_ports()?;
+        s3.check_port(&region)?;
     }
     fs::create_dir_all(directory).map_err(io_failure("create", directory))?;
     let directory = directory.canonicalize().map_err(io_failure("find", directory))?;
@@ -214,8 +221,12 @@ pub async fn up(requested: DevRegions, directory: &Path) -> Result<(), Failure> 
             up.listen().await?;
             up.start(authorities).await?;
             up.link().await?;
-            up.print_ready(began);
-            Err(up.supervise().await)
+            s3.start(&up.dev_regions).await?;
+            up.print_ready(began, &s3);
+            tokio::select! {
+                failure = up.supervise() => Err(failure),
+                failure = s3.supervise() => Err(failure),
+            }
         } => result,
     };
     print_status("stopping");
@@ -229,6 +240,7 @@ pub async fn up(requested: DevRegions, directory: &Path) -> Result<(), Failure> 
     for fleet in &mut up.fleets {
         fleet.signal_all(rustix::process::Signal::CONT);
     }
+    s3.stop().await;
     for fleet in &mut up.fleets {
         fleet.stop_all().await;
     }
@@ -322,13 +334,13 @@ impl Supervisor {
         }
         // Each Region has created one access key, which must work in all of them.
         for dev_region in &self.dev_regions {
-            dev_region.wait_access_keys(self.dev_regions.len()).await?;
+            dev_region.wait_access_keys(None, self.dev_regions.len()).await?;
         }
         self.config.ready = true;
         self.config.save(&self.directory)
     }
 
-    fn print_ready(&self, began: Duration) {
+    fn print_ready(&self, began: Duration, s3: &S3Servers) {
         let took = (RealEnv.boot_now() - began).as_secs_f64();
         let data = self.directory.display();
         let first = &self.config.regions[0];
@@ -339,9 +351,10 @@ impl Supervisor {
         );
         for dev_region in &self.dev_regions {
             text.push_str(&format!(
-                "  {:16} {}\n",
+                "  {:16} {}{}\n",
                 dev_region.config.region,
-                dev_region.endpoints().join(" ")
+                dev_region.endpoints().join(" "),
+                s3.url(&dev_region.config).map(|url| format!("  S3 {url}")).unwrap_or_default()
             ));
         }
         text.push_str(&format!(

@@ -156,6 +156,8 @@ bugs! {
     // Audit.
     /// A response leaves before its audit record is written.
     AuditAfterResponse "audit-after-response"
+    /// A node commits the head of audit records that are not synced.
+    UnsyncedAuditHead "unsynced-audit-head"
 
     // Streams.
     /// The response to a delayed call goes to another call of the same stream.

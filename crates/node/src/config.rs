@@ -11,6 +11,7 @@ use keyward_audit::{SEGMENT_BYTES_DEFAULT, SyncMode};
 use keyward_hsm::RootWatchConfig;
 use keyward_model::{NodeId, Region};
 use keyward_state::Timers;
+use keyward_usage::Grouping;
 use serde::{Deserialize, Serialize};
 
 use crate::roots::RootSpec;
@@ -235,6 +236,8 @@ pub struct AuditSection {
     pub keep_bytes: Option<u64>,
     /// The minimum retention of a record, in days. Unlimited by default.
     pub keep_days: Option<u32>,
+    /// Whether closed segments are compressed with gzip.
+    pub compress: bool,
 }
 
 impl Default for AuditSection {
@@ -245,6 +248,7 @@ impl Default for AuditSection {
             segment_bytes: SEGMENT_BYTES_DEFAULT,
             keep_bytes: None,
             keep_days: None,
+            compress: false,
         }
     }
 }
@@ -275,11 +279,18 @@ pub struct ObserveSection {
     pub log: String,
     /// The format of log lines: `text` or `json`.
     pub log_format: LogFormat,
+    /// The groupings in `/metrics/usage`. Everybody who reaches `listen` can read the rows' names.
+    pub usage_by: Vec<Grouping>,
 }
 
 impl Default for ObserveSection {
     fn default() -> Self {
-        Self { listen: None, log: "info,openraft=error".to_owned(), log_format: LogFormat::Text }
+        Self {
+            listen: None,
+            log: "info,openraft=error".to_owned(),
+            log_format: LogFormat::Text,
+            usage_by: vec![Grouping::Account, Grouping::Kind],
+        }
     }
 }
 

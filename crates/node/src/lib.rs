@@ -25,6 +25,7 @@ mod server;
 mod setup;
 mod snapshot;
 mod stopped;
+mod usage_metrics;
 
 pub use config::{
     AuditSection, AwsSection, Config, ConfigError, ConfigFile, ConfigSource, HsmSection, LogFormat,

@@ -16,6 +16,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RootHealth, RootStatus};
 use keyward_model::{ErrorCode, Region};
 use keyward_service::Kms;
+use keyward_usage::Grouping;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tokio::net::TcpListener;
 use tracing_subscriber::layer::SubscriberExt;
@@ -23,6 +24,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
 use crate::config::{Config, LogFormat, ObserveSection};
+use crate::usage_metrics::UsageMetrics;
 
 /// The interval between updates of the gauges.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -166,6 +168,7 @@ pub fn start_metrics() -> Option<PrometheusHandle> {
     metrics::describe_gauge!("keyward_keys", "KMS keys in the Region");
     metrics::describe_gauge!("keyward_unsealed_keys", "Backing keys unsealed on this node");
     for (name, what) in [
+        ("keyward_service_requests_rejected_total", "Invalid or throttled requests to services"),
         ("keyward_unsealed_hits_total", "Uses of a key that was already unsealed"),
         ("keyward_unsealed_misses_total", "Uses of a key that had to be unsealed first"),
         ("keyward_unsealed_evictions_total", "Unsealed keys that were evicted from the cache"),
@@ -309,6 +312,10 @@ pub async fn update_gauges(kms: Arc<Kms<RealEnv>>, alarm: Duration) {
         metrics::counter!("keyward_unsealed_hits_total").absolute(cache.hits);
         metrics::counter!("keyward_unsealed_misses_total").absolute(cache.misses);
         metrics::counter!("keyward_unsealed_evictions_total").absolute(cache.evictions);
+        metrics::gauge!("keyward_audit_uncommitted_records")
+            .set(kms.audit().uncommitted_records() as f64);
+        metrics::gauge!("keyward_audit_chain_broken")
+            .set(f64::from(u8::from(kms.audit().is_chain_broken())));
         update_quota_metrics(&kms);
         update_link_gauges(&kms, alarm, &mut late);
         RealEnv.sleep(GAUGE_INTERVAL).await;
@@ -401,11 +408,14 @@ pub async fn serve(
     listener: TcpListener,
     kms: Arc<Kms<RealEnv>>,
     metrics: Option<PrometheusHandle>,
+    usage_by: Vec<Grouping>,
 ) {
+    let usage = UsageMetrics::new(Arc::clone(&kms), usage_by);
     let router = Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics_page))
+        .route("/metrics/usage", get(UsageMetrics::serve).with_state(usage))
         .with_state(ObserveState { kms, metrics });
     if let Err(error) = axum::serve(listener, router).await {
         tracing::error!(%error, "health checks and metrics are no longer served");

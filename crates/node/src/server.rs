@@ -266,7 +266,12 @@ pub async fn run_with_transport(
         RealEnv.spawn(register_queued_operator(Arc::clone(&kms), config.node.data.clone()));
     }
     if let Some(listener) = observe_listener {
-        RealEnv.spawn(observe::serve(listener, Arc::clone(&kms), metrics));
+        RealEnv.spawn(observe::serve(
+            listener,
+            Arc::clone(&kms),
+            metrics,
+            config.observe.usage_by.clone(),
+        ));
         let alarm = Duration::from_secs(config.regions.alarm_seconds);
         RealEnv.spawn(observe::update_gauges(Arc::clone(&kms), alarm));
         RealEnv.spawn(observe::update_process_metrics(Arc::clone(&kms), config.clone()));
@@ -323,6 +328,7 @@ async fn open_trail(config: &Config, id: NodeId) -> Result<Audit, Failure> {
     let trail_config = TrailConfig {
         segment_bytes: config.audit.segment_bytes,
         sync: config.audit.sync,
+        compress: config.audit.compress,
         retention: Retention { bytes: config.audit.keep_bytes, days: config.audit.keep_days },
         ..TrailConfig::new(config.audit_directory(), id, config.node.region.clone())
     };
@@ -341,6 +347,9 @@ async fn open_trail(config: &Config, id: NodeId) -> Result<Audit, Failure> {
     }
     if let Some(cut) = &recovery.truncated {
         tracing::warn!(?cut, "removed a partly written audit record from the end of the trail");
+    }
+    if let Some(file) = &recovery.renamed_segment {
+        tracing::warn!(file = %file.display(), "moved damaged data out of the audit trail");
     }
     for damage in &recovery.damaged {
         tracing::error!(?damage, "the audit trail is damaged");

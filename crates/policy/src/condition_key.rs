@@ -14,7 +14,7 @@ macro_rules! condition_keys {
         pub enum ConditionKey {
             $(#[doc = concat!("`", $name, "`")] $fixed,)*
             $(#[doc = concat!("`", $prefix, "<name>`")] $prefixed(Box<str>),)*
-            /// A well-formed key that no request to Keyward has.
+            /// Any other well-formed key. Only a service can state one, such as `s3:prefix`.
             Other(Box<str>),
         }
 

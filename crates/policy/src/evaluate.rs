@@ -8,7 +8,7 @@ use crate::grant::GrantSearch;
 use crate::matcher::{Match, Matcher, Mode};
 use crate::policy::Statement;
 use crate::principal::Level;
-use crate::{Allowed, Denial, Policy, PolicyType, Request};
+use crate::{Allowed, Denial, Policy, PolicyKind, PolicyType, Request};
 
 /// Decides a request without allocating memory.
 ///
@@ -150,7 +150,10 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             _ => statement.or(self.grant),
         };
         let needs_resource = is_cross_account
-            || self.request.resource_policy.is_some()
+            || self
+                .request
+                .resource_policy
+                .is_some_and(|of| of.policy.kind != PolicyKind::Resource)
             || self.request.principal.service.is_some();
         if needs_resource && permission.is_none() {
             return Err(PolicyType::Resource);

@@ -12,7 +12,7 @@ use crate::matcher::{Matcher, Mode};
 use crate::policy::Statement;
 use crate::principal::Level;
 use crate::text::{excerpt, shorten};
-use crate::{Allowed, Denial, PolicyType, Request};
+use crate::{Allowed, Denial, PolicyKind, PolicyType, Request};
 
 const FINDINGS_MAX: usize = 8;
 const FINDING_BYTES_MAX: usize = 500;
@@ -178,7 +178,7 @@ impl<'a, 'r> Explainer<'a, 'r> {
                 " Across accounts, both accounts must allow the request."
             }
             PolicyType::Resource if self.request.principal.service.is_none() => {
-                " Identity policies count only if that policy allows the account."
+                " IAM policies apply only if the resource's policy allows the account."
             }
             _ => "",
         };
@@ -215,6 +215,12 @@ impl<'a, 'r> Explainer<'a, 'r> {
                 format!("Meet the conditions of {}.", shorten(label, 300))
             }
             Denial::NoAllow(PolicyType::Resource) => {
+                let policy = match self.request.resource_policy.map(|of| of.policy.kind) {
+                    Some(PolicyKind::Key) => "key policy",
+                    Some(PolicyKind::Trust) => "trust policy",
+                    _ if self.request.resource.starts_with("arn:aws:s3:") => "bucket policy",
+                    _ => policy,
+                };
                 format!("Allow {action} for {} in the {policy}.", self.caller())
             }
             Denial::NoAllow(_) => format!(

@@ -110,7 +110,11 @@ fn unknown_condition_key(statement: &Statement) -> Option<String> {
     let variables =
         statement.resources.patterns.iter().flat_map(|(pattern, _)| pattern.variables());
     let mut keys = statement.conditions.iter().flat_map(Condition::keys).chain(variables);
-    let key = excerpt(&keys.find(|key| matches!(key, ConditionKey::Other(_)))?.to_string());
+    // The S3 server states its own keys.
+    let is_unknown = |name| strip_prefix_ignore_case(name, "s3:").is_none();
+    let key = excerpt(
+        &keys.find(|key| matches!(key, ConditionKey::Other(name) if is_unknown(name)))?.to_string(),
+    );
     Some(format!("no request has the condition key {key}. Correct or remove the key."))
 }
 

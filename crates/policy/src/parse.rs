@@ -46,7 +46,7 @@ impl Policy {
             principals: Vec::new(),
         };
         let statements = statements.value.map_items(|node| parser.statement(node))?;
-        Ok(Self { statements, principals: parser.principals })
+        Ok(Self { kind, statements, principals: parser.principals })
     }
 }
 
@@ -107,7 +107,7 @@ impl Parser<'_> {
         let resources = match (either(resource, not_resource)?, self.kind) {
             (None, PolicyKind::Key) => Resources::default(),
             (None, PolicyKind::Trust) => Resources::all(),
-            (None, PolicyKind::Identity) => {
+            (None, PolicyKind::Identity | PolicyKind::Resource) => {
                 return Err(node.error("Policy statement must contain resources."));
             }
             (Some(member), PolicyKind::Trust) => {

@@ -20,11 +20,15 @@ pub enum PolicyKind {
     Identity,
     /// The trust policy of a role.
     Trust,
+    /// The policy of a service's resource, such as a bucket. Unlike a key policy, it need not allow a
+    /// caller of the resource's own account: an identity policy is enough.
+    Resource,
 }
 
 /// A compiled policy document.
 #[derive(Debug)]
 pub struct Policy {
+    pub(crate) kind: PolicyKind,
     pub(crate) statements: Vec<Statement>,
     pub(crate) principals: Vec<NamedPrincipal>,
 }
@@ -42,7 +46,7 @@ impl Policy {
             resources: Resources::all(),
             conditions: Vec::new(),
         };
-        Self { statements: vec![statement], principals: Vec::new() }
+        Self { kind: PolicyKind::Identity, statements: vec![statement], principals: Vec::new() }
     }
 
     /// Returns every principal in `Principal` and `NotPrincipal` except `*`, in text order.

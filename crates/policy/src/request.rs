@@ -35,7 +35,7 @@ pub trait PrincipalPolicies<'a> {
     fn visit(&self, visit: &mut dyn FnMut(PolicySource, &'a Policy));
 }
 
-/// A key policy or a trust policy. Identity policies alone never give access to its resource.
+/// The policy of a resource. Identity policies alone never give access to a key or a role.
 #[derive(Clone, Copy)]
 pub struct ResourcePolicy<'a> {
     /// The compiled document.
@@ -86,7 +86,7 @@ pub struct Allowed<'a> {
 pub enum PolicyType {
     /// A policy of a user, group or role.
     Identity,
-    /// A key policy or a trust policy.
+    /// A key policy, a trust policy, or the policy of a service's resource.
     Resource,
     /// A permissions boundary.
     Boundary,

@@ -60,6 +60,31 @@ fn assert_mentions(explanation: &Explanation, text: &str) {
 }
 
 #[test]
+fn an_identity_policy_alone_opens_a_bucket_of_its_own_account_but_no_key() {
+    struct Attached<'a>(&'a Policy);
+    impl<'a> PrincipalPolicies<'a> for Attached<'a> {
+        fn visit(&self, visit: &mut dyn FnMut(PolicySource, &'a Policy)) {
+            visit(PolicySource::Identity, self.0);
+        }
+    }
+    let identity = document("Allow", r#""Action":"*","Resource":"*""#);
+    let identity = Policy::parse(PolicyKind::Identity, "", &identity).unwrap();
+    let unrelated = EVERYTHING.replace("kms:", "other:");
+    for (kind, effect, elements, owner, is_allowed) in [
+        (PolicyKind::Resource, "Allow", &*unrelated, "111122223333", true),
+        (PolicyKind::Key, "Allow", &unrelated, "111122223333", false),
+        (PolicyKind::Resource, "Deny", EVERYTHING, "111122223333", false),
+        (PolicyKind::Resource, "Allow", &unrelated, "444455556666", false),
+        (PolicyKind::Resource, "Allow", EVERYTHING, "444455556666", true),
+    ] {
+        let policy = Policy::parse(kind, "", &document(effect, elements)).unwrap();
+        let (policies, resource_account) = (&Attached(&identity), owner.parse().unwrap());
+        let request = Request { policies, resource_account, ..request(&policy, &Fixture(&[])) };
+        assert_eq!(evaluate(&request).is_ok(), is_allowed, "{kind:?} {effect} {elements} {owner}");
+    }
+}
+
+#[test]
 fn errors_point_at_the_mistake() {
     // `^` marks the expected position.
     let costly = format!(r#""StringLike":{{"a:b":^"*{}*"}}"#, "a?".repeat(200));

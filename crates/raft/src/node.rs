@@ -481,7 +481,8 @@ impl<E: Env> Node<E> {
             let offset_ms = self.visible.load().clock_offset_ms;
             envelope.time = Timestamp(self.env.wall_now_ms() + offset_ms).max(envelope.time);
         }
-        let unfenced = on(Bug::NoFence)
+        let unfenced = matches!(envelope.command, Command::CommitAuditHead(_))
+            || on(Bug::NoFence)
             || (on(Bug::RotationInOneStep)
                 && matches!(envelope.command, Command::IntroduceMaterial { .. }))
             || (on(Bug::AccessNotFenced)

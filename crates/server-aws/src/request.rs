@@ -302,7 +302,9 @@ impl Client {
                     | ErrorCode::TagException
             )
         });
-        if is_rejected || action.name() == "GetCallerIdentity" {
+        if (is_rejected && !caller.asks_for_signer(&message))
+            || action.name() == "GetCallerIdentity"
+        {
             limits.record_rejection(RealEnv.boot_now());
         }
         let response = result?;

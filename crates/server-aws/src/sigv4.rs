@@ -4,40 +4,22 @@
 //! Errors have AWS's names and messages. If a request has several errors, the client gets the one
 //! that AWS would return.
 
-use std::borrow::Cow;
-
-use http::header::{AUTHORIZATION, CONTENT_TYPE, DATE, HOST};
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
 use keyward_model::{ErrorCode, KmsError, Region, Text, Timestamp};
-use keyward_service::SigningKey;
-use ring::digest;
-use time::format_description::StaticFormatDescription;
-use time::macros::format_description;
-use time::{OffsetDateTime, PlainDateTime};
+use keyward_sigv4::{
+    Authorization, Credential, ParseError, SigningKey, TERMINATOR, basic_date, canonical_request,
+    find_parameters, sha256_digits, string_to_sign,
+};
 
 /// The header that names the operation of a KMS request.
 pub(crate) const X_AMZ_TARGET: HeaderName = HeaderName::from_static("x-amz-target");
-const X_AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");
 const X_AMZ_CONTENT_SHA256: HeaderName = HeaderName::from_static("x-amz-content-sha256");
 const X_AMZ_SECURITY_TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
 
-const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-/// The last part of a credential scope.
-const TERMINATOR: &str = "aws4_request";
 /// The most by which the date of a request can differ from the Region's time.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 5 * 60;
-/// The most signed headers. A client could otherwise name one large header thousands of times, and
-/// the canonical request would contain each copy.
-const SIGNED_HEADERS_MAX: usize = 64;
-
-/// The date of a request, as in `20150830T123600Z`.
-const BASIC_DATE: StaticFormatDescription =
-    format_description!("[year][month][day]T[hour][minute][second]Z");
-/// The date in HTTP headers, as in `Sun, 30 Aug 2015 12:36:00 GMT` (RFC 9110, section 5.6.7).
-const HTTP_DATE: StaticFormatDescription = format_description!(
-    "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
-);
 
 /// The services that this server provides, by their names in credential scopes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,18 +54,6 @@ impl Service {
     }
 }
 
-/// Returns parameters of the `Authorization` header. Clients write the parameters in any order,
-/// with or without a space after each comma.
-fn find_parameters<'a, const N: usize>(text: &'a str, names: [&str; N]) -> [Option<&'a str>; N] {
-    let mut values = [None; N];
-    for (name, value) in text.split(',').filter_map(|pair| pair.trim_ascii().split_once('=')) {
-        if let Some(at) = names.iter().position(|wanted| *wanted == name) {
-            values[at].get_or_insert(value);
-        }
-    }
-    values
-}
-
 /// A signed request. Its signature is not verified yet.
 pub(crate) struct SignedRequest<'a> {
     head: &'a Parts,
@@ -93,82 +63,21 @@ pub(crate) struct SignedRequest<'a> {
     scope: &'a str,
     /// The four parts of the credential scope.
     scope_parts: [&'a str; 4],
-    /// The names of the signed headers, separated by semicolons.
-    signed_headers: &'a str,
-    /// The signature, in hexadecimal digits.
-    signature: &'a str,
-    /// When the client signed the request, in the format [`BASIC_DATE`].
-    date: Cow<'a, str>,
-    /// The same time, in seconds since the Unix epoch.
-    seconds: i64,
+    authorization: Authorization<'a>,
 }
 
 impl<'a> SignedRequest<'a> {
     /// Reads the signature from the headers of a request.
     pub(crate) fn parse(head: &'a Parts) -> Result<Self, KmsError> {
-        let authorization = head.headers.get(AUTHORIZATION).ok_or_else(|| {
-            let message = "Missing Authentication Token";
-            KmsError::new(ErrorCode::MissingAuthenticationTokenException, message)
-        })?;
-        let text = authorization.to_str().unwrap_or_default().trim();
-        let (algorithm, parameters) = text.split_once(' ').unwrap_or((text, ""));
-        if algorithm != ALGORITHM {
-            return Err(incomplete(format!("Unsupported AWS 'algorithm': expected '{ALGORITHM}'")));
-        }
-        let names = ["Credential", "SignedHeaders", "Signature"];
-        let values = find_parameters(parameters, names);
-        let required = |at: usize| {
-            values[at].ok_or_else(|| {
-                incomplete(format!("Authorization header requires '{}' parameter.", names[at]))
-            })
-        };
-        let (credential, signed_headers, signature) = (required(0)?, required(1)?, required(2)?);
-        let (date, seconds) = signing_date(&head.headers)?;
-
-        if signed_headers.split(';').count() > SIGNED_HEADERS_MAX {
-            let message =
-                format!("'SignedHeaders' must name at most {SIGNED_HEADERS_MAX} headers.");
-            return Err(incomplete(message));
-        }
-        let is_signed = |name: &HeaderName| signed_headers.split(';').any(|signed| name == signed);
-        if !is_signed(&HOST) {
-            let message =
-                "'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization.";
-            return Err(mismatch(message));
-        }
+        let authorization = Authorization::from_headers(&head.headers).map_err(malformed)?;
         // Otherwise, someone who has seen a request could repeat it with another operation.
-        if head.headers.contains_key(X_AMZ_TARGET) && !is_signed(&X_AMZ_TARGET) {
+        if head.headers.contains_key(X_AMZ_TARGET) && !authorization.signs(&X_AMZ_TARGET) {
             let message = "'X-Amz-Target' must be a 'SignedHeader' in the AWS Authorization.";
             return Err(mismatch(message));
         }
-
-        // AWS's message repeats the credential. But a client that has mixed up the id and the
-        // secret of its access key sends the secret, which can contain slashes. The audit trail
-        // records errors.
-        let five_parts = || {
-            incomplete(
-                "Credential must have exactly 5 slash-delimited elements, e.g. \
-                 keyid/date/region/service/term",
-            )
-        };
-        let (access_key_id, scope) = credential.split_once('/').ok_or_else(five_parts)?;
-        let mut parts = scope.split('/');
-        let [Some(day), Some(region), Some(service), Some(terminator), None] =
-            std::array::from_fn(|_| parts.next())
-        else {
-            return Err(five_parts());
-        };
-        let scope_parts = [day, region, service, terminator];
-        Ok(Self {
-            head,
-            access_key_id,
-            scope,
-            scope_parts,
-            signed_headers,
-            signature,
-            date,
-            seconds,
-        })
+        let Credential { access_key_id, scope, scope_parts } =
+            authorization.credential().map_err(malformed)?;
+        Ok(Self { head, access_key_id, scope, scope_parts, authorization })
     }
 
     /// Returns the Region in the credential scope. `None` for IAM, which is a global service: SDKs
@@ -181,16 +90,16 @@ impl<'a> SignedRequest<'a> {
     /// Checks the date and the credential scope. Returns the service that the request is for.
     pub(crate) fn check(&self, region: &Region, now: Timestamp) -> Result<Service, KmsError> {
         let now = now.0.div_euclid(1000);
-        let date = &self.date;
+        let date = &self.authorization.date;
         let (earliest, latest) = (now - CLOCK_SKEW_SECONDS_MAX, now + CLOCK_SKEW_SECONDS_MAX);
-        if self.seconds < earliest {
+        if self.authorization.seconds < earliest {
             return Err(mismatch(format!(
                 "Signature expired: {date} is now earlier than {} ({} - 5 min.)",
                 basic_date(earliest),
                 basic_date(now)
             )));
         }
-        if self.seconds > latest {
+        if self.authorization.seconds > latest {
             return Err(mismatch(format!(
                 "Signature not yet current: {date} is still later than {} ({} + 5 min.)",
                 basic_date(latest),
@@ -250,7 +159,7 @@ impl<'a> SignedRequest<'a> {
             return Err(mismatch(message));
         }
         let mut signature = [0; 32];
-        let is_valid = hex::decode_to_slice(self.signature, &mut signature).is_ok()
+        let is_valid = hex::decode_to_slice(self.authorization.signature, &mut signature).is_ok()
             && key.verify(&self.string_to_sign(&body_hash), &signature);
         if is_valid {
             return Ok(());
@@ -263,101 +172,24 @@ impl<'a> SignedRequest<'a> {
     }
 
     fn string_to_sign(&self, body_hash: &[u8; 64]) -> Vec<u8> {
-        let request_hash = sha256_digits(&self.canonical_request(body_hash));
-        let parts = [ALGORITHM, &self.date, self.scope].map(str::as_bytes);
-        [parts[0], parts[1], parts[2], &request_hash].join(&b'\n')
+        let Authorization { signed_headers, date, .. } = &self.authorization;
+        let request = canonical_request(self.head, "/", "", signed_headers, body_hash);
+        string_to_sign(date, self.scope, &request)
     }
-
-    fn canonical_request(&self, body_hash: &[u8; 64]) -> Vec<u8> {
-        let mut request = Vec::with_capacity(1024);
-        request.extend_from_slice(b"POST\n/\n\n");
-        for name in self.signed_headers.split(';') {
-            request.extend_from_slice(name.as_bytes());
-            request.push(b':');
-            self.add_values(&mut request, name);
-            request.push(b'\n');
-        }
-        request.push(b'\n');
-        request.extend_from_slice(self.signed_headers.as_bytes());
-        request.push(b'\n');
-        request.extend_from_slice(body_hash);
-        request
-    }
-
-    /// Adds the values of a header, separated by commas.
-    fn add_values(&self, request: &mut Vec<u8>, name: &str) {
-        let mut values = self.head.headers.get_all(name).iter().peekable();
-        // In HTTP/2, the pseudo-header `:authority` replaces the header `host`.
-        if values.peek().is_none()
-            && name == HOST
-            && let Some(authority) = self.head.uri.authority()
-        {
-            request.extend_from_slice(authority.as_str().as_bytes());
-        }
-        for (number, value) in values.enumerate() {
-            if number > 0 {
-                request.push(b',');
-            }
-            // Several spaces count as one, and those at the ends do not count.
-            let words =
-                value.as_bytes().split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-            for (number, word) in words.enumerate() {
-                if number > 0 {
-                    request.push(b' ');
-                }
-                request.extend_from_slice(word);
-            }
-        }
-    }
-}
-
-/// Returns the SHA-256 hash in hexadecimal digits.
-fn sha256_digits(data: &[u8]) -> [u8; 64] {
-    let mut digits = [0; 64];
-    // This cannot fail, because the size is right.
-    let _ = hex::encode_to_slice(digest::digest(&digest::SHA256, data), &mut digits);
-    digits
-}
-
-/// Returns when a request was signed, in the format [`BASIC_DATE`] and in seconds since the Unix
-/// epoch.
-fn signing_date(headers: &HeaderMap) -> Result<(Cow<'_, str>, i64), KmsError> {
-    let header = headers.get(X_AMZ_DATE).or_else(|| headers.get(DATE)).ok_or_else(|| {
-        incomplete(
-            "Authorization header requires existence of either a 'X-Amz-Date' or a 'Date' header.",
-        )
-    })?;
-    let text = header.to_str().unwrap_or_default();
-    let parse = |format: StaticFormatDescription| {
-        PlainDateTime::parse(text, format).map(PlainDateTime::assume_utc)
-    };
-    if let Ok(date) = parse(BASIC_DATE) {
-        return Ok((text.into(), date.unix_timestamp()));
-    }
-    let date = parse(HTTP_DATE).map_err(|_| {
-        incomplete(format!("Date must be in ISO-8601 'basic format'. Got '{text}'."))
-    })?;
-    let seconds = date.unix_timestamp();
-    Ok((basic_date(seconds).into(), seconds))
-}
-
-/// Formats a time in seconds since the Unix epoch as [`BASIC_DATE`].
-fn basic_date(seconds: i64) -> String {
-    format(seconds, BASIC_DATE)
 }
 
 /// Returns a time as HTTP headers contain it.
 pub(crate) fn http_date(time: Timestamp) -> String {
-    format(time.0.div_euclid(1000), HTTP_DATE)
+    keyward_sigv4::http_date(time.0.div_euclid(1000))
 }
 
-fn format(seconds: i64, description: StaticFormatDescription) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    time.format(description).unwrap_or_default()
-}
-
-fn incomplete(message: impl Into<Text>) -> KmsError {
-    KmsError::new(ErrorCode::IncompleteSignatureException, message)
+fn malformed(error: ParseError) -> KmsError {
+    let code = match error {
+        ParseError::Missing => ErrorCode::MissingAuthenticationTokenException,
+        ParseError::UnsignedHost => ErrorCode::InvalidSignatureException,
+        _ => ErrorCode::IncompleteSignatureException,
+    };
+    KmsError::new(code, error.to_string())
 }
 
 fn mismatch(message: impl Into<Text>) -> KmsError {
@@ -366,13 +198,14 @@ fn mismatch(message: impl Into<Text>) -> KmsError {
 
 #[cfg(test)]
 mod tests {
+    use http::header::HOST;
     use http::{HeaderValue, Request};
     use proptest::prelude::*;
     use proptest::sample::Index;
-    use ring::hmac;
 
     use super::*;
 
+    const X_AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");
     const SECRET: &[u8] = b"wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
     /// 2015-08-30, 12:36:00.
     const NOW: Timestamp = Timestamp(1_440_938_160_000);
@@ -410,16 +243,7 @@ mod tests {
         let signature = {
             let request = SignedRequest::parse(&head).expect("a signature");
             let text = request.string_to_sign(&sha256_digits(BODY));
-            let sign = |key: Vec<u8>, part| {
-                hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part).as_ref().to_vec()
-            };
-            hex::encode(
-                scope
-                    .split('/')
-                    .map(str::as_bytes)
-                    .chain([&text[..]])
-                    .fold([b"AWS4", SECRET].concat(), sign),
-            )
+            request.signing_key(SECRET).sign(&text)
         };
         authorize(&mut head, scope, signed_headers, &signature);
         head

@@ -13,6 +13,7 @@
 //! [`PeerService`]: keyward_proto::v1::peer_service_server::PeerService
 
 mod access;
+mod audit;
 mod common;
 mod connection;
 mod data_plane;

@@ -11,6 +11,7 @@ use keyward_model::Region;
 use keyward_model::limits::REQUEST_BYTES_MAX;
 use keyward_proto::DESCRIPTOR_SET;
 use keyward_proto::v1::access_service_server::AccessServiceServer;
+use keyward_proto::v1::audit_service_server::AuditServiceServer;
 use keyward_proto::v1::data_plane_server::DataPlaneServer;
 use keyward_proto::v1::join_service_server::JoinServiceServer;
 use keyward_proto::v1::link_service_server::LinkServiceServer;
@@ -27,6 +28,7 @@ use tonic::service::Routes;
 use tonic_health::ServingStatus;
 
 use crate::access::AccessServiceHandler;
+use crate::audit::AuditServiceHandler;
 use crate::connection::{self, Services};
 use crate::data_plane::DataPlaneHandler;
 use crate::join::JoinServiceHandler;
@@ -147,6 +149,8 @@ impl GrpcServer {
             .max_decoding_message_size(REQUEST_BYTES_MAX);
         let region = RegionServiceServer::new(RegionServiceHandler(Arc::clone(&operator_service)))
             .max_decoding_message_size(REQUEST_BYTES_MAX);
+        let audit = AuditServiceServer::new(AuditServiceHandler(Arc::clone(&operator_service)))
+            .max_decoding_message_size(REQUEST_BYTES_MAX);
         let snapshot = SnapshotServiceHandler {
             operator: Arc::clone(&operator_service),
             spool: self.config.spool,
@@ -179,6 +183,7 @@ impl GrpcServer {
             .add_service(quota)
             .add_service(region)
             .add_service(snapshot)
+            .add_service(audit)
             .add_service(link)
             .add_service(join)
             .add_service(peer)
@@ -209,6 +214,7 @@ async fn report_health(reporter: tonic_health::server::HealthReporter, kms: Arc<
         "keyward.v1.QuotaService",
         "keyward.v1.RegionService",
         "keyward.v1.SnapshotService",
+        "keyward.v1.AuditService",
     ];
     while !kms.node().is_stopped() {
         let serves = kms.node().admit_now().is_ok()

@@ -14,9 +14,10 @@ use keyward_env::{Entropy, Env};
 use keyward_hsm::ReadableSecret;
 use keyward_model::limits::PAGE_PRINCIPALS;
 use keyward_model::{KmsError, Timestamp};
+pub use keyward_sigv4::SigningKey;
 use keyward_state::{AccessKey, Command, SealedToken, State};
 use parking_lot::Mutex;
-use ring::{digest, hmac};
+use ring::digest;
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
@@ -161,41 +162,6 @@ fn has_token(key: &AccessKey, token: Option<&[u8]>) -> bool {
 
 pub(crate) fn new_session_token(entropy: &dyn Entropy) -> Zeroizing<String> {
     random_text(entropy, SECRET_CHARACTERS, SECRET_CHARS)
-}
-
-/// A key that verifies signatures of one access key, on one day, in one Region, for one service. It
-/// is wiped when dropped.
-pub struct SigningKey {
-    /// The credential scope of Signature Version 4.
-    pub scope: String,
-    key: Zeroizing<[u8; 32]>,
-}
-
-impl SigningKey {
-    /// Derives the key from the secret of an access key and a credential scope.
-    #[must_use]
-    pub fn derive(secret: &[u8], scope: &str) -> Self {
-        let mut first = Zeroizing::new(Vec::with_capacity(4 + secret.len()));
-        first.extend_from_slice(b"AWS4");
-        first.extend_from_slice(secret);
-        let mut key = Zeroizing::new([0; 32]);
-        for (number, part) in scope.split('/').enumerate() {
-            let previous = if number == 0 { first.as_slice() } else { key.as_slice() };
-            let tag = hmac::sign(&hmac_key(previous), part.as_bytes());
-            key.copy_from_slice(tag.as_ref());
-        }
-        Self { scope: scope.to_owned(), key }
-    }
-
-    /// Verifies a signature in constant time.
-    #[must_use]
-    pub fn verify(&self, string_to_sign: &[u8], signature: &[u8; 32]) -> bool {
-        hmac::verify(&hmac_key(self.key.as_slice()), string_to_sign, signature).is_ok()
-    }
-}
-
-fn hmac_key(key: &[u8]) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, key)
 }
 
 /// Returns random text. The number of `characters` must be a power of two, so that each of them is

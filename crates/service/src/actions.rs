@@ -7,7 +7,10 @@ mod break_glass;
 mod explain;
 mod iam_read;
 mod iam_write;
+mod limits;
+mod services;
 mod sessions;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +19,14 @@ use std::time::Duration;
 use keyward_api::actions::{Handler, Read, Write};
 use keyward_api::{ActionRequest, ActionResponse};
 use keyward_env::Env;
-use keyward_model::limits::{ACTIONS_PER_SECOND_MAX, TAGS_PER_ENTITY_MAX};
-use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError, PrincipalArn, Timestamp};
+use keyward_model::limits::TAGS_PER_ENTITY_MAX;
+use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError, Timestamp};
 use keyward_policy::eq_ignore_case;
 use keyward_state::{BUILT_IN_PREFIX, Entity, SessionKind, State};
-use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::audit::{PendingActionRecord, Trace};
 use crate::authenticate::{authenticate, log_rejection};
@@ -33,47 +35,8 @@ use crate::authorize::{Check, Decisions, Requester};
 use crate::call::Caller;
 use crate::kms::{Kms, not_initialized};
 use crate::resolve;
-
-/// The number of calls that a principal can make at once.
-const BURST: u64 = 5 * ACTIONS_PER_SECOND_MAX;
-
-/// The limits on actions, which quotas do not cover.
-pub(crate) struct ActionLimits {
-    buckets: Mutex<TokenBuckets>,
-    /// Lets one long search run at a time.
-    search: Arc<Semaphore>,
-}
-
-#[derive(Default)]
-struct TokenBuckets {
-    /// In seconds of boot time.
-    last_refill: u64,
-    used: BTreeMap<PrincipalArn, u64>,
-}
-
-impl Default for ActionLimits {
-    fn default() -> Self {
-        Self { buckets: Mutex::default(), search: Arc::new(Semaphore::new(1)) }
-    }
-}
-
-impl ActionLimits {
-    fn try_acquire(&self, principal: &PrincipalArn, now: Duration) -> Result<(), KmsError> {
-        let mut buckets = self.buckets.lock();
-        if buckets.last_refill < now.as_secs() {
-            let refill = (now.as_secs() - buckets.last_refill) * ACTIONS_PER_SECOND_MAX;
-            buckets.used.values_mut().for_each(|count| *count = count.saturating_sub(refill));
-            buckets.used.retain(|_, count| *count > 0);
-            buckets.last_refill = now.as_secs();
-        }
-        let count = buckets.used.entry(principal.clone()).or_default();
-        if *count == BURST {
-            return Err(KmsError::new(ErrorCode::ThrottlingException, "Rate exceeded"));
-        }
-        *count += 1;
-        Ok(())
-    }
-}
+pub(crate) use limits::ActionLimits;
+pub(crate) use services::ResourcePolicies;
 
 /// The context of a call of an action.
 struct ActionContext<'a> {
@@ -100,7 +63,9 @@ impl<E: Env> Kms<E> {
     ) -> Result<ActionResponse, KmsError> {
         let now = self.node.env().boot_now();
         self.audit.check()?;
-        self.check_action_rate(caller)?;
+        if !caller.asks_for_signer(request) {
+            self.check_action_rate(caller)?;
+        }
         let record = PendingActionRecord::new(self, caller, request, trace);
         let result = async {
             let deadline = now + timeout;
@@ -122,7 +87,7 @@ impl<E: Env> Kms<E> {
             let ctx = ActionContext::new(state, requester, request, deadline)?;
             ctx.authorize(&record.decisions)?;
             self.require_approval_of_action(&ctx).await?;
-            self.execute(&ctx).await.map(ActionResponse)
+            self.execute(&ctx, &record).await.map(ActionResponse)
         };
         let result = Box::pin(result).await.map_err(|error| trace.add_id_to_denial(error));
         record.finish(result).await
@@ -130,10 +95,23 @@ impl<E: Env> Kms<E> {
 
     /// Counts a call of an action against the rate limit of its principal.
     pub fn check_action_rate(&self, caller: &Caller) -> Result<(), KmsError> {
-        self.action_limits.try_acquire(&caller.principal, self.node.env().boot_now())
+        self.action_limits.calls.take(&caller.principal, 1, self.node.env().boot_now())
     }
 
-    async fn execute(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+    async fn execute(
+        &self,
+        ctx: &ActionContext<'_>,
+        record: &PendingActionRecord<'_, E>,
+    ) -> Result<Json, KmsError> {
+        use Handler::{ExplainRequest, GetUsage, LintPolicies, SimulateRequest, WhoCan};
+        let _turn = match ctx.request.action.handler {
+            _ if ctx.requester.identity.is_operator() => None,
+            ExplainRequest | GetUsage | LintPolicies | SimulateRequest | WhoCan => {
+                let queue = self.action_limits.search_queue(ctx.account);
+                Some(self.wait_in(queue, self.remaining(ctx.deadline)).await?)
+            }
+            _ => None,
+        };
         match ctx.request.action.handler {
             Handler::List(kind) => ctx.list_entities(kind),
             Handler::Read(_, part) => ctx.read_entity(part),
@@ -145,6 +123,8 @@ impl<E: Env> Kms<E> {
             Handler::GetSessionToken => self.get_session_token(ctx).await,
             Handler::CreateForwardAccessSession => self.create_forward_access_session(ctx).await,
             Handler::CreateServiceSession => self.create_service_session(ctx).await,
+            Handler::AuthorizeRequest => self.authorize_request(ctx, record).await,
+            Handler::GetUsage => self.get_usage(ctx).await,
             Handler::ExplainRequest => self.explain_request(ctx).await,
             Handler::SimulateRequest => self.analyze(ctx, analysis::Analysis::simulate).await,
             Handler::WhoCan => self.analyze(ctx, analysis::Analysis::who_can).await,
@@ -161,25 +141,39 @@ impl<E: Env> Kms<E> {
     }
 
     /// Runs a long search on a blocking thread, one at a time.
-    async fn search<T: Send + 'static>(
+    pub(crate) async fn search<T: Send + 'static>(
         &self,
         deadline: Duration,
         work: impl FnOnce() -> Result<T, KmsError> + Send + 'static,
     ) -> Result<T, KmsError> {
-        let (env, permit) =
-            (self.node.env(), Arc::clone(&self.action_limits.search).acquire_owned());
-        let busy = || {
+        let permit = self.search_permit(self.remaining(deadline)).await?;
+        let work = move || {
+            let _permit = permit;
+            work()
+        };
+        self.node.env().blocking(work).await
+    }
+
+    /// Waits until no other long search runs.
+    pub(crate) async fn search_permit(
+        &self,
+        timeout: Duration,
+    ) -> Result<OwnedSemaphorePermit, KmsError> {
+        self.wait_in(Arc::clone(&self.action_limits.search), timeout).await
+    }
+
+    async fn wait_in(
+        &self,
+        queue: Arc<Semaphore>,
+        timeout: Duration,
+    ) -> Result<OwnedSemaphorePermit, KmsError> {
+        let permit = queue.acquire_owned();
+        self.node.env().timeout(timeout, permit).await.and_then(Result::ok).ok_or_else(|| {
             KmsError::new(
                 ErrorCode::ThrottlingException,
                 "this node is busy with other searches: try again later",
             )
-        };
-        let permit = env.timeout(self.remaining(deadline), permit).await.ok_or_else(busy)?;
-        env.blocking(move || {
-            let _permit = permit;
-            work()
         })
-        .await
     }
 }
 
@@ -317,7 +311,7 @@ impl<'a> ActionContext<'a> {
             (_, Some(SessionKind::Forwarded { .. } | SessionKind::Service { .. })) => {
                 require(false, "a service's session can only call KMS")
             }
-            (H::CreateForwardAccessSession | H::CreateServiceSession, _) => {
+            (H::CreateForwardAccessSession | H::CreateServiceSession | H::AuthorizeRequest, _) => {
                 require(kind == Some(EntityKind::Service), "the caller is not a service")
             }
             (H::GetSessionToken, session) => require(

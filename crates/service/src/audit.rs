@@ -5,7 +5,10 @@
 //! made by then, the error says that its outcome is unknown.
 
 mod action;
+mod commits;
+mod events;
 mod layer;
+mod operator;
 mod parameters;
 
 use std::net::IpAddr;
@@ -16,13 +19,16 @@ use std::time::Duration;
 use keyward_audit::{
     AuditError, ClientDetails, EventSource, Health, Pair, Record, Tls, Trail, UserIdentity, Value,
 };
-use keyward_env::Env;
+use keyward_env::{Env, LogLimit};
 use keyward_model::{ErrorCode, KmsError, Region, Timestamp};
+use parking_lot::Mutex;
 
 use crate::call::Caller;
 pub(crate) use action::PendingActionRecord;
+pub(crate) use events::{CommandEvent, RecordedChanges};
 pub(crate) use layer::AuditLayer;
 pub use layer::AuditService;
+pub(crate) use operator::{TrailRequest, TrailResponse};
 
 /// Maximum time to close the audit trail when the node stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,6 +116,10 @@ pub struct Audit {
     /// The upper half of all request ids. Random for each start of the node.
     boot: [u8; 8],
     requests: AtomicU64,
+    /// `None` until the node has compared its files with the committed heads.
+    chain: Mutex<Option<commits::ChainProgress>>,
+    /// Limits the records of requests that reach a service without a valid signature.
+    strangers: LogLimit,
 }
 
 /// Returns whether a change with this error, or without one, may have taken effect.
@@ -130,7 +140,14 @@ impl Audit {
     /// their disks are not files.
     #[must_use]
     pub fn new(trail: Option<Trail>, region: Region, boot: [u8; 8]) -> Self {
-        Self { trail: trail.map(Arc::new), region, boot, requests: AtomicU64::new(0) }
+        Self {
+            trail: trail.map(Arc::new),
+            region,
+            boot,
+            requests: AtomicU64::new(0),
+            chain: Mutex::default(),
+            strangers: LogLimit::new(),
+        }
     }
 
     /// Returns a new request id. It is unique, but not secret.

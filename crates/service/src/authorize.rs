@@ -158,7 +158,7 @@ pub(crate) struct Check<'a> {
     pub(crate) resource: &'a str,
     /// The account that owns the resource.
     pub(crate) account: AccountId,
-    /// The key policy or trust policy.
+    /// The policy of the key, the role or the service's resource.
     pub(crate) policy: Option<&'a BoundPolicy>,
     pub(crate) grants: Option<(&'a GrantSet, GrantUse<'a>)>,
     pub(crate) key: Option<&'a Key>,
@@ -231,6 +231,12 @@ impl<'a> Check<'a> {
                 vec![finding(format!("{} never works across accounts.", self.action))];
             explanation.remedy =
                 finding(format!("Call as a principal of account {}.", self.account));
+        }
+        if explanation.remedy.side == Side::Resource
+            && self.key.is_some_and(|key| self.requester.state.is_aws_managed(key))
+        {
+            explanation.remedy.text = "Nobody can change an AWS managed key or its policy. Only its own account can use it, \
+                 through its service. For other rules, use a customer managed key.".to_owned();
         }
         explanation
     }

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
-use keyward_api::Request;
+use keyward_api::actions::Handler;
+use keyward_api::{ActionRequest, Request};
 use keyward_audit::Actor;
-use keyward_model::{PrincipalArn, SERVICE_ARN_PREFIX, Timestamp};
+use keyward_model::{EntityKind, PrincipalArn, SERVICE_ARN_PREFIX, Timestamp};
 use keyward_state::{AccessKey, Fingerprint, SessionKind};
 
 use crate::audit::Trace;
@@ -105,6 +106,16 @@ impl Caller {
             ),
             ..caller
         }
+    }
+
+    /// Returns whether this is a service that asks about a request which it has received. Anybody can
+    /// cause such calls, so they count against the signer's limits, and not the service's.
+    #[must_use]
+    pub fn asks_for_signer(&self, request: &ActionRequest) -> bool {
+        matches!(
+            request.action.handler,
+            Handler::AuthorizeRequest | Handler::CreateForwardAccessSession
+        ) && self.principal.kind() == EntityKind::Service
     }
 
     /// Returns the id of the caller's access key. None if the caller has a certificate.

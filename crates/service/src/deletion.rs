@@ -6,7 +6,6 @@ use std::time::Duration;
 use keyward_api::{
     GetKeyDeletionStatusRequest, GetKeyDeletionStatusResponse, KeyDeletionNode, date,
 };
-use keyward_audit::Value;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KeyId, KmsError, Timestamp, key_arn};
@@ -73,12 +72,7 @@ impl<E: Env> Kms<E> {
             match self.change(self.step_deadline(), Command::DeleteKey { key, date }).await {
                 Ok(_) => {
                     tracing::info!(%key, "a key was permanently deleted");
-                    self.record_event(
-                        "DeleteKey",
-                        state,
-                        key,
-                        &[("deletionDate", Value::Date(date))],
-                    );
+                    self.record_applied_changes();
                 }
                 Err(error) => tracing::warn!(%key, %error, "failed to delete a key; trying again"),
             }

@@ -43,6 +43,7 @@ impl<E: Env> Kms<E> {
         self.node.env().spawn(Arc::clone(self).run_quota_requests());
         self.node.env().spawn(Arc::clone(self).run_quota_allocator());
         self.node.env().spawn(Arc::clone(self).run_region_links());
+        self.node.env().spawn(Arc::clone(self).run_audit_commits());
     }
 
     /// Stops this node with as little effect on callers and other nodes as possible.
@@ -52,7 +53,8 @@ impl<E: Env> Kms<E> {
     ///    other nodes must still arrive.
     /// 3. A leader replicates the usage of quotas, and transfers leadership. That interrupts its
     ///    lease, so it first gives the calls in flight a second.
-    /// 4. The node releases its lease, quota shares and prepaid tokens, and closes its audit trail.
+    /// 4. The node releases its lease, quota shares and prepaid tokens. It commits the head of its
+    ///    audit trail, and closes the trail.
     ///
     /// If consensus has failed on this node, it can report, transfer and release nothing.
     pub async fn stop(self: &Arc<Self>, drained: impl Future<Output = ()> + Send) {
@@ -61,9 +63,7 @@ impl<E: Env> Kms<E> {
         let others = works
             && self.node.members().iter().any(|m| m.voter && m.node != self.node.id())
             && !on(Bug::StopsLikeACrash);
-        if works && self.serve {
-            self.report_last_uses().await;
-        }
+        let can_report = works && self.serve && self.report_last_uses().await;
         if on(Bug::ReleaseBeforeDrain) {
             self.node.release_lease(TRANSFER_TIMEOUT / 3).await;
         }
@@ -81,9 +81,17 @@ impl<E: Env> Kms<E> {
         if !is_drained {
             drained.await;
         }
+        self.record_applied_changes();
+        // The calls that were in flight.
+        if can_report {
+            self.report_last_uses().await;
+        }
         if others {
             self.node.release_lease(TRANSFER_TIMEOUT / 3).await;
             self.return_prepaid_tokens().await;
+        }
+        if works && self.serve {
+            self.commit_last_audit_head().await;
         }
         self.node.stop().await;
         self.audit.close(self.node.env()).await;
@@ -96,13 +104,14 @@ impl<E: Env> Kms<E> {
     }
 
     /// Evicts the material of deleted keys, and the secrets of disabled access keys, from memory.
-    /// Raises the alarm of break-glass. This is a task of its own, because a round of housekeeping
-    /// may have to wait for other nodes.
+    /// Records service events, and raises the alarm of break-glass. This is a task of its own,
+    /// because a round of housekeeping may have to wait for other nodes.
     async fn run_eviction(self: Arc<Self>) {
         let mut last_alarm = None;
         while !self.node.is_stopped() {
             let state = self.node.state();
             self.evict_deleted(&state);
+            self.record_applied_changes();
             self.access_keys.evict_disabled(&state);
             self.raise_break_glass_alarm(&state, &mut last_alarm);
             drop(state);

@@ -84,19 +84,25 @@ impl<E: Env> Kms<E> {
         Ok(())
     }
 
-    /// Reports the uses of keys and access keys before the node stops.
-    pub(crate) async fn report_last_uses(&self) {
-        let deadline = self.node.env().boot_now() + STOP_TIMEOUT;
-        if let Err(error) = self.report_uses(deadline).await {
-            tracing::warn!(%error, "the last uses of keys are only in the audit trail");
-        }
+    /// Reports the uses of keys and access keys before the node stops. Returns whether that worked.
+    pub(crate) async fn report_last_uses(&self) -> bool {
+        let reported = self.report_uses(self.node.env().boot_now() + STOP_TIMEOUT).await;
+        reported
+            .inspect_err(
+                |error| tracing::warn!(%error, "the last uses of keys are only in the audit trail"),
+            )
+            .is_ok()
     }
 
     /// Reports the uses of keys and access keys since the last report. After a failure, the next
     /// report has them.
     async fn report_uses(&self, deadline: Duration) -> Result<(), KmsError> {
-        self.report_key_uses(deadline).await?;
-        self.report_access_key_uses(deadline).await
+        let (keys, access_keys, totals) = futures_util::join!(
+            self.report_key_uses(deadline),
+            self.report_access_key_uses(deadline),
+            self.flush_usage(deadline)
+        );
+        keys.and(access_keys).and(totals)
     }
 
     async fn report_key_uses(&self, deadline: Duration) -> Result<(), KmsError> {

@@ -377,7 +377,7 @@ pub(crate) fn metadata(state: &State, region: &Region, key: &Key) -> KeyMetadata
         key_state: key.state.name().to_owned(),
         deletion_date: key.deletion_date.map(date),
         origin: key_type.origin.to_string(),
-        key_manager: "CUSTOMER".to_owned(),
+        key_manager: if state.is_aws_managed(key) { "AWS" } else { "CUSTOMER" }.to_owned(),
         key_spec: key_type.spec.to_string(),
         customer_master_key_spec: key_type.spec.to_string(),
         encryption_algorithms: algorithms(key_type, KeyUsage::EncryptDecrypt),

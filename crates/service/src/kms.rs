@@ -15,10 +15,11 @@ use keyward_model::{DomainKeyId, ErrorCode, KeyArn, KeyState, KmsError, Region, 
 use keyward_quota::Pool;
 use keyward_raft::{Node, NotServing, ProposeError};
 use keyward_state::{Command, Envelope, Key, Material, Reply, State};
+use parking_lot::Mutex;
 
 use crate::access_keys::AccessKeys;
-use crate::actions::ActionLimits;
-use crate::audit::Audit;
+use crate::actions::{ActionLimits, ResourcePolicies};
+use crate::audit::{Audit, CommandEvent, RecordedChanges};
 use crate::authenticate::{authenticate, log_rejection};
 use crate::authorize::Requester;
 use crate::call::{Call, CallRequest};
@@ -31,6 +32,7 @@ use crate::regions::{RegionLinks, withdraws_offer};
 use crate::renewal::NodeCredentials;
 use crate::resolve::KeyResolver;
 use crate::roots::RootStore;
+use crate::usage::UsageCounters;
 
 /// Maximum time that a data-plane call waits for a lease or a fence.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -62,6 +64,12 @@ pub struct Kms<E: Env> {
     pub(crate) last_evicted_deletion: AtomicU64,
     /// The last use of each key.
     pub(crate) key_uses: KeyUses,
+    /// Counts calls for usage reports.
+    pub(crate) usage: UsageCounters,
+    /// The last changes of the Region that are in this node's audit trail.
+    pub(crate) recorded_changes: Mutex<RecordedChanges>,
+    /// The policies that services have sent.
+    pub(crate) resource_policies: ResourcePolicies,
     /// The access keys that are in use on this node.
     pub(crate) access_keys: AccessKeys,
     /// Links with other Regions.
@@ -122,6 +130,7 @@ impl<E: Env> Kms<E> {
     ) -> Arc<Self> {
         let entropy = node.env().entropy();
         Arc::new(Self {
+            recorded_changes: Mutex::new(RecordedChanges::at_start(&node)),
             node,
             hsm,
             entropy,
@@ -136,6 +145,8 @@ impl<E: Env> Kms<E> {
             voters_change_rounds: AtomicU32::new(0),
             last_evicted_deletion: AtomicU64::new(0),
             key_uses: KeyUses::default(),
+            usage: UsageCounters::default(),
+            resource_policies: ResourcePolicies::default(),
             access_keys: AccessKeys::default(),
             regions: RegionLinks::default(),
             taking_snapshot: Arc::default(),
@@ -245,6 +256,11 @@ impl<E: Env> Kms<E> {
             key: None,
             ciphertext_key: None,
         };
+        let state_with_key;
+        if let Some(missing) = ctx.missing_managed_key() {
+            state_with_key = Box::pin(self.create_managed_key(&ctx, missing)).await?;
+            (ctx.state, ctx.requester.state) = (&state_with_key, &state_with_key);
+        }
         ctx.authorize()?;
         for permitted in ctx.ciphertext_key.iter().chain(&ctx.key) {
             self.check_state(&ctx, permitted)?;
@@ -306,11 +322,12 @@ impl<E: Env> Kms<E> {
     ) -> Result<Reply, KmsError> {
         let mut id = [0; 16];
         self.entropy.fill(&mut id);
+        let events = CommandEvent::of(&command);
         // The leader sets the time.
         let envelope = Envelope { id, time: Timestamp(0), command };
         let left = deadline.saturating_sub(self.node.env().boot_now());
         // Boxed: the state of this future would make every call's future four times as large.
-        match Box::pin(self.node.propose(envelope, left)).await {
+        let outcome = match Box::pin(self.node.propose(envelope, left)).await {
             Ok(outcome) => outcome,
             Err(ProposeError::NotLeader) => Err(KmsError::new(
                 ErrorCode::DependencyTimeoutException,
@@ -320,7 +337,9 @@ impl<E: Env> Kms<E> {
                 "the cluster did not acknowledge the change in time, and it may have taken effect: \
                  check before you try again",
             )),
-        }
+        };
+        self.record_command_events(&events, outcome.as_ref().err());
+        outcome
     }
 
     /// Returns the unsealed key material, from the HSM's cache or from its sealed token.

@@ -23,6 +23,7 @@ mod key_policy;
 mod key_uses;
 mod keys;
 mod kms;
+mod managed_keys;
 mod multiplex;
 mod operator;
 mod outside_authorities;
@@ -35,6 +36,7 @@ mod roots;
 mod rotation;
 mod snapshot;
 mod stack;
+mod usage;
 
 pub use access_keys::{AccessKeyScope, AccessKeyUse, SecretKey, SigningKey};
 pub use audit::{Audit, AuditService, ConnectionInfo, Trace, uuid};

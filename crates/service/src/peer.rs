@@ -13,6 +13,7 @@ use keyward_raft::{AppHandler, BoxFuture};
 use keyward_state::{ChangeToken, DiskCounter, Timers, codec};
 use serde::{Deserialize, Serialize};
 
+use crate::audit::{TrailRequest, TrailResponse};
 use crate::kms::Kms;
 use crate::quota::{QuotaRequest, QuotaResponse};
 use crate::regions::LinkReport;
@@ -38,6 +39,10 @@ pub(crate) enum AppRequest {
     TrailEnd,
     /// Asks for the audit record of a call. The sender has authorized its caller.
     FindRecord { request_id: String, timeout: Duration },
+    /// Asks the receiver to add its calls to the replicated totals of usage now.
+    FlushUsage,
+    /// Searches or verifies the receiver's audit trail. The sender has authorized the operator.
+    ReadTrail { request: TrailRequest, timeout: Duration },
 }
 
 impl AppRequest {
@@ -46,7 +51,11 @@ impl AppRequest {
         match self {
             Self::Hello | Self::Admitted | Self::TrailEnd => PeerAction::ReadStatus,
             Self::Reseal { .. } => PeerAction::FetchDomainKeys,
-            Self::Roots(_) | Self::Operate { .. } | Self::FindRecord { .. } => PeerAction::Operate,
+            Self::FlushUsage
+            | Self::Roots(_)
+            | Self::Operate { .. }
+            | Self::FindRecord { .. }
+            | Self::ReadTrail { .. } => PeerAction::Operate,
             Self::Quota(_) => PeerAction::ShareQuotas,
         }
     }
@@ -148,6 +157,8 @@ pub(crate) enum AppResponse {
     /// The sequence number of the next record. None if the node has no trail.
     TrailEnd(Option<u64>),
     Record(Result<Option<String>, KmsError>),
+    UsageFlushed(bool),
+    Trail(Result<TrailResponse, KmsError>),
 }
 
 impl<E: Env> Kms<E> {
@@ -185,6 +196,12 @@ impl<E: Env> Kms<E> {
             AppRequest::TrailEnd => Ok(AppResponse::TrailEnd(self.audit.next_sequence())),
             AppRequest::FindRecord { request_id, timeout } => {
                 Ok(AppResponse::Record(self.find_own_record(request_id, timeout).await))
+            }
+            AppRequest::FlushUsage => {
+                Ok(AppResponse::UsageFlushed(self.flush_usage(self.step_deadline()).await.is_ok()))
+            }
+            AppRequest::ReadTrail { request, timeout } => {
+                Ok(AppResponse::Trail(self.read_own_trail(request, timeout).await))
             }
             AppRequest::Roots(command) => {
                 Ok(AppResponse::Roots(self.execute_root_command(command).await))

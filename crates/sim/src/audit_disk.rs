@@ -10,7 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_audit::testing::{DiskFaults, FaultyFiles};
-use keyward_audit::{Files, Filter, MappedFile, SegmentFile, Trail, TrailConfig};
+use keyward_audit::{
+    ChainHash, CommittedHeads, Files, Filter, MappedFile, SegmentFile, Trail, TrailConfig,
+    Verification,
+};
 use keyward_env::Env;
 use keyward_model::{NodeId, Region};
 use keyward_service::Audit;
@@ -155,6 +158,23 @@ impl AuditDisk {
     #[must_use]
     pub fn lost_power(&self) -> bool {
         !self.lost.lock().is_empty()
+    }
+
+    /// Returns true if the record with this chain hash would survive a power cut.
+    #[must_use]
+    pub fn is_durable(&self, hash: ChainHash) -> bool {
+        self.files.is_durable(hash)
+    }
+
+    /// Verifies the trail through the shipped code, after repairing the disk. Returns the first
+    /// finding.
+    #[must_use]
+    pub fn verify(&self, committed: &CommittedHeads) -> Option<String> {
+        self.files.set_faults(|faults| *faults = DiskFaults::default());
+        match Verification::new(committed).run(&self.files, Path::new(DIRECTORY)) {
+            Ok(result) => result.findings.first().map(ToString::to_string),
+            Err(error) => Some(error.to_string()),
+        }
     }
 
     /// Reads the whole trail through the shipped reader, after repairing the disk. Calls `line` for

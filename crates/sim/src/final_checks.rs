@@ -114,7 +114,7 @@ pub async fn replicas_agree(sim: &Simulation) {
 }
 
 fn compare_rows(sim: &Simulation) {
-    const TABLES: [Table; 11] = [
+    const TABLES: [Table; 14] = [
         Table::Keys,
         Table::Tokens,
         Table::Aliases,
@@ -126,6 +126,9 @@ fn compare_rows(sim: &Simulation) {
         Table::AccessKeys,
         Table::Entities,
         Table::Grants,
+        Table::AuditChains,
+        Table::RecentUsage,
+        Table::UsageHistory,
     ];
     let rows = |index: usize, table: Table| {
         let mut rows = Vec::new();

@@ -3,6 +3,7 @@
 
 pub mod acknowledged;
 mod audit;
+mod audit_heads;
 pub mod ciphertexts;
 mod deleted_replicas;
 mod deletion_dates;
@@ -62,6 +63,7 @@ struct NodeInvariants {
     no_resurrection: NoResurrection,
     purged_material: PurgedMaterial,
     one_vote: OneVote,
+    audit_heads: audit_heads::AuditHeads,
     quotas: invalid_input::RequestedQuotas,
 }
 
@@ -83,6 +85,7 @@ impl Invariants {
         index: usize,
         model: &mut ReferenceModel,
     ) -> Vec<u8> {
+        self.rules.lock().audit_heads.check_final(cluster, model);
         let mut records = Vec::new();
         self.trails().check_final(
             |index| cluster.audit_disk(index),
@@ -118,6 +121,7 @@ impl Invariants {
         rules.no_resurrection.check(cluster, model);
         rules.purged_material.collect_tokens(cluster, model);
         rules.one_vote.check(cluster, model);
+        rules.audit_heads.check(cluster, model);
         roots::check(cluster, model);
         let mut meters = self.meters();
         meters.observe(cluster);

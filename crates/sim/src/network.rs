@@ -1,7 +1,7 @@
 //! The network between simulated nodes. It delays, loses and duplicates messages, and cuts links in
 //! one or both directions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,6 +56,8 @@ struct LinkState {
     blocked_connections: BTreeSet<(NodeId, NodeId)>,
     /// Appends of the first node do not reach the second. Other messages do.
     blocked_appends: BTreeSet<(NodeId, NodeId)>,
+    /// Responses of the first node to the second take this much longer.
+    response_delays: BTreeMap<(NodeId, NodeId), Duration>,
     endpoints: Vec<Endpoint>,
     delivered: u64,
 }
@@ -76,6 +78,7 @@ impl SimNetwork {
             cut: BTreeSet::new(),
             blocked_connections: BTreeSet::new(),
             blocked_appends: BTreeSet::new(),
+            response_delays: BTreeMap::new(),
             endpoints: Vec::new(),
             delivered: 0,
         };
@@ -102,12 +105,18 @@ impl SimNetwork {
         self.links.lock().blocked_appends.insert((from, to));
     }
 
+    /// Delays the responses from one node to another, but no requests.
+    pub fn delay_responses(&self, from: NodeId, to: NodeId, delay: Duration) {
+        self.links.lock().response_delays.insert((from, to), delay);
+    }
+
     /// Restores all links.
     pub fn heal(&self) {
         let links = &mut *self.links.lock();
         links.cut.clear();
         links.blocked_connections.clear();
         links.blocked_appends.clear();
+        links.response_delays.clear();
     }
 
     /// Returns the number of delivered messages.
@@ -210,7 +219,9 @@ impl SimNetwork {
     ) {
         let delay = Self::draw_delay(&mut self.links.lock(), from, to);
         if let Some(delay) = delay {
-            self.world.after(delay, move || drop(responder.send(response)));
+            let extra =
+                self.links.lock().response_delays.get(&(from, to)).copied().unwrap_or_default();
+            self.world.after(delay + extra, move || drop(responder.send(response)));
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod disks;
 mod elections;
+mod leases;
 mod members;
 mod quotas;
 
@@ -53,11 +54,18 @@ pub enum Scene {
     SlowDisk,
     /// A node must release a part of a quota, but does not receive the request.
     UnreachableHolder,
+    /// Grants reach a follower late, and then the follower is isolated.
+    LateGrant,
+    /// A restarted follower asks a new leader for a lease, just before that leader applies the last
+    /// acknowledged change.
+    EarlyRequest,
+    /// The leader reaches only a learner, which keeps asking it for leases.
+    MinorityLearner,
 }
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 12] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -67,6 +75,9 @@ impl Scene {
         Self::StaleDisk,
         Self::SlowDisk,
         Self::UnreachableHolder,
+        Self::LateGrant,
+        Self::EarlyRequest,
+        Self::MinorityLearner,
     ];
 
     /// Returns the name of the scene, as `keyward-sim --scene` takes it.
@@ -82,6 +93,9 @@ impl Scene {
             Self::StaleDisk => "stale-disk",
             Self::SlowDisk => "slow-disk",
             Self::UnreachableHolder => "unreachable-holder",
+            Self::LateGrant => "late-grant",
+            Self::EarlyRequest => "early-request",
+            Self::MinorityLearner => "minority-learner",
         }
     }
 
@@ -96,7 +110,7 @@ impl Scene {
     pub(crate) fn plan(self, seed: u64) -> Plan {
         let machines = match self {
             Self::EarlyFence => 5,
-            Self::HalfRemoved | Self::UncommittedRemoval => 4,
+            Self::HalfRemoved | Self::UncommittedRemoval | Self::MinorityLearner => 4,
             _ => 3,
         };
         let plan = Plan::calm(seed, machines);
@@ -125,6 +139,9 @@ impl Scene {
             (Self::HalfRemoved, _) => context.a_removal_half_done().await,
             (Self::UncommittedRemoval, _) => context.an_uncommitted_removal().await,
             (Self::StaleDisk, _) => context.a_stale_disk_that_waits().await,
+            (Self::LateGrant, _) => context.a_late_grant().await,
+            (Self::EarlyRequest, _) => context.an_early_request().await,
+            (Self::MinorityLearner, _) => context.a_learner_with_the_old_leader().await,
             (Self::SlowDisk, _) => context.a_slow_disk().await,
             (Self::UnreachableHolder, Some(quota_callers)) => {
                 context.an_unreachable_holder(quota_callers).await

@@ -17,6 +17,7 @@ use crate::access::{
     NewSession,
 };
 use crate::access_key::AccessKeyUpdate;
+use crate::audit_chain::AuditCommit;
 use crate::import::ImportOptions;
 use crate::multi_region::{
     Cursor, Epoch, HistoryId, InitialProperties, KeyUpdate, OfferId, PeerRegion, RegionKey,
@@ -27,6 +28,7 @@ use crate::rows::{
     OutsideAuthority, PrincipalKinds, Purpose, Rotation, RotationKind, Timers,
 };
 use crate::state::State;
+use crate::usage::UsageBatch;
 
 /// Identifies a command. A retry has the same id, and gets the outcome of the first attempt.
 pub type CommandId = [u8; 16];
@@ -570,6 +572,27 @@ pub enum Command {
         reason: String,
         /// The session of the break-glass role.
         session: NewSession,
+    },
+    /// Adds a head to a node's audit chain. Calls do not read it, so it is not fenced.
+    CommitAuditHead(AuditCommit),
+    /// Adds the calls that a node has counted to the totals of usage.
+    RecordUsage(UsageBatch),
+    /// Creates an AWS managed key with its alias and yearly rotation, unless the alias exists.
+    CreateManagedKey {
+        /// The key's id.
+        key: KeyId,
+        /// The account that owns the key.
+        account: AccountId,
+        /// A reserved alias.
+        alias: AliasName,
+        /// The description.
+        description: String,
+        /// The key policy.
+        policy: Arc<BoundPolicy>,
+        /// The id of the first material.
+        material: KeyMaterialId,
+        /// The sealed material.
+        token: SealedToken,
     },
 }
 

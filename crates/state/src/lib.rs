@@ -8,6 +8,7 @@
 mod access;
 mod access_key;
 mod apply;
+mod audit_chain;
 pub mod codec;
 mod command;
 mod import;
@@ -19,6 +20,7 @@ mod replica_deletion;
 mod rows;
 mod state;
 mod store;
+mod usage;
 
 pub use access::{
     Approval, ApprovalRule, ApprovalStatus, BREAK_GLASS_ROLE, BUILT_IN_PREFIX, BoundPolicy,
@@ -28,6 +30,7 @@ pub use access::{
 };
 pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use apply::{RestorePlan, apply, restore};
+pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
 pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
 pub use keyward_hsm::SealedToken;
@@ -49,3 +52,4 @@ pub use state::{FeedEntry, ListedPrincipal, Page, State};
 pub use store::{
     Batch, Change, Checkpoint, Install, RowVisitor, SnapshotReader, Store, StoreSnapshot, Table,
 };
+pub use usage::UsageBatch;

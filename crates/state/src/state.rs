@@ -23,6 +23,7 @@ use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 use crate::access::{
     Approval, ApprovalRule, BoundPolicy, BreakGlass, Entities, Grants, HomeId, Sessions,
 };
+use crate::audit_chain::AuditChain;
 use crate::command::{CommandId, Outcome};
 use crate::key_map::{KeyIdHashBuilder, KeyMap, empty_key_map};
 use crate::multi_region::{
@@ -34,6 +35,7 @@ use crate::rows::{
     Invitation, InvitationId, Key, KeyUse, NodeCertificate, OutsideAuthority, Principal,
     RegionFacts, Root, Tombstone,
 };
+use crate::usage::RecentUsage;
 
 pub(crate) use checks::{MATERIALS_MAX, REGIONS_PER_KEY_MAX, bounded_time};
 pub use feed::FeedEntry;
@@ -112,6 +114,8 @@ pub struct State {
     pub approvals: Arc<BTreeMap<String, Arc<Approval>>>,
     /// The break-glass identity of each account that has one.
     pub break_glass: Arc<BTreeMap<AccountId, BreakGlass>>,
+    /// The audit chains of members and former members.
+    pub audit_chains: Arc<BTreeMap<NodeId, Arc<AuditChain>>>,
     pub(crate) principals: RedBlackTreeMapSync<PrincipalArn, Arc<Principal>>,
     /// Access keys by id, including those of other Regions and tombstones.
     pub(crate) access_keys: RedBlackTreeMapSync<String, Arc<AccessKey>>,
@@ -154,6 +158,7 @@ pub struct State {
     /// Since when uses of keys are recorded. `None` in a Region that an earlier version
     /// initialized, until the first use is recorded.
     pub key_uses_since: Option<Timestamp>,
+    pub(crate) usage: RecentUsage,
     /// The key pair that other Regions seal material to. `None` until it is needed.
     pub region_key: Option<Arc<RegionKey>>,
     /// The secret that proves this Region's own deletions ([`crate::ReplicaDeletion`]). `None`
@@ -192,6 +197,7 @@ impl Default for State {
             approval_rule: None,
             approvals: Arc::default(),
             break_glass: Arc::default(),
+            audit_chains: Arc::default(),
             principals: RedBlackTreeMapSync::new_sync(),
             access_keys: RedBlackTreeMapSync::new_sync(),
             foreign: RedBlackTreeMapSync::new_sync(),
@@ -215,6 +221,7 @@ impl Default for State {
             quota_use: RedBlackTreeMapSync::new_sync(),
             key_uses: HashTrieMapSync::new_with_hasher_and_ptr_kind(KeyIdHashBuilder),
             key_uses_since: None,
+            usage: RecentUsage::default(),
             region_key: None,
             deletion_secret: None,
             peer_regions: Arc::default(),
@@ -253,6 +260,12 @@ impl State {
     /// Returns the names of a key's aliases.
     pub fn alias_names(&self, key: KeyId) -> impl Iterator<Item = &AliasName> {
         self.key_aliases.get(&key).into_iter().flatten()
+    }
+
+    /// Returns whether a key is an AWS managed key. Only such a key has a reserved alias.
+    #[must_use]
+    pub fn is_aws_managed(&self, key: &Key) -> bool {
+        self.alias_names(key.id).any(AliasName::is_reserved)
     }
 
     /// Returns this Region's principal with that ARN.

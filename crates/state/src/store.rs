@@ -56,6 +56,12 @@ pub enum Table {
     Approvals,
     /// State: the break-glass identity of each account.
     BreakGlass,
+    /// State: the committed heads of each node's audit chain.
+    AuditChains,
+    /// State: totals of calls in the last hours.
+    RecentUsage,
+    /// State: older totals of calls, and lifetimes of keys. They are never loaded into memory.
+    UsageHistory,
     /// Log: entries by index.
     Log,
     /// Log: vote, committed index, purged index.
@@ -64,7 +70,7 @@ pub enum Table {
 
 impl Table {
     /// The tables of the state store.
-    pub const STATE: [Self; 24] = [
+    pub const STATE: [Self; 27] = [
         Self::Meta,
         Self::Keys,
         Self::Tokens,
@@ -89,6 +95,9 @@ impl Table {
         Self::Grants,
         Self::Approvals,
         Self::BreakGlass,
+        Self::AuditChains,
+        Self::RecentUsage,
+        Self::UsageHistory,
     ];
     /// The tables of the log store.
     pub const LOG: [Self; 2] = [Self::Log, Self::LogMeta];
@@ -121,6 +130,9 @@ impl Table {
             Self::Grants => "grants",
             Self::Approvals => "approvals",
             Self::BreakGlass => "break_glass",
+            Self::AuditChains => "audit_chains",
+            Self::RecentUsage => "recent_usage",
+            Self::UsageHistory => "usage_history",
             Self::Log => "log",
             Self::LogMeta => "log_meta",
         }

@@ -148,15 +148,20 @@ class Caller(Kms):
     def service(self, name=None):
         return self.principal(f"arn:aws:iam::000000000000:service/{name or new_name() + '.example'}", "service")
 
-    def signature_for(self, service, **offset):
-        """Signs a request to a service. Returns the parameters of CreateForwardAccessSession."""
+    def signature_for(self, service, expires=None, **offset):
+        """Signs a request to a service. Returns the parameters of CreateForwardAccessSession.
+
+        With `expires`, the request is a presigned URL that is valid for so many seconds.
+        """
         key = self.credentials
         signer = SigV4Auth(Credentials(key["AccessKeyId"], key["SecretAccessKey"]), service, REGION)
-        request = AWSRequest("GET", f"https://{service}/")
+        request = AWSRequest("GET", f"https://{service}/" + (f"?X-Amz-Expires={expires}" if expires else ""))
         request.context["timestamp"] = f"{self._regions.time_in(**offset):%Y%m%dT%H%M%SZ}"
-        text = signer.string_to_sign(request, signer.canonical_request(request))
+        canonical = signer.canonical_request(request)
+        text = signer.string_to_sign(request, canonical)
         return dict({name: key[name] for name in key.keys() & {"AccessKeyId", "SessionToken"}},
-                    StringToSign=text, Signature=signer.signature(text, request))
+                    StringToSign=text, Signature=signer.signature(text, request),
+                    **(dict(CanonicalRequest=canonical) if expires else {}))
 
     def through(self, service, scope=None):
         """Returns the client with which a service calls for this principal."""

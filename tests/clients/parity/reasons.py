@@ -39,7 +39,6 @@ IMPOSSIBLE_VALUES = [
     ("ConnectionErrorCodeType", model.ENUMS["ConnectionErrorCodeType"], NO_STORES),
     ("ConnectionStateType", model.ENUMS["ConnectionStateType"], NO_STORES),
     ("KeyState", ["Unavailable"], NO_STORES),
-    ("KeyManagerType", ["AWS"], "Keyward has no AWS managed keys."),
 ]
 
 

@@ -6,3 +6,4 @@ mod common;
 mod read;
 mod recovery;
 mod trail;
+mod verify;

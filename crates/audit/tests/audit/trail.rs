@@ -317,7 +317,7 @@ fn a_trail_that_cannot_be_written_does_not_open() {
 }
 
 #[test]
-fn old_segments_are_removed_after_the_removal_is_recorded() {
+fn old_segments_are_removed_after_the_removal_is_committed() {
     let (disk, files) = faulty();
     let dir = Path::new(DIR);
     runtime().block_on(async {
@@ -326,6 +326,9 @@ fn old_segments_are_removed_after_the_removal_is_recorded() {
         for n in 0..100 {
             append(&trail, &n.to_string()).unwrap().await.unwrap();
         }
+        wait_until("a planned removal", || trail.checkpoint().keep_from > 0).await;
+        assert!(disk.content(&segment_path(dir, 1)).is_some());
+        trail.allow_removal(trail.checkpoint().keep_from);
         wait_until("a removal", || disk.content(&segment_path(dir, 1)).is_none()).await;
         trail.close().await.unwrap();
     });

@@ -17,8 +17,9 @@ pub enum ServiceCommand {
     #[command(after_help = r#"Example:
   keyward service register backup.example
 
-A key policy names it as {"Service": "backup.example"}. `keyward access-key` and `keyward principal disable` take its
-ARN. Under the two-person rule, this command needs two approvals: repeat it after each."#)]
+A key policy names it as {"Service": "backup.example"}. `keyward access-key` and `keyward principal disable` take its ARN.
+
+Under the two-person rule, this command needs two approvals: repeat it after each."#)]
     Register {
         /// DNS name of the service
         #[arg(value_name = "NAME", value_parser = parse_service)]
@@ -42,10 +43,15 @@ impl ServiceCommand {
             let row = |principal: &v1::Principal| {
                 let name = principal.arn.strip_prefix(SERVICE_ARN_PREFIX)?;
                 let state = if principal.disabled { "disabled" } else { "enabled" };
-                Some(vec![json!(name), json!(principal.arn), json!(state)])
+                Some(vec![
+                    json!(name),
+                    json!(principal.arn),
+                    json!(state),
+                    json!(principal.home_region),
+                ])
             };
             let rows: Vec<_> = known.iter().filter_map(row).collect();
-            print_list(format, "Services", &["Name", "Arn", "State"], &rows);
+            print_list(format, "Services", &["Name", "Arn", "State", "HomeRegion"], &rows);
             return Ok(());
         };
         check_secret_output()?;

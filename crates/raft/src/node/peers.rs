@@ -264,6 +264,11 @@ impl<E: Env> Node<E> {
                 PeerResponse::Ok
             }
             PeerRequest::Propose { envelope, timeout_ms } => {
+                if let keyward_state::Command::CommitAuditHead(commit) = &envelope.command
+                    && commit.node != from
+                {
+                    return PeerResponse::Failed("a node commits only its own audit head".into());
+                }
                 let timeout = Duration::from_millis(timeout_ms);
                 PeerResponse::Proposed(self.propose_here(*envelope, timeout).await)
             }

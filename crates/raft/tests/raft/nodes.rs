@@ -11,7 +11,7 @@ use keyward_model::{DomainKeyId, KeyId, Timestamp};
 use keyward_raft::{
     BasicNode, BoxFuture, Node, NodeConfig, SnapshotConfig, Transport, TransportError,
 };
-use keyward_state::{Command, Envelope, Initialization, MemStore, Purpose, Timers};
+use keyward_state::{AuditCommit, Command, Envelope, Initialization, MemStore, Purpose, Timers};
 use parking_lot::Mutex;
 
 /// Heartbeats are shorter than this. Appends with a command are longer.
@@ -219,4 +219,20 @@ async fn node_that_is_removed_while_it_runs_finds_out() {
     let reason = removed.fatal_error().expect("a reason");
     assert!(reason.contains("node 2 was removed from this Region"), "{reason}");
     assert_eq!(leader.fatal_error(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_commits_only_its_own_audit_head() {
+    let network = Arc::new(TestNetwork::default());
+    let (leader, _) = two_nodes(&network, SnapshotConfig::default()).await;
+    leader.add_learner(2, "127.0.0.1:2", TIMEOUT).await.expect("added");
+    leader.promote(2, TIMEOUT).await.expect("promoted");
+    let follower = network.nodes.lock()[&2].clone();
+    let head_of = |node| Envelope {
+        command: Command::CommitAuditHead(AuditCommit { node, ..AuditCommit::default() }),
+        ..envelope(node)
+    };
+    drop(follower.propose(head_of(2), TIMEOUT).await.expect("acknowledged"));
+    follower.propose(head_of(1), Duration::from_millis(300)).await.expect_err("rejected");
+    assert!(leader.state().outcome(&envelope(1).id).is_none());
 }

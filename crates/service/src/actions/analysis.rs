@@ -68,7 +68,7 @@ impl<E: Env> Kms<E> {
 }
 
 /// The condition keys that a simulation sets.
-struct Assumptions<'a>(Vec<(ConditionKey, &'a str)>);
+pub(super) struct Assumptions<'a>(pub(super) Vec<(ConditionKey, &'a str)>);
 
 impl Context for Assumptions<'_> {
     fn values(&self, wanted: &ConditionKey, visit: &mut dyn FnMut(Value<'_>)) {
@@ -439,6 +439,7 @@ impl Analysis {
             && identity.home == self.state.region_id()
             && self.state.is_break_glass_role(&identity.principal.arn)
             && account == check.account
+            && !check.key.is_some_and(|key| self.state.is_aws_managed(key))
             && matches!(check.action, "kms:GetKeyPolicy" | "kms:PutKeyPolicy")
         {
             let text = "Open break-glass can read and replace every key policy.".to_owned();
@@ -527,6 +528,9 @@ impl Analysis {
     }
 
     fn lint_key(&self, key: &Key, people: &[Requester<'_>]) -> Vec<Json> {
+        if self.state.is_aws_managed(key) {
+            return Vec::new();
+        }
         let arn = &key_arn(&self.region, key.account, key.id);
         let can = |one: &Requester<'_>, action| {
             could(&one.key_check(action, key, arn, GrantUse::Context(&NO_CONTEXT)).request())

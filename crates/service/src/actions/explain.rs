@@ -43,7 +43,9 @@ impl<E: Env> Kms<E> {
         let mut searches: FuturesUnordered<_> =
             self.node.members().into_iter().map(search).collect();
         let viewer = Some(ctx.account).filter(|_| !ctx.requester.identity.is_operator());
-        let mut message = format!("this Region has no record of request {id} that you may read");
+        let mut message = format!(
+            "this Region has no record of request {id} that you may read (each Region has its own records)"
+        );
         while let Some(found) = searches.next().await {
             match found.map(|line| explanation(&serde_json::from_str(&line?).ok()?, viewer)) {
                 Ok(Some(explanation)) => return Ok(explanation),
@@ -93,15 +95,26 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
     let (caller, data) = (record["userIdentity"]["arn"].as_str(), &record["additionalEventData"]);
     let keys = record["resources"].as_array()?.iter().map(|resource| &resource["ARN"]);
     let resources = keys.chain([&record["requestParameters"]["roleArn"]]).filter_map(Json::as_str);
-    let (resources, hidden): (Vec<&str>, _) = resources.partition(|arn| sees(account_in(arn)));
+    let (mut resources, hidden): (Vec<&str>, _) = resources.partition(|arn| sees(account_in(arn)));
     let denial = &data["denial"];
     let sees_caller = sees(caller.and_then(account_in));
     let sees_resource = match denial["resourceAccount"].as_str() {
         Some(account) => sees(account.parse().ok()),
+        None if let Some(account) = record["requestParameters"]["resourceAccount"].as_str() => {
+            sees(account.parse().ok())
+        }
         None => hidden.is_empty() && (sees_caller || !resources.is_empty()),
     };
     if !sees_caller && !sees_resource && resources.is_empty() {
         return None;
+    }
+    let mut operation = &record["eventName"];
+    if operation == "AuthorizeRequest"
+        && let Some(parameters) = record["requestParameters"].as_object()
+    {
+        operation = parameters.get("actionName").unwrap_or(operation);
+        let named = parameters.iter().filter(|(name, _)| name.starts_with("resources."));
+        resources.extend(named.filter_map(|(_, arn)| arn.as_str()));
     }
     let (outcome, message) = (record["errorCode"].as_str(), record["errorMessage"].as_str());
     let mut findings = Vec::new();
@@ -118,7 +131,9 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
         findings.extend(message.map(str::to_owned));
     }
     let is_of_resource = |label: &str| {
-        ["key policy", "grant ", "trust policy"].iter().any(|start| label.starts_with(start))
+        ["key policy", "grant ", "trust policy", "resource policy"]
+            .iter()
+            .any(|start| label.starts_with(start))
     };
     let labels: Vec<_> = texts(&data["allowedBy"])
         .filter(|label| if is_of_resource(label) { sees_resource } else { sees_caller })
@@ -128,11 +143,14 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
         findings.push("The call needs no policy.".to_owned());
         remedy = "To prevent such calls, disable the principal.";
     }
+    if let Some(service) = record["userIdentity"]["invokedBy"].as_str() {
+        findings.push(format!("The service {service} made this call for the principal."));
+    }
     Some(json!({
         "RequestId": record["requestID"],
         "Time": record["eventTime"],
         "Principal": caller,
-        "Operation": record["eventName"],
+        "Operation": operation,
         "Resources": resources,
         "Outcome": outcome.map_or("Success", |code| if code == "AccessDenied" { "AccessDeniedException" } else { code }),
         "Message": message,

@@ -6,26 +6,19 @@ use std::sync::Arc;
 use keyward_api::actions::Handler;
 use keyward_env::Env;
 use keyward_model::limits::SESSION_POLICY_CHARS_MAX;
-use keyward_model::{EntityKind, ErrorCode, KmsError, Timestamp};
+use keyward_model::{EntityKind, KmsError, Timestamp};
 use keyward_policy::{PolicyKind, eq_ignore_case};
 use keyward_state::{BUILT_IN_PREFIX, Command, Document, Entity, NewSession, Session, SessionKind};
 use serde_json::{Value as Json, json};
-use time::PlainDateTime;
-use time::macros::format_description;
 
 use super::{ActionContext, date};
-use crate::access_keys::{SigningKey, new_session_token, sha256};
-use crate::authenticate::{Identity, authenticate};
+use crate::access_keys::{new_session_token, sha256};
+use crate::authenticate::Identity;
 use crate::kms::Kms;
-use crate::resolve::account_in;
 
 pub(super) const HOUR_SECONDS: u32 = 3600;
-/// How long the sessions of services last.
-const SERVICE_SESSION_SECONDS: u32 = 15 * 60;
 /// Maximum number of managed session policies (AWS: 10).
 const SESSION_POLICIES_MAX: usize = 10;
-/// The most by which the date of a signed request can differ from the Region's time.
-const CLOCK_SKEW_SECONDS_MAX: u64 = 5 * 60;
 
 impl<'a> ActionContext<'a> {
     pub(super) fn caller_identity(&self) -> Json {
@@ -47,7 +40,7 @@ impl<'a> ActionContext<'a> {
     }
 
     /// Returns a session with the permissions of `of`, without policies and tags.
-    fn session(&self, kind: SessionKind, of: &Identity<'_>, seconds: u32) -> Session {
+    pub(super) fn session(&self, kind: SessionKind, of: &Identity<'_>, seconds: u32) -> Session {
         let now = self.requester.now;
         Session {
             kind,
@@ -141,27 +134,6 @@ impl<'a> ActionContext<'a> {
     }
 }
 
-/// Returns the credential scope in a string to sign, if it is for this service and its date is recent.
-fn scope_for<'a>(string_to_sign: &'a str, service: &str, now: Timestamp) -> Option<&'a str> {
-    let ["AWS4-HMAC-SHA256", date, scope, _] = string_to_sign.split('\n').collect::<Vec<_>>()[..]
-    else {
-        return None;
-    };
-    let [day, _, name, "aws4_request"] = scope.split('/').collect::<Vec<_>>()[..] else {
-        return None;
-    };
-    let signed = PlainDateTime::parse(
-        date,
-        format_description!("[year][month][day]T[hour][minute][second]Z"),
-    )
-    .ok()?;
-    let is_recent =
-        signed.assume_utc().unix_timestamp().abs_diff(now.0 / 1000) <= CLOCK_SKEW_SECONDS_MAX;
-    // A request to Keyward itself was not meant for any service.
-    let is_for_service = name == service && !matches!(name, "kms" | "iam" | "sts");
-    (is_recent && is_for_service && date.get(..8) == Some(day)).then_some(scope)
-}
-
 impl<E: Env> Kms<E> {
     /// Stores a session with `command`, and returns a response with its credentials.
     pub(super) async fn issue_session(
@@ -253,91 +225,5 @@ impl<E: Env> Kms<E> {
             Command::CreateSession,
         )
         .await
-    }
-
-    pub(super) async fn create_service_session(
-        &self,
-        ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
-        let (arn, account) = (ctx.request.get("SourceArn"), ctx.request.text("SourceAccount"));
-        if arn.and_then(account_in).is_some_and(|owner| owner.to_string() != account) {
-            return Err(KmsError::validation(
-                "SourceArn belongs to another account than SourceAccount.",
-            ));
-        }
-        let kind = SessionKind::Service {
-            source_arn: arn.map(str::to_owned),
-            source_account: account.to_owned(),
-        };
-        self.issue_session(
-            ctx,
-            ctx.session(kind, &ctx.requester.identity, SERVICE_SESSION_SECONDS),
-            Command::CreateSession,
-        )
-        .await
-    }
-
-    /// Gives a service the permissions of a principal that has just signed a request to it.
-    pub(super) async fn create_forward_access_session(
-        &self,
-        ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
-        let (request, service) = (ctx.request, &ctx.requester.identity);
-        let name = service.service().unwrap_or_default();
-        let (signing_name, via) = match name.strip_suffix(".amazonaws.com") {
-            Some(short) if !short.contains('.') => {
-                (short, format!("{short}.{}.amazonaws.com", ctx.requester.region))
-            }
-            _ => (name, name.to_owned()),
-        };
-        let mismatch = |message| KmsError::new(ErrorCode::InvalidSignatureException, message);
-        let (id, string_to_sign) = (request.text("AccessKeyId"), request.text("StringToSign"));
-        let scope = scope_for(string_to_sign, signing_name, self.now()).ok_or_else(|| {
-            mismatch(format!(
-                "StringToSign must be scoped to '{signing_name}', and at most 5 minutes old."
-            ))
-        })?;
-        let key = self
-            .find_access_key(id, request.get("SessionToken").map(str::as_bytes))
-            .await?
-            .ok_or_else(|| {
-            KmsError::new(
-                ErrorCode::UnrecognizedClientException,
-                "AccessKeyId or SessionToken is invalid.",
-            )
-        })?;
-        let signature = hex::FromHex::from_hex(request.text("Signature"));
-        if !signature.is_ok_and(|signature| {
-            SigningKey::derive(&key.secret, scope).verify(string_to_sign.as_bytes(), &signature)
-        }) {
-            return Err(mismatch("Signature does not match StringToSign.".to_owned()));
-        }
-        drop(key.secret);
-        let signer = authenticate(ctx.state, &key.caller, self.now())?;
-        let kind =
-            SessionKind::Forwarded { service: service.reference(), via, access_key: id.to_owned() };
-        let new = ctx.session(kind, &signer, SERVICE_SESSION_SECONDS);
-        let session = match signer.session() {
-            None if signer.service().is_none() => new,
-            Some(parent)
-                if matches!(
-                    parent.kind,
-                    SessionKind::User | SessionKind::Role | SessionKind::BreakGlass
-                ) =>
-            {
-                Session {
-                    kind: new.kind,
-                    expires: new.expires.min(parent.expires),
-                    ..parent.clone()
-                }
-            }
-            // Otherwise a service could renew its session forever.
-            _ => {
-                return Err(KmsError::access_denied(
-                    "a request that a service has signed cannot be forwarded",
-                ));
-            }
-        };
-        self.issue_session(ctx, session, Command::CreateSession).await
     }
 }

@@ -14,6 +14,7 @@ use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KeyArn, KmsError, Timestamp};
 use keyward_raft::BoxFuture;
 use keyward_state::KeyUse;
+use keyward_usage::OwnedKey;
 use tower::Layer;
 
 use super::parameters::{arn_of, with_parameters};
@@ -111,10 +112,10 @@ impl<E: Env> PendingRecord<E> {
             return Completion::Recorded(result);
         }
         let Some(trail) = &self.kms.audit.trail else {
-            self.record_key_uses(&result, None);
+            self.record(result.as_ref(), |record| self.count(record, result.as_ref(), None));
             return Completion::Recorded(result);
         };
-        match self.append(trail, &result) {
+        match self.append(trail, result.as_ref()) {
             Ok(ticket) if ticket.is_done() => Completion::Recorded(result),
             first => Completion::Recording(Box::pin(self.finish_recording(first, result))),
         }
@@ -123,31 +124,37 @@ impl<E: Env> PendingRecord<E> {
     fn append(
         &self,
         trail: &Trail,
-        result: &Result<Response, KmsError>,
+        result: Result<&Response, &KmsError>,
     ) -> Result<AppendFuture, AuditError> {
-        let appended = self.record(result.as_ref(), |record| trail.append(record));
+        let appended = self.record(result, |record| {
+            trail
+                .append(record)
+                .inspect(|appended| self.count(record, result, Some(trail.event_id(appended))))
+        });
         // If the ring buffer is full, the record waits for room. The caller may disconnect
         // meanwhile.
         self.recorded.store(appended.is_ok(), Ordering::Relaxed);
-        if let Ok(record) = &appended {
-            self.record_key_uses(result, Some(trail.event_id(record)));
-        }
         appended
     }
 
-    /// Remembers the keys that a successful call has used.
-    fn record_key_uses(&self, result: &Result<Response, KmsError>, event_id: Option<[u8; 16]>) {
-        let Ok(response) = result else { return };
-        let used = KeyUse {
-            at: self.kms.node.region_now(),
-            operation: self.request.operation(),
-            request_id: self.trace.request_id,
-            event_id,
-        };
-        for arn in response.used_keys().into_iter().flatten() {
-            if let Some(Ok(key)) = arn.rsplit('/').next().map(str::parse) {
-                self.kms.key_uses.record(key, used);
-            }
+    /// Counts a recorded call for usage reports, and remembers the last use of its keys.
+    fn count(
+        &self,
+        record: &Record<'_>,
+        result: Result<&Response, &KmsError>,
+        event_id: Option<[u8; 16]>,
+    ) {
+        let keys = [0, 1].map(|index| owned_key(record.key_arns.get(index)?));
+        let at = self.kms.node.region_now();
+        self.kms.count_call(&self.caller, &self.request, keys, result, at);
+        if result.is_ok_and(|response| response.used_keys()[0].is_some()) {
+            let used = KeyUse {
+                at,
+                operation: self.request.operation(),
+                request_id: self.trace.request_id,
+                event_id,
+            };
+            keys.into_iter().flatten().for_each(|(key, _)| self.kms.key_uses.record(key, used));
         }
     }
 
@@ -160,13 +167,21 @@ impl<E: Env> PendingRecord<E> {
         let changes = self.request.operation().plane() == Plane::Manage;
         let changed = changes && may_have_changed(result.as_ref().err());
         let env = self.kms.node.env();
-        let put = trail.finish_append(env, first, |trail| self.append(trail, &result)).await;
+        let put =
+            trail.finish_append(env, first, |trail| self.append(trail, result.as_ref())).await;
         self.recorded.store(true, Ordering::Relaxed);
         match put {
             Ok(()) => result,
             Err(error) => Err(audit_failed(&error, changed)),
         }
     }
+}
+
+/// Returns the key and the account in a key's ARN.
+fn owned_key(arn: &str) -> Option<OwnedKey> {
+    let (rest, key) = arn.rsplit_once('/')?;
+    let (_, account) = rest.strip_suffix(":key")?.rsplit_once(':')?;
+    Some((key.parse().ok()?, account.parse().ok()?))
 }
 
 /// A completed call, on its way into the audit trail.
@@ -185,8 +200,7 @@ impl<E: Env> Drop for PendingRecord<E> {
         let Some(trail) = &self.kms.audit.trail else { return };
         let disconnected =
             KmsError::unknown_outcome("the caller disconnected before the response was sent");
-        let put = self.record(Err(&disconnected), |record| trail.append(record).map(drop));
-        if let Err(error) = put {
+        if let Err(error) = self.append(trail, Err(&disconnected)) {
             tracing::error!(%error, "failed to record a call whose caller disconnected");
         }
     }

@@ -111,6 +111,7 @@ impl CallContext<'_> {
         let permitted = PermittedKey { key: Arc::clone(key), arn: self.resolver().arn(key) };
         if self.requester.identity.is_break_glass()
             && key.account == self.requester.account()
+            && !self.state.is_aws_managed(key)
             && matches!(self.operation, Operation::GetKeyPolicy | Operation::PutKeyPolicy)
         {
             decisions.record_allowed([Some(&"break-glass".into()), None]);

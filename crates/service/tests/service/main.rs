@@ -4,6 +4,7 @@
 
 mod access_keys;
 mod allocations;
+mod audit_heads;
 mod authorization;
 mod common;
 mod linked_regions;

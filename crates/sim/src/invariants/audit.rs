@@ -4,7 +4,8 @@
 //! record is on disk, unless power was lost within 100 ms after the response. The trails have no
 //! damage that a power cut does not explain.
 //!
-//! Checksums and sequence numbers reveal changed and missing records. There is no hash chain yet.
+//! Checksums and sequence numbers reveal changed and missing records. `audit_heads.rs` checks the
+//! hash chain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -141,7 +141,7 @@ impl SceneContext {
         Some(())
     }
 
-    fn last_log(&self, machine: usize) -> Option<u64> {
+    pub(super) fn last_log(&self, machine: usize) -> Option<u64> {
         Some(self.sim.cluster.running(machine)?.kms.node().status().last_log)
     }
 

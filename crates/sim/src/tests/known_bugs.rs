@@ -13,6 +13,8 @@ const THREADS: usize = 2;
 /// A change of the code can move a bug to other seeds. To find them, set this environment variable to
 /// the number of further seeds to try. The test prints the seed of each bug.
 const EXTRA_SEEDS: &str = "KEYWARD_EXTRA_SEEDS";
+/// Set this environment variable to names of bugs, separated by commas, to look only for these.
+const ONLY: &str = "KEYWARD_ONLY_BUGS";
 /// The minimum number of bugs that must be found.
 const FOUND_MIN: usize = 20;
 
@@ -64,10 +66,7 @@ impl Case {
 
 /// The bugs that must be found. The seeds of a rare bug start shortly before one that finds it.
 const FOUND: &[Case] = &[
-    case(Bug::LeaseFromResponse, 242, 4, "STALE"),
     case(Bug::NoFenceInGrant, 4, 8, "STALE"),
-    case(Bug::GrantBesideFence, 1578, 4, "STALE"),
-    case(Bug::NoQuorumBound, 192, 8, "STALE"),
     case(Bug::LongSelfLease, 22, 8, "STALE"),
     case(Bug::PipelinedAppends, 6, 8, "STALE"),
     case(Bug::FenceNotAwaited, 0, 4, "STALE"),
@@ -94,6 +93,7 @@ const FOUND: &[Case] = &[
     case(Bug::StateNotPurged, 0, 6, "NOT PURGED"),
     case(Bug::RestartedBucketFull, 0, 8, "MORE THAN THE QUOTA"),
     case(Bug::AuditAfterResponse, 0, 4, "A RESPONSE WITHOUT ITS RECORD"),
+    case(Bug::UnsyncedAuditHead, 0, 4, "A COMMITTED AUDIT HEAD IS NOT ON DISK"),
     case(Bug::StreamMixesResponses, 4, 8, "WRONG PLAINTEXT"),
     case(Bug::UnreachableLeader, 4, 4, "A HEALTHY MAJORITY DOES NOT SERVE"),
     case(Bug::StopsLikeACrash, 0, 64, "A PLANNED STOP DISRUPTS SERVICE"),
@@ -104,6 +104,9 @@ const FOUND: &[Case] = &[
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (Grant)"),
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (Session)"),
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (AccessKey)"),
+    staged(Bug::LeaseFromResponse, Scene::LateGrant, 8, "STALE"),
+    staged(Bug::GrantBesideFence, Scene::EarlyRequest, 8, "STALE"),
+    staged(Bug::NoQuorumBound, Scene::MinorityLearner, 8, "STALE"),
     staged(Bug::NoPings, Scene::SlowDisk, 4, "A SLOW DISK STOPS THE LEADER"),
     staged(Bug::FenceBeforeVote, Scene::EarlyFence, 8, "STALE"),
     staged(Bug::WaitsForLostLeader, Scene::LostLeader, 4, "A CHANGE WAITS FOR A LOST LEADER"),
@@ -181,6 +184,9 @@ fn every_known_bug_is_found() {
     let mut wrong = String::new();
     for case in FOUND {
         let name = case.bug.name();
+        if std::env::var(ONLY).is_ok_and(|only| only.split(',').all(|wanted| wanted != name)) {
+            continue;
+        }
         select(Some(case.bug));
         let found = find(case);
         select(None);

@@ -21,13 +21,14 @@ const DENY_KEY_USE: &str = "KeywardDenyKeyUse";
 /// Returns the built-in policies.
 #[must_use]
 pub fn built_in_policies() -> &'static [Arc<Entity>] {
-    static POLICIES: LazyLock<[Arc<Entity>; 6]> = LazyLock::new(|| {
+    static POLICIES: LazyLock<[Arc<Entity>; 8]> = LazyLock::new(|| {
         let both = Access::KeyAdministratorOrUser;
         let auditor = [
             "keyward:ExplainRequest",
             "keyward:SimulateRequest",
             "keyward:WhoCan",
             "keyward:LintPolicies",
+            "keyward:GetUsage",
             "iam:Get*",
             "iam:List*",
         ];
@@ -37,6 +38,8 @@ pub fn built_in_policies() -> &'static [Arc<Entity>] {
             policy(DENY_KEY_USE, "Deny", &actions(&[Access::KeyUser])),
             policy("KeywardAccessAuditor", "Allow", &auditor),
             policy("IAMFullAccess", "Allow", &["iam:*"]),
+            policy("AmazonS3FullAccess", "Allow", &["s3:*"]),
+            policy("AmazonS3ReadOnlyAccess", "Allow", &["s3:Get*", "s3:List*"]),
             policy("AdministratorAccess", "Allow", &["*"]),
         ]
     });

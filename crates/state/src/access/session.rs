@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keyward_hsm::SealedToken;
+use keyward_model::limits::{SESSIONS_MAX, SESSIONS_PER_ACCOUNT_MAX, SESSIONS_PER_PRINCIPAL_MAX};
 use keyward_model::{PrincipalArn, Timestamp};
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
@@ -74,7 +75,7 @@ impl State {
 }
 
 impl Session {
-    /// Returns the principal whose limit the session counts against.
+    /// Returns the principal that asked for the session.
     pub(crate) fn creator(&self) -> &PrincipalRef {
         match &self.kind {
             SessionKind::Forwarded { service, .. } => service,
@@ -82,10 +83,17 @@ impl Session {
         }
     }
 
-    /// Returns the scopes that count the session: the Region, an account and a principal.
-    pub(crate) fn scopes(&self) -> [String; 3] {
-        let arn = &self.creator().arn;
-        [String::new(), arn.account().to_string(), arn.to_string()]
+    /// Returns the scopes that count the session, with their limits. The first is the Region.
+    pub(crate) fn scopes(&self) -> [(String, usize); 3] {
+        let (creator, account) = (&self.creator().arn, self.source.arn.account());
+        let (wide, narrow) = match self.kind {
+            // A service must not use up its callers' sessions, nor one account those of the service.
+            SessionKind::Forwarded { .. } => {
+                (("forwarded".to_owned(), SESSIONS_MAX / 2), format!("{creator} {account}"))
+            }
+            _ => ((account.to_string(), SESSIONS_PER_ACCOUNT_MAX), creator.to_string()),
+        };
+        [(String::new(), SESSIONS_MAX), wide, (narrow, SESSIONS_PER_PRINCIPAL_MAX)]
     }
 
     /// Returns the ARN of a role's session with this name.
@@ -173,7 +181,7 @@ impl Sessions {
             false => drop(self.expiries.remove_mut(&slot)),
         }
         let issuer = key.replication.as_ref().map_or(own, |replication| replication.home_id);
-        for scope in &session.scopes() {
+        for (scope, _) in &session.scopes() {
             match self.count(issuer, scope).saturating_add_signed(if is_added { 1 } else { -1 }) {
                 0 => drop(self.counts.remove_mut(&(issuer, scope.to_owned()))),
                 count => self.counts.insert_mut((issuer, scope.to_owned()), count),

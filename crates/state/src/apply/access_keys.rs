@@ -8,11 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_hsm::SealedToken;
-use keyward_model::limits::{
-    ACCESS_KEYS_PER_PRINCIPAL_MAX, SESSIONS_MAX, SESSIONS_PER_ACCOUNT_MAX,
-    SESSIONS_PER_PRINCIPAL_MAX,
-};
-use keyward_model::{ErrorCode, KmsError, PrincipalArn, Timestamp};
+use keyward_model::limits::ACCESS_KEYS_PER_PRINCIPAL_MAX;
+use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn, Timestamp};
 
 use super::principals::disable;
 use super::{DONE, Tx};
@@ -87,9 +84,8 @@ impl Tx<'_> {
             )));
         }
         self.remove_expired_sessions();
-        let limits = [SESSIONS_MAX, SESSIONS_PER_ACCOUNT_MAX, SESSIONS_PER_PRINCIPAL_MAX];
         let count = |scope: &str| self.state.sessions.count(self.state.region_id(), scope);
-        let is_full = session.scopes().iter().zip(limits).any(|(scope, max)| count(scope) >= max);
+        let is_full = session.scopes().iter().any(|(scope, max)| count(scope) >= *max);
         if is_full && session.kind != SessionKind::BreakGlass {
             return Err(KmsError::limit_exceeded(format!(
                 "{}, its account or this Region has too many sessions: reuse them",
@@ -118,9 +114,10 @@ impl Tx<'_> {
     /// against the limits any more.
     pub(super) fn remove_sessions_of(&mut self, home: HomeId, arn: &PrincipalArn) {
         let sessions = &self.state.sessions;
-        if [home, self.state.region_id()]
-            .iter()
-            .any(|issuer| sessions.count(*issuer, arn.as_str()) > 0)
+        if arn.kind() == EntityKind::Service
+            || [home, self.state.region_id()]
+                .iter()
+                .any(|issuer| sessions.count(*issuer, arn.as_str()) > 0)
         {
             let keys =
                 sessions.expiries.keys().filter_map(|(_, id)| self.state.access_keys.get(id));

@@ -7,7 +7,7 @@ use keyward_api::{Operation, check_state};
 use keyward_hsm::SealedToken;
 use keyward_model::limits::{
     ALIASES_PER_KEY_MAX, KEYS_PER_ACCOUNT_MAX, ON_DEMAND_ROTATIONS_MAX,
-    ROTATION_CONFLICT_WINDOW_MS, TAGS_PER_KEY_MAX,
+    ROTATION_CONFLICT_WINDOW_MS, ROTATION_PERIOD_DAYS_DEFAULT, TAGS_PER_KEY_MAX,
 };
 use keyward_model::{
     AccountId, AliasName, ErrorCode, KeyId, KeyMaterialId, KeyState, KeyType, KmsError, Timestamp,
@@ -109,6 +109,24 @@ impl Tx<'_> {
         }
         self.put_key(key);
         DONE
+    }
+
+    pub(super) fn create_managed_key(
+        &mut self,
+        id: KeyId,
+        account: AccountId,
+        alias: &AliasName,
+        (description, policy): (&str, &Arc<BoundPolicy>),
+        material: (KeyMaterialId, &SealedToken),
+    ) -> Outcome {
+        if self.state.alias(account, alias).is_some() {
+            return DONE;
+        }
+        let properties = (description, &BTreeMap::new(), &Some(Arc::clone(policy)));
+        self.create_key(id, account, properties, KeyType::default(), Some(material))?;
+        // Neither step can fail for a new key.
+        self.enable_rotation(id, ROTATION_PERIOD_DAYS_DEFAULT.unsigned_abs())?;
+        self.create_alias(account, alias, id)
     }
 
     pub(super) fn put_key_policy(&mut self, id: KeyId, policy: &Arc<BoundPolicy>) -> Outcome {

@@ -17,6 +17,7 @@ mod quotas;
 mod reconciliation;
 mod region;
 mod restore;
+mod usage;
 
 pub use restore::{RestorePlan, restore};
 
@@ -51,7 +52,7 @@ const OUTCOME_GAP_MAX_MS: i64 = 60_000;
 /// Changes the state and records each changed row.
 pub(crate) struct Tx<'a> {
     pub(crate) state: &'a mut State,
-    batch: &'a mut Batch,
+    pub(crate) batch: &'a mut Batch,
     /// Region time of this command.
     pub(crate) now: Timestamp,
 }
@@ -108,6 +109,22 @@ impl Tx<'_> {
             Command::CreateExternalKey { key, account, description, tags, key_type, policy } => {
                 self.create_key(*key, *account, (description, tags, policy), *key_type, None)
             }
+            Command::CreateManagedKey {
+                key,
+                account,
+                alias,
+                description,
+                policy,
+                material,
+                token,
+            } => self.create_managed_key(
+                *key,
+                *account,
+                alias,
+                (description, policy),
+                (*material, token),
+            ),
+            Command::RecordUsage(batch) => self.record_usage(batch),
             Command::PutKeyPolicy { key, policy } => self.put_key_policy(*key, policy),
             Command::CreateGrant(grant) => self.create_grant(grant),
             Command::DeleteGrant { key, id } => self.delete_grant(*key, *id),
@@ -224,6 +241,7 @@ impl Tx<'_> {
             Command::ReplacePeerAuthority { region, certificate } => {
                 self.replace_peer_authority(region, certificate)
             }
+            Command::CommitAuditHead(commit) => self.commit_audit_head(commit),
             Command::RecordKeyUses { uses } => self.record_key_uses(uses),
             Command::CreateAccessKey { id, principal, secret, replicated } => {
                 self.create_access_key(id, principal, secret, *replicated)
@@ -243,6 +261,11 @@ impl Tx<'_> {
     pub(crate) fn put_key(&mut self, key: Key) {
         self.batch.put(Table::Keys, key_row(&key), codec::encode(&key));
         let before = self.state.key(&key.id).cloned();
+        self.update_lifetime(
+            &key,
+            before.as_ref().and_then(|key| key.deletion_date),
+            key.deletion_date,
+        );
         let key = Arc::new(key);
         self.state.index_key(Arc::clone(&key));
         if let Some(before) = before.filter(|_| key.id.is_multi_region()) {
@@ -329,6 +352,7 @@ impl Tx<'_> {
         if self.state.key_uses.remove_mut(&key.id) {
             self.batch.delete(Table::KeyUses, key.id.bytes());
         }
+        self.update_lifetime(key, key.deletion_date, key.deletion_date.or(Some(self.now)));
         self.batch.delete(Table::Keys, key_row(key));
         self.state.remove_key(key);
     }

@@ -23,12 +23,13 @@ use crate::rows::{
     Principal, Root, Tombstone,
 };
 use crate::store::{Store, Table};
+use crate::usage::RecentUsage;
 
 impl State {
     /// Loads the state from a store. The caller sets `applied`, which is stored with the log id
     /// that Raft needs.
     pub fn load(store: &dyn Store) -> io::Result<Self> {
-        let mut state = Self::default();
+        let mut state = Self { usage: RecentUsage::load(store)?, ..Self::default() };
         fn row<T: serde::de::DeserializeOwned>(table: Table, bytes: &[u8]) -> io::Result<T> {
             codec::decode(bytes)
                 .map_err(|e| io::Error::other(format!("table {}: {e}", table.name())))
@@ -135,6 +136,11 @@ impl State {
         store.scan(Table::BreakGlass, &mut |_, bytes| {
             let (account, seal) = row(Table::BreakGlass, bytes)?;
             Arc::make_mut(&mut state.break_glass).insert(account, seal);
+            Ok(())
+        })?;
+        store.scan(Table::AuditChains, &mut |_, bytes| {
+            let (node, chain) = row(Table::AuditChains, bytes)?;
+            Arc::make_mut(&mut state.audit_chains).insert(node, chain);
             Ok(())
         })?;
         store.scan(Table::Principals, &mut |_, bytes| {

@@ -1,0 +1,117 @@
+//! Queries in pages, each of which takes bounded memory and time.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::ReadError;
+use crate::json;
+use crate::read::{Filter, Order, TrailEntry, TrailReader, event_time, open_segment, segments};
+use crate::scan::ScanItem;
+use crate::trail::TrailInner;
+
+/// A page ends once it has this many bytes. With the largest record, it fits into the 4 MiB that
+/// gRPC clients accept.
+const PAGE_BYTES: usize = 1_900_000;
+/// The most reports of damage in a page.
+const DAMAGE_MAX: usize = 20;
+
+/// A page of a query.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RecordPage {
+    /// The matching records.
+    pub records: Vec<TrailEntry>,
+    /// Why records may be missing.
+    pub damage: Vec<String>,
+    /// The [`Filter::sequences`] of the next page. `None` in the last page.
+    pub remaining: Option<Range<u64>>,
+}
+
+/// Returns the first matching records among `left`.
+pub(crate) fn read_page(
+    trail: &TrailInner,
+    filter: &Filter,
+    mut left: Range<u64>,
+    goes_on: &dyn Fn() -> bool,
+) -> Result<RecordPage, ReadError> {
+    let dir = &trail.config.dir;
+    let mut segments = segments(&*trail.files, dir)?;
+    let (mut page, mut bytes) = (RecordPage::default(), 0);
+    let kept_from = trail.kept_from();
+    if kept_from > 0 && segments.first().is_none_or(|(oldest, _)| *oldest > kept_from) {
+        page.damage.push(format!("the segment with record {kept_from} is missing"));
+    }
+    segments.retain(|(first, next)| *first < left.end && next.is_none_or(|next| next > left.start));
+    if filter.order == Order::NewestFirst {
+        segments.reverse();
+    }
+    let skip = |left: &mut Range<u64>, read: Range<u64>| match filter.order {
+        Order::OldestFirst => left.start = read.end,
+        Order::NewestFirst => left.end = read.start,
+    };
+    for (first, next) in segments {
+        if next.is_none_or(|next| may_match(trail, filter, first, next)) {
+            let part = Filter { sequences: Some(left.clone()), limit: None, ..filter.clone() };
+            for item in TrailReader::new(Arc::clone(&trail.files), dir, vec![(first, next)], part) {
+                match item {
+                    Ok(entry) => {
+                        skip(&mut left, entry.sequence..entry.sequence + 1);
+                        bytes += entry.line.len();
+                        page.records.push(entry);
+                    }
+                    Err(_) if page.damage.len() >= DAMAGE_MAX => {}
+                    Err(error) => page.damage.push(error.to_string()),
+                }
+                if bytes >= PAGE_BYTES || Some(page.records.len()) == filter.limit {
+                    return Ok(RecordPage {
+                        remaining: (!left.is_empty()).then_some(left),
+                        ..page
+                    });
+                }
+            }
+        }
+        skip(&mut left, first..next.unwrap_or(u64::MAX));
+        if !left.is_empty() && !goes_on() {
+            return Ok(RecordPage { remaining: Some(left), ..page });
+        }
+    }
+    Ok(page)
+}
+
+/// Returns false if a closed segment has no record in the filter's time range.
+///
+/// Clocks can go back, so the first and the last record say nothing about the others. An index on
+/// disk could be forged. So the node reads each segment once, and remembers its time range.
+fn may_match(trail: &TrailInner, filter: &Filter, first: u64, next: u64) -> bool {
+    if filter.since.is_none() && filter.until.is_none() {
+        return true;
+    }
+    let known = trail.time_ranges.lock().get(&(first, next)).cloned();
+    let Some([earliest, latest]) = known.or_else(|| time_range(trail, first, next)) else {
+        return true;
+    };
+    let overlaps = filter.since.is_none_or(|since| latest >= json::iso_8601_text(since))
+        && filter.until.is_none_or(|until| earliest < json::iso_8601_text(until));
+    trail.time_ranges.lock().insert((first, next), [earliest, latest]);
+    overlaps
+}
+
+/// Returns the earliest and the latest time in a segment, unless it is damaged.
+fn time_range(trail: &TrailInner, first: u64, next: u64) -> Option<[String; 2]> {
+    let mut scanner = open_segment(&*trail.files, &trail.config.dir, first, Some(next)).ok()??;
+    let mut range = None;
+    loop {
+        let time = match scanner.next(false).ok()? {
+            ScanItem::Record(_) => event_time(std::str::from_utf8(scanner.line()).ok()?)?,
+            ScanItem::Damage(_) => return None,
+            ScanItem::End => return range,
+        };
+        let [earliest, latest] = range.get_or_insert_with(|| [time.to_owned(), time.to_owned()]);
+        if time < earliest.as_str() {
+            time.clone_into(earliest);
+        } else if time > latest.as_str() {
+            time.clone_into(latest);
+        }
+    }
+}

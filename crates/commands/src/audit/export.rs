@@ -1,0 +1,157 @@
+//! `keyward audit export`. This machine follows the chain of the exported records up to a committed
+//! head before it signs them.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use keyward_audit::{ChainHash, ChainHead, Filter, Order, event_time};
+use keyward_client::Client;
+use keyward_console::output::{errln, print_fields};
+use keyward_console::{ConnectArgs, Failure, with_spinner};
+use keyward_env::{Env, RealEnv};
+use keyward_model::{AccountId, NodeId};
+
+use super::cloudtrail::{ChainPart, ExportSummary, ExportWriter};
+use super::remote::{NodeRecords, RegionHeads, verify_node};
+use super::signing::FileSigner;
+use super::{POLL_INTERVAL, TimeRange, format_time, parse_time};
+
+/// The options of `keyward audit export`.
+#[derive(Args)]
+pub struct ExportArgs {
+    /// The directory to create
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// RSA private key that signs the digests (PEM, PKCS #8)
+    #[arg(long, value_name = "FILE")]
+    signing_key: PathBuf,
+    #[command(flatten)]
+    range: TimeRange,
+    /// Ids of the nodes, separated by commas [default: all members]
+    #[arg(long, value_delimiter = ',')]
+    node: Vec<NodeId>,
+    /// The account in paths and digests. The files have the records of all accounts
+    #[arg(long, value_name = "ID", default_value = "000000000000")]
+    trail_account: AccountId,
+    /// The S3 bucket that the digests name
+    #[arg(long, value_name = "NAME", default_value = "keyward-audit")]
+    bucket: String,
+}
+
+struct Export {
+    client: Client,
+    timeout: Duration,
+    range: Filter,
+    writer: ExportWriter,
+    summary: ExportSummary,
+}
+
+pub async fn export(connect: &ConnectArgs, args: ExportArgs) -> Result<(), Failure> {
+    let range = args.range.restrict(Filter::default())?;
+    let (signer, client) = (FileSigner::read(&args.signing_key)?, connect.operator()?);
+    let heads = RegionHeads::fetch(&client).await?;
+    let summary = ExportSummary {
+        region: heads.region.to_string(),
+        nodes: heads.select(&args.node),
+        since: range.since.map(|time| format_time(time.0 / 1000)),
+        until: range.until.map(|time| format_time(time.0 / 1000)),
+        exported: heads.time,
+        ..ExportSummary::default()
+    };
+    std::fs::create_dir(&args.out).map_err(|error| {
+        Failure::new(format!("cannot create {}: {error}", args.out.display()))
+            .next("pass a new directory as --out")
+    })?;
+    let writer = ExportWriter::new(args.out.clone(), args.trail_account, heads.region, args.bucket);
+    let timeout = Duration::from_secs(connect.timeout);
+    let export = Export { client, timeout, range, writer, summary };
+    let result = with_spinner("exporting", export.run(&signer)).await;
+    let summary = result.inspect_err(|_| drop(std::fs::remove_dir_all(&args.out)))?;
+    if summary.records == 0 {
+        errln!("warning: the export has no records: check --since and --until");
+    }
+    print_fields(connect.output, &summary.fields());
+    Ok(())
+}
+
+impl Export {
+    async fn run(mut self, signer: &FileSigner) -> Result<ExportSummary, Failure> {
+        for node in self.summary.nodes.clone() {
+            self.add_node(node).await?;
+        }
+        self.writer.finish(&mut self.summary, signer)?;
+        Ok(self.summary)
+    }
+
+    async fn add_node(&mut self, node: NodeId) -> Result<(), Failure> {
+        let broken = |why: String| {
+            Failure::new(format!("nothing was exported: the trail of node {node} is broken: {why}"))
+                .next("run `keyward audit verify`, or select other nodes with --node")
+        };
+        // A forger could have moved records out of the time range, so the whole trail counts.
+        let verified = verify_node(&self.client, node).await?;
+        if let Some(finding) = verified.findings.first() {
+            return Err(broken(finding.to_string()));
+        }
+        let first = self.find(node, Order::OldestFirst).await?;
+        let Some((first, last)) = first.zip(self.find(node, Order::NewestFirst).await?) else {
+            return Ok(());
+        };
+        let head = self.wait_for_head(node, last).await?;
+        let sequences = Some(first.saturating_sub(1)..head.sequence.saturating_add(1));
+        let mut records = NodeRecords::new(node, Filter { sequences, ..Filter::default() });
+        let mut previous = verified.start.unwrap_or_default();
+        let mut is_first = true;
+        while let Some(record) = records.try_next(&self.client).await? {
+            let (sequence, line) = (record.sequence, record.json.as_str());
+            if std::mem::take(&mut is_first) && sequence < first {
+                previous = ChainHead { sequence, hash: ChainHash::stated_in(line.as_bytes()) };
+                continue;
+            }
+            if sequence != previous.sequence + 1 {
+                return Err(Failure::new(format!("node {node} removed records during the export"))
+                    .next("try again; if retention removed them, pass a later --since"));
+            }
+            let time = event_time(line).and_then(|time| parse_time(time).ok());
+            let Some((hash, time)) = previous.hash.follow(line.as_bytes()).zip(time) else {
+                return Err(broken(format!("record {sequence} does not match its chain hash")));
+            };
+            let part = ChainPart { node, previous, last: ChainHead { sequence, hash } };
+            if self.range.since.is_none_or(|since| time >= since)
+                && self.range.until.is_none_or(|until| time < until)
+            {
+                self.writer.add(part, time, line)?;
+                self.summary.records += 1;
+                self.summary.not_chained += u64::from(hash == ChainHash::default());
+            }
+            previous = part.last;
+        }
+        if previous != head {
+            return Err(broken(format!("record {} is not the committed head", head.sequence)));
+        }
+        Ok(())
+    }
+
+    /// Returns the sequence number of a node's first or last record in the time range.
+    async fn find(&self, node: NodeId, order: Order) -> Result<Option<u64>, Failure> {
+        let filter = Filter { order, limit: Some(1), ..self.range.clone() };
+        let record = NodeRecords::new(node, filter).try_next(&self.client).await?;
+        Ok(record.map(|record| record.sequence))
+    }
+
+    /// Returns the first committed head that covers a record.
+    async fn wait_for_head(&self, node: NodeId, sequence: u64) -> Result<ChainHead, Failure> {
+        let deadline = RealEnv.boot_now() + self.timeout;
+        while RealEnv.boot_now() < deadline {
+            let chain = RegionHeads::fetch(&self.client).await?.chains.remove(&node);
+            let mut heads = chain.unwrap_or_default().heads.into_iter();
+            if let Some(head) = heads.find(|head| head.sequence >= sequence) {
+                return Ok(head);
+            }
+            RealEnv.sleep(POLL_INTERVAL).await;
+        }
+        Err(Failure::new(format!("node {node} has not committed audit record {sequence}"))
+            .next("check `keyward cluster status`, or pass an earlier --until"))
+    }
+}

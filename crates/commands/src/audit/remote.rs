@@ -1,0 +1,145 @@
+//! The calls of the audit service.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use keyward_audit::{ChainHead, CommittedHeads, Filter, Order, Verification};
+use keyward_client::{Client, Retry};
+use keyward_console::Failure;
+use keyward_console::output::errln;
+use keyward_env::{Env, RealEnv};
+use keyward_model::{NodeId, Region};
+use keyward_proto::v1;
+use serde::{Deserialize, Serialize};
+
+use super::format_time;
+
+/// The committed heads of a Region at one time.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct RegionHeads {
+    pub region: Region,
+    pub time: String,
+    pub members: BTreeSet<NodeId>,
+    pub chains: BTreeMap<NodeId, CommittedHeads>,
+}
+
+impl RegionHeads {
+    pub async fn fetch(client: &Client) -> Result<Self, Failure> {
+        let request = v1::GetAuditHeadsRequest {};
+        let response = client
+            .audit(Retry::Safe, request, |mut c, r| async move { c.get_audit_heads(r).await })
+            .await?;
+        let (mut members, mut chains) = (BTreeSet::new(), BTreeMap::new());
+        for chain in response.chains {
+            let heads = chain.heads.into_iter().map(|v1::AuditHead { sequence, hash }| {
+                Ok(ChainHead { sequence, hash: hash.try_into().map_err(Failure::from_error)? })
+            });
+            let heads = heads.collect::<Result<_, Failure>>()?;
+            members.extend(chain.member.then_some(chain.node_id));
+            chains.insert(chain.node_id, CommittedHeads { first: chain.first_sequence, heads });
+        }
+        let region = response.region.parse().map_err(Failure::from_error)?;
+        Ok(Self { region, time: format_time(RealEnv.wall_now_ms() / 1000), members, chains })
+    }
+
+    /// Returns the wanted nodes, or else all members. Then it names the former members.
+    pub fn select(&self, wanted: &[NodeId]) -> BTreeSet<NodeId> {
+        if !wanted.is_empty() {
+            return wanted.iter().copied().collect();
+        }
+        for node in self.chains.keys().filter(|node| !self.members.contains(node)) {
+            errln!("note: former member {node} is not included: use --directory with its files");
+        }
+        self.members.clone()
+    }
+}
+
+/// Returns a message that names the node once.
+pub fn about_node(node: NodeId, message: &str) -> String {
+    if message.contains(&format!("node {node} ")) {
+        return message.to_owned();
+    }
+    format!("node {node}: {message}")
+}
+
+/// Lets a node verify its whole trail.
+pub async fn verify_node(client: &Client, node: NodeId) -> Result<Verification, Failure> {
+    let mut previous = None;
+    loop {
+        let request = v1::VerifyAuditTrailRequest { node_id: node, previous };
+        let response = client
+            .audit(Retry::Safe, request, |mut c, r| async move { c.verify_audit_trail(r).await })
+            .await?;
+        let result: Verification =
+            serde_json::from_str(&response.json).map_err(Failure::from_error)?;
+        if result.done {
+            return Ok(result);
+        }
+        previous = Some(response.json);
+    }
+}
+
+/// The matching records of one node. Holds one page at a time.
+pub struct NodeRecords {
+    node: NodeId,
+    pub page: VecDeque<v1::AuditRecord>,
+    /// Why records may be missing.
+    pub problems: BTreeSet<String>,
+    next: Option<v1::QueryAuditTrailRequest>,
+}
+
+impl NodeRecords {
+    pub fn new(node: NodeId, filter: Filter) -> Self {
+        let request = v1::QueryAuditTrailRequest {
+            node_id: node,
+            sequences: filter
+                .sequences
+                .map(|range| v1::SequenceRange { start: range.start, end: range.end }),
+            since_ms: filter.since.map(|time| time.0),
+            until_ms: filter.until.map(|time| time.0),
+            principal: filter.principal,
+            key_id: filter.key,
+            event_name: filter.name,
+            error_code: filter.error,
+            outcome: filter.outcome.map(|outcome| outcome.name().to_owned()),
+            limit: filter.limit.and_then(|limit| limit.try_into().ok()),
+            newest_first: filter.order == Order::NewestFirst,
+        };
+        Self { node, page: VecDeque::new(), problems: BTreeSet::new(), next: Some(request) }
+    }
+
+    pub fn needs_page(&self) -> bool {
+        self.page.is_empty() && self.next.is_some()
+    }
+
+    /// Fetches pages until there is a record, or no further page.
+    pub async fn fill(&mut self, client: &Client) {
+        while self.page.is_empty()
+            && let Some(request) = self.next.take()
+        {
+            let call = client.audit(Retry::Safe, request.clone(), |mut c, r| async move {
+                c.query_audit_trail(r).await
+            });
+            match call.await {
+                Ok(response) => {
+                    self.page = response.records.into();
+                    let damage = response.damage.iter();
+                    self.problems.extend(damage.map(|why| about_node(self.node, why)));
+                    let sequences = response.remaining;
+                    self.next =
+                        sequences.map(|_| v1::QueryAuditTrailRequest { sequences, ..request });
+                }
+                Err(error) => self.problems.extend([about_node(self.node, &error.message)]),
+            }
+        }
+    }
+
+    /// Returns the next record. Fails if records may be missing.
+    pub async fn try_next(&mut self, client: &Client) -> Result<Option<v1::AuditRecord>, Failure> {
+        self.fill(client).await;
+        match self.problems.first() {
+            Some(problem) => Err(Failure::new(problem)),
+            None => Ok(self.page.pop_front()),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! `keyward audit verify` and `keyward audit heads`.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use futures_util::future::join_all;
+use keyward_audit::{RealFiles, Verification, node_of};
+use keyward_console::output::{Format, outln, print_done, print_list};
+use keyward_console::{ConnectArgs, Failure, with_spinner};
+use keyward_env::{Env, RealEnv};
+use keyward_model::NodeId;
+use serde_json::{Value, json};
+
+use super::remote::{RegionHeads, about_node, verify_node};
+use super::signing::{FileSigner, FileVerifier, write_new};
+use super::verify_export::verify_export;
+
+/// The options of `keyward audit verify`.
+#[derive(Args)]
+pub struct VerifyArgs {
+    /// Only this node [default: all members, or the node that the files in --directory name]
+    #[arg(long)]
+    node: Option<NodeId>,
+    /// Check the files in this directory, on this machine
+    #[arg(long, value_name = "DIR")]
+    directory: Option<PathBuf>,
+    /// Use the heads that `keyward audit heads` saved, and call no node
+    #[arg(long, value_name = "FILE", group = "signed", requires_all = ["directory", "public_key"])]
+    heads: Option<PathBuf>,
+    /// Check the files that `keyward audit export` wrote, and call no node
+    #[arg(long, value_name = "DIR", group = "signed", requires = "public_key")]
+    #[arg(conflicts_with_all = ["directory", "node"])]
+    export: Option<PathBuf>,
+    /// Public key of the signer of the heads or the export (PEM)
+    #[arg(long, value_name = "FILE", requires = "signed")]
+    public_key: Option<PathBuf>,
+}
+
+/// The options of `keyward audit heads`.
+#[derive(Args)]
+pub struct HeadsArgs {
+    /// The new file. Its signature is written to FILE.sig
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+    /// RSA private key (PEM, PKCS #8)
+    #[arg(long, value_name = "FILE")]
+    signing_key: PathBuf,
+}
+
+pub async fn save_heads(connect: &ConnectArgs, args: HeadsArgs) -> Result<(), Failure> {
+    let signer = FileSigner::read(&args.signing_key)?;
+    let heads = RegionHeads::fetch(&connect.operator()?).await?;
+    let json = serde_json::to_vec_pretty(&heads).map_err(Failure::from_error)?;
+    write_new(&args.out, &json)?;
+    signer.sign(&args.out, &json)?;
+    print_done(connect.output, &format!("the heads were saved to {}", args.out.display()));
+    Ok(())
+}
+
+fn load_heads(path: &Path, key: &FileVerifier) -> Result<RegionHeads, Failure> {
+    let load = || {
+        let json = std::fs::read(path).map_err(|error| error.to_string())?;
+        key.verify(path, &json)?;
+        serde_json::from_slice(&json).map_err(|error| error.to_string())
+    };
+    load().map_err(|why| Failure::new(format!("cannot use the heads in {}: {why}", path.display())))
+}
+
+pub async fn verify(connect: &ConnectArgs, args: VerifyArgs) -> Result<(), Failure> {
+    let key = args.public_key.as_ref().map(FileVerifier::read).transpose()?;
+    let heads = match (key, args.export, args.heads) {
+        (Some(key), Some(export), _) => return verify_export(connect.output, export, key).await,
+        (Some(key), _, Some(path)) => load_heads(&path, &key)?,
+        _ => RegionHeads::fetch(&connect.operator()?).await?,
+    };
+    let (reader, results) = if let Some(directory) = args.directory {
+        let (node, result) = verify_directory(&heads, args.node, directory).await?;
+        ("This machine compared the files", vec![(node, Ok(result))])
+    } else {
+        let client = &connect.operator()?;
+        let nodes = heads.select(args.node.as_slice()).into_iter();
+        let checks = nodes.map(|node| async move { (node, verify_node(client, node).await) });
+        ("Each node compared its files", with_spinner("verifying", join_all(checks)).await)
+    };
+    print_results(connect.output, &results);
+    if connect.output == Format::Table {
+        outln!("{reader} with the heads that {} had committed at {}.", heads.region, heads.time);
+    }
+    let failed = results.iter().filter(|(_, result)| status(result) != "intact");
+    let failed: Vec<_> = failed
+        .map(|(node, result)| format!("the trail of node {node} is {}", status(result)))
+        .collect();
+    if failed.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(failed.join("; ")).next("see \"If verification fails\" in docs/audit.md"))
+}
+
+async fn verify_directory(
+    heads: &RegionHeads,
+    node: Option<NodeId>,
+    directory: PathBuf,
+) -> Result<(NodeId, Verification), Failure> {
+    let named = node_of(&RealFiles, &directory).map_err(Failure::from_error)?;
+    let node = node.or(named).ok_or_else(|| {
+        Failure::new(format!("{} has no readable audit segment", directory.display()))
+            .next("check the path, or name the node with --node")
+    })?;
+    let chain = heads.chains.get(&node).filter(|chain| !chain.heads.is_empty());
+    let check = Verification::new(chain.ok_or_else(|| {
+        Failure::new(format!("{} has no committed head of node {node}", heads.region)).next(
+            "check --node, and that the heads are from the same Region and period as the files",
+        )
+    })?);
+    let result =
+        with_spinner("verifying", RealEnv.blocking(move || check.run(&RealFiles, &directory)));
+    Ok((node, result.await.map_err(Failure::from_error)?))
+}
+
+fn status(result: &Result<Verification, Failure>) -> &'static str {
+    match result {
+        Ok(result) if result.findings.is_empty() => "intact",
+        Ok(_) => "broken",
+        Err(_) => "not checked",
+    }
+}
+
+fn print_results(format: Format, results: &[(NodeId, Result<Verification, Failure>)]) {
+    const COLUMNS: [&str; 9] = [
+        "Node",
+        "Status",
+        "First",
+        "Last",
+        "Uncommitted",
+        "NotChained",
+        "Findings",
+        "OmittedFindings",
+        "Error",
+    ];
+    let shown = if format == Format::Json { COLUMNS.len() } else { 6 };
+    let (mut rows, mut details) = (Vec::new(), Vec::new());
+    for (node, result) in results {
+        let mut row = vec![json!(node), json!(status(result))];
+        match result {
+            Ok(found) => {
+                let (start, last) = (found.start.unwrap_or_default().sequence, found.last.sequence);
+                let uncommitted = last.saturating_sub(found.covered.max(start));
+                let uncommitted = found.findings.is_empty().then_some(uncommitted);
+                row.extend([
+                    json!(start + 1),
+                    json!(last),
+                    json!(uncommitted),
+                    json!(found.unchained),
+                ]);
+                row.extend([json!(found.findings), json!(found.omitted_findings)]);
+                details.extend(found.findings.iter().map(|one| format!("node {node}: {one}")));
+                if found.omitted_findings > 0 {
+                    details.push(format!("node {node}: {} more findings", found.omitted_findings));
+                }
+            }
+            Err(failure) => {
+                row.resize(COLUMNS.len() - 1, Value::Null);
+                row.push(json!(failure.to_string()));
+                details.push(about_node(*node, &failure.to_string()));
+            }
+        }
+        row.resize(shown, Value::Null);
+        rows.push(row);
+    }
+    print_list(format, "Nodes", &COLUMNS[..shown], &rows);
+    for line in details.iter().filter(|_| format == Format::Table) {
+        outln!("{line}");
+    }
+}

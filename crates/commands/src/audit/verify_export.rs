@@ -1,0 +1,159 @@
+//! `keyward audit verify --export`: checks an export. It trusts only the signer's public key.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use flate2::read::MultiGzDecoder;
+use keyward_console::output::{Format, outln, print_fields};
+use keyward_console::{Failure, with_spinner};
+use keyward_env::{Env, RealEnv};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::cloudtrail::{ChainPart, ExportSummary, LOG_START, LogFile, signing_string};
+use super::signing::{FileVerifier, sha256, signature_path};
+
+/// No file of an export is this large, in decompressed bytes.
+const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct DigestFile {
+    digest_end_time: String,
+    digest_s3_bucket: String,
+    digest_s3_object: String,
+    previous_digest_signature: Option<String>,
+    log_files: Vec<LogFile>,
+    keyward: ExportSummary,
+}
+
+pub async fn verify_export(
+    format: Format,
+    directory: PathBuf,
+    key: FileVerifier,
+) -> Result<(), Failure> {
+    let name = directory.display().to_string();
+    let checked = with_spinner("verifying", RealEnv.blocking(move || check(&directory, &key)));
+    let (summary, findings) =
+        checked.await.map_err(|error| Failure::new(format!("cannot read {name}: {error}")))?;
+    let mut fields = summary.map(|summary| summary.fields()).unwrap_or_default();
+    fields.push(("Status", json!(if findings.is_empty() { "intact" } else { "broken" })));
+    if format == Format::Json {
+        let findings = findings
+            .iter()
+            .map(|(file, problem)| json!({"File": file.to_string_lossy(), "Problem": problem}));
+        fields.push(("Findings", findings.collect()));
+    }
+    print_fields(format, &fields);
+    for (file, problem) in findings.iter().filter(|_| format == Format::Table) {
+        outln!("{}: {problem}", file.display());
+    }
+    if findings.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(format!("the export in {name} is broken"))
+        .next("check --public-key, or export the records again"))
+}
+
+type Findings = Vec<(PathBuf, String)>;
+
+fn check(directory: &Path, key: &FileVerifier) -> io::Result<(Option<ExportSummary>, Findings)> {
+    let mut unsigned = BTreeSet::new();
+    list_files(directory, &mut unsigned)?;
+    let is_digest = |path: &&PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.contains("_CloudTrail-Digest_") && name.ends_with(".json.gz")
+    };
+    let digests: Vec<_> = unsigned.iter().filter(is_digest).cloned().collect();
+    let (mut findings, mut summary, mut previous) = (Findings::new(), None, None);
+    for path in &digests {
+        unsigned.remove(path);
+        unsigned.remove(&signature_path(path));
+        let (digest, signature) = match read_digest(directory, path, key) {
+            Ok(read) => read,
+            Err(problem) => {
+                findings.push((path.clone(), problem));
+                continue;
+            }
+        };
+        if previous.replace(signature) != digest.previous_digest_signature {
+            findings.push((path.clone(), "the previous digest is missing or invalid".to_owned()));
+        }
+        for log in &digest.log_files {
+            let path = directory.join(&log.s3_object);
+            unsigned.remove(&path);
+            match decompress(&path) {
+                Ok(bytes) if sha256(&bytes) == log.hash_value => {}
+                Ok(bytes) => findings.push((path, locate_change(&bytes, log.keyward))),
+                Err(problem) => findings.push((path, problem)),
+            }
+        }
+        summary = Some(digest.keyward);
+    }
+    let expected = summary.as_ref().map_or(1, |summary| summary.digests);
+    if digests.len() < expected {
+        let problem = format!("digests are missing: expected {expected}, found {}", digests.len());
+        findings.push((directory.to_owned(), problem));
+    }
+    findings.extend(unsigned.into_iter().map(|path| (path, "no valid digest lists it".to_owned())));
+    Ok((summary, findings))
+}
+
+fn list_files(directory: &Path, files: &mut BTreeSet<PathBuf>) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            list_files(&entry.path(), files)?;
+        } else {
+            files.insert(entry.path());
+        }
+    }
+    Ok(())
+}
+
+fn decompress(path: &Path) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| MultiGzDecoder::new(file).take(FILE_BYTES_MAX).read_to_end(&mut bytes))
+        .map_err(|error| format!("cannot read the file: {error}"))?;
+    Ok(bytes)
+}
+
+/// Returns a digest and its valid signature.
+fn read_digest(
+    directory: &Path,
+    path: &Path,
+    key: &FileVerifier,
+) -> Result<(DigestFile, String), String> {
+    let bytes = decompress(path)?;
+    let digest: DigestFile =
+        serde_json::from_slice(&bytes).map_err(|error| format!("not a digest: {error}"))?;
+    let (bucket, object) = (&digest.digest_s3_bucket, &digest.digest_s3_object);
+    let previous = digest.previous_digest_signature.as_deref();
+    let message = signing_string(&digest.digest_end_time, bucket, object, &bytes, previous);
+    let signature = key.verify(path, message.as_bytes())?;
+    if directory.join(object) != path {
+        return Err(format!("the digest was moved from {object}"));
+    }
+    Ok((digest, signature))
+}
+
+/// Follows the chain in a changed log file, and describes the first record that does not fit.
+fn locate_change(bytes: &[u8], ChainPart { node, previous, last }: ChainPart) -> String {
+    let (mut offset, mut hash, first) = (LOG_START.len(), previous.hash, previous.sequence + 1);
+    for sequence in first..=last.sequence {
+        let rest = bytes.get(offset..).unwrap_or_default();
+        let mut values =
+            serde_json::Deserializer::from_slice(rest).into_iter::<serde::de::IgnoredAny>();
+        let record = values.next().and_then(Result::ok).map(|_| &rest[..values.byte_offset()]);
+        let Some(next) = record.and_then(|record| hash.follow(record)) else {
+            return format!(
+                "byte {offset}: record {sequence} of node {node} was changed or removed"
+            );
+        };
+        (offset, hash) = (offset + values.byte_offset() + 1, next);
+    }
+    format!("the file with records {first} to {} of node {node} was changed", last.sequence)
+}

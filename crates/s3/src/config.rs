@@ -1,0 +1,189 @@
+//! The configuration file. `deploy/keyward-s3.toml` describes each setting.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use http::uri::{Authority, Scheme, Uri};
+use keyward_model::Region;
+use serde::Deserialize;
+use zeroize::Zeroizing;
+
+const BUCKET_KEY_SECONDS_MAX: u64 = 3600;
+
+/// Why the server cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error("cannot use {}: {problem}", path.display())]
+    File { path: PathBuf, problem: String },
+    #[error("cannot listen on {0}: {1}; change `listen`")]
+    Listen(SocketAddr, std::io::Error),
+    #[error("cannot set up the process: {0}")]
+    Process(#[from] std::io::Error),
+}
+
+pub fn unusable(path: &Path, problem: impl Display) -> StartError {
+    StartError::File { path: path.into(), problem: problem.to_string() }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    pub region: String,
+    pub listen: SocketAddr,
+    pub data: PathBuf,
+    #[serde(default = "default_bucket_key_seconds")]
+    pub bucket_key_seconds: u64,
+    pub tls: TlsConfig,
+    pub keyward: KeywardConfig,
+    #[serde(default)]
+    pub peers: BTreeMap<String, PeerConfig>,
+}
+
+fn default_bucket_key_seconds() -> u64 {
+    300
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TlsConfig {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeywardConfig {
+    pub endpoints: Vec<Endpoint>,
+    pub authority: PathBuf,
+    pub credentials: PathBuf,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PeerConfig {
+    pub endpoint: Endpoint,
+    pub authority: PathBuf,
+    pub secret_file: PathBuf,
+}
+
+/// A URL without a path. It has TLS unless its host is a loopback address.
+#[derive(Clone, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Endpoint {
+    scheme: Scheme,
+    pub authority: Authority,
+}
+
+impl Endpoint {
+    pub fn url(&self, path_and_query: &str) -> http::Result<Uri> {
+        let Self { scheme, authority } = self.clone();
+        Uri::builder().scheme(scheme).authority(authority).path_and_query(path_and_query).build()
+    }
+}
+
+impl TryFrom<String> for Endpoint {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let parse = || {
+            let parts = text.parse::<Uri>().ok()?.into_parts();
+            let (scheme, authority) = (parts.scheme?, parts.authority?);
+            let address = authority.host().trim_matches(['[', ']']).parse::<IpAddr>();
+            let is_private =
+                scheme == Scheme::HTTPS || scheme == Scheme::HTTP && address.ok()?.is_loopback();
+            (is_private && parts.path_and_query? == "/").then_some(Self { scheme, authority })
+        };
+        parse().ok_or_else(|| {
+            format!("invalid endpoint {text:?}: use https://HOST:PORT or http://127.0.0.1:PORT")
+        })
+    }
+}
+
+/// A text that is wiped when dropped, and cannot be printed by mistake.
+#[derive(Deserialize)]
+#[serde(from = "String")]
+pub struct Secret(pub Zeroizing<String>);
+
+impl From<String> for Secret {
+    fn from(text: String) -> Self {
+        Self(text.into())
+    }
+}
+
+impl Secret {
+    pub fn read(path: &Path) -> Result<Self, StartError> {
+        if path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0) {
+            tracing::warn!("all users can read {}: run `chmod 600` on it", path.display());
+        }
+        std::fs::read_to_string(path).map(Self::from).map_err(|error| unusable(path, error))
+    }
+}
+
+impl Config {
+    pub fn load(path: &Path) -> Result<Self, StartError> {
+        let text = std::fs::read_to_string(path).map_err(|error| unusable(path, error))?;
+        // The whole error would quote a line, and this may be the credentials file by mistake.
+        let mut config: Self = toml::from_str(&text).map_err(|error| {
+            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+            let line = 1 + before.filter(|byte| *byte == b'\n').count();
+            unusable(path, format!("line {line}: {}", error.message()))
+        })?;
+        config.check().map_err(|problem| unusable(path, problem))?;
+        let Self { data, tls, keyward, peers, .. } = &mut config;
+        let own = [
+            data,
+            &mut tls.certificate,
+            &mut tls.key,
+            &mut keyward.authority,
+            &mut keyward.credentials,
+        ];
+        for file in peers
+            .values_mut()
+            .flat_map(|peer| [&mut peer.authority, &mut peer.secret_file])
+            .chain(own)
+        {
+            *file = path.parent().unwrap_or(path).join(&file);
+        }
+        Ok(config)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        for region in self.peers.keys().chain([&self.region]) {
+            region.parse::<Region>().map_err(|error| error.to_string())?;
+        }
+        if self.peers.contains_key(&self.region) {
+            return Err(format!("[peers.{}] names this server's Region: remove it", self.region));
+        }
+        if self.keyward.endpoints.is_empty() {
+            return Err("keyward.endpoints is empty: list the AWS endpoints of the nodes".into());
+        }
+        match self.bucket_key_seconds {
+            0..=BUCKET_KEY_SECONDS_MAX => Ok(()),
+            other => {
+                Err(format!("bucket_key_seconds is {other}: use 0 to {BUCKET_KEY_SECONDS_MAX}"))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_example_is_valid() {
+        let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
+        let config = Config::load(&deploy.join("keyward-s3.toml")).unwrap();
+        assert_eq!(config.tls.key, deploy.join("server.key"));
+    }
+
+    #[test]
+    fn only_loopback_endpoints_can_lack_tls() {
+        let is_valid = |url: &str| Endpoint::try_from(url.to_owned()).is_ok();
+        assert_eq!(["https://a:1", "http://127.0.0.1:1/", "http://[::1]"].map(is_valid), [true; 3]);
+        assert_eq!(["http://a", "http://10.0.0.1", "https://a/b", "a:1"].map(is_valid), [false; 4]);
+    }
+}

@@ -1,0 +1,151 @@
+//! SSE-KMS: data keys and Bucket Keys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use s3s::{S3Result, s3_error};
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::cache::Cache;
+use crate::config::Secret;
+use crate::format::{Codec, DataKey};
+use crate::keyward::{Caller, Keyward, unreadable};
+use crate::operations::{SSE, SSE_BUCKET_KEY, SSE_CONTEXT, SSE_KEY_ID};
+use crate::request::{Request, arn};
+use crate::store::{Bucket, Envelope, Pairs};
+
+const MANAGED_KEY: &str = "alias/aws/s3";
+const CONTEXT_KEY: &str = "aws:s3:arn";
+
+/// A response of GenerateDataKey or Decrypt.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct KeyResponse {
+    key_id: String,
+    plaintext: Secret,
+    ciphertext_blob: Option<String>,
+}
+
+impl KeyResponse {
+    fn codec(&self, path: String) -> S3Result<Codec> {
+        let key =
+            DataKey::new(BASE64_STANDARD.decode(&self.plaintext.0).map_err(unreadable)?.into());
+        Ok(Codec { path, key: Some(key) })
+    }
+}
+
+pub struct Keys {
+    keyward: Arc<Keyward>,
+    bucket_keys: Cache<Arc<KeyResponse>>,
+}
+
+impl Keys {
+    pub fn new(keyward: Arc<Keyward>, bucket_key_lifetime: Duration) -> Self {
+        Self { keyward, bucket_keys: Cache::new(bucket_key_lifetime) }
+    }
+
+    pub fn remove_expired(&self, now: Duration) {
+        self.bucket_keys.remove_expired(now);
+    }
+
+    /// Returns the key for a new object, as the request or the bucket's default asks.
+    pub async fn create(
+        &self,
+        caller: &Caller,
+        bucket: &Bucket,
+        request: &Request,
+    ) -> S3Result<(Codec, Option<Envelope>)> {
+        let path = format!("{}/{}", bucket.name, request.key);
+        let default = bucket.encryption.as_ref();
+        let bucket_key = request
+            .header(SSE_BUCKET_KEY)
+            .map_or(default.is_some_and(|default| default.bucket_key), |value| value == "true");
+        let needs_sse = |name| s3_error!(InvalidArgument, "{name} needs {SSE}: aws:kms.");
+        let key_id = match (request.header(SSE), request.header(SSE_KEY_ID), default) {
+            (Some(_), key_id, _) => key_id,
+            (None, Some(_), _) => return Err(needs_sse(SSE_KEY_ID)),
+            (None, None, Some(default)) => default.key_id.as_deref(),
+            _ if bucket_key => return Err(needs_sse(SSE_BUCKET_KEY)),
+            _ if request.header(SSE_CONTEXT).is_some() => return Err(needs_sse(SSE_CONTEXT)),
+            _ => return Ok((Codec { path, key: None }, None)),
+        };
+        let context =
+            request.header(SSE_CONTEXT).map(parse_context).transpose()?.unwrap_or_default();
+        let input = json!({
+            "KeyId": key_id.unwrap_or(MANAGED_KEY),
+            "KeySpec": "AES_256",
+            "EncryptionContext": full_context(&context, bucket, &request.key, bucket_key)?,
+        });
+        let response =
+            self.call(caller, "GenerateDataKey", input, bucket_key.then_some(bucket)).await?;
+        let encrypted_key = response.ciphertext_blob.clone().ok_or_else(|| unreadable(()))?;
+        let envelope =
+            Envelope { key_arn: response.key_id.clone(), encrypted_key, bucket_key, context };
+        Ok((response.codec(path)?, Some(envelope)))
+    }
+
+    /// Returns the key of an object or an upload. The caller needs `kms:Decrypt`.
+    pub async fn open(
+        &self,
+        caller: &Caller,
+        bucket: &Bucket,
+        key: &str,
+        envelope: Option<&Envelope>,
+    ) -> S3Result<Codec> {
+        let path = format!("{}/{key}", bucket.name);
+        let Some(envelope) = envelope else { return Ok(Codec { path, key: None }) };
+        let input = json!({
+            // With this member, a denial names the key.
+            "KeyId": envelope.key_arn,
+            "CiphertextBlob": envelope.encrypted_key,
+            "EncryptionContext": full_context(&envelope.context, bucket, key, envelope.bucket_key)?,
+        });
+        self.call(caller, "Decrypt", input, envelope.bucket_key.then_some(bucket))
+            .await?
+            .codec(path)
+    }
+
+    /// Calls KMS. For a Bucket Key, the cache answers if KMS has recently allowed the same call to
+    /// the same access key. So the permission to encrypt never lets a caller decrypt.
+    async fn call(
+        &self,
+        caller: &Caller,
+        operation: &str,
+        input: serde_json::Value,
+        cache_for: Option<&Bucket>,
+    ) -> S3Result<Arc<KeyResponse>> {
+        let call = async { self.keyward.kms(caller, operation, &input).await.map(Arc::new) };
+        let Some(bucket) = cache_for else { return call.await };
+        let name = json!([caller.access_key_id(), bucket.id, operation, input]).to_string();
+        let hash = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
+        self.bucket_keys.get(&hex::encode(hash), call).await
+    }
+}
+
+fn parse_context(header: &str) -> S3Result<Pairs> {
+    let context =
+        BASE64_STANDARD.decode(header).ok().and_then(|json| serde_json::from_slice(&json).ok());
+    context.ok_or_else(|| {
+        s3_error!(InvalidArgument, "{SSE_CONTEXT} must be a JSON object of strings, in Base64.")
+    })
+}
+
+fn full_context(context: &Pairs, bucket: &Bucket, key: &str, bucket_key: bool) -> S3Result<Pairs> {
+    let arn = arn(&bucket.name, if bucket_key { "" } else { key });
+    // Policies ignore the case of context keys, so another spelling could satisfy a condition.
+    if context
+        .iter()
+        .any(|(name, value)| keyward_policy::eq_ignore_case(name, CONTEXT_KEY) && *value != arn)
+    {
+        return Err(s3_error!(
+            InvalidArgument,
+            "The server sets {CONTEXT_KEY}. Remove it from the encryption context."
+        ));
+    }
+    let mut full = context.clone();
+    full.insert(CONTEXT_KEY.into(), arn);
+    Ok(full)
+}

@@ -1,0 +1,210 @@
+//! The supported operations, with their permissions and parameters. All others are rejected.
+
+use keyward_sigv4::Query;
+
+use self::Level::{Bucket, Object, Service};
+use crate::payload::{DOCUMENT_BYTES, SMALL_DOCUMENT_BYTES};
+
+/// What the path of a request names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Level {
+    Service,
+    Bucket,
+    Object,
+}
+
+pub struct Operation {
+    pub name: &'static str,
+    method: &'static str,
+    pub level: Level,
+    /// The query parameter that distinguishes the operation from others. Empty for none.
+    selector: &'static str,
+    /// The permission that the caller needs on the path. DeleteObjects needs it on each key.
+    pub action: &'static str,
+    /// The accepted query parameters and headers.
+    parameters: &'static [Names],
+}
+
+/// A name that ends with a hyphen is a prefix.
+type Names = &'static [&'static str];
+
+pub const COPY_SOURCE: &str = "x-amz-copy-source";
+pub const SSE: &str = "x-amz-server-side-encryption";
+pub const SSE_KEY_ID: &str = "x-amz-server-side-encryption-aws-kms-key-id";
+pub const SSE_CONTEXT: &str = "x-amz-server-side-encryption-context";
+pub const SSE_BUCKET_KEY: &str = "x-amz-server-side-encryption-bucket-key-enabled";
+
+/// The parameters that policies see as the condition keys `s3:NAME`.
+pub const CONDITIONS: Names = &["prefix", "delimiter", "max-keys", SSE, SSE_KEY_ID, "x-amz-acl"];
+
+const ALWAYS: Names = &[
+    "x-id",
+    "x-amz-date",
+    "x-amz-content-sha256",
+    "x-amz-security-token",
+    "x-amz-user-agent",
+    "x-amz-expected-bucket-owner",
+];
+const CHECKSUM: Names = &[
+    "x-amz-sdk-checksum-algorithm",
+    "x-amz-checksum-crc32",
+    "x-amz-checksum-crc32c",
+    "x-amz-checksum-crc64nvme",
+    "x-amz-checksum-sha1",
+    "x-amz-checksum-sha256",
+];
+const STREAM: Names = &["x-amz-decoded-content-length", "x-amz-trailer"];
+const CREATE: Names = &[
+    SSE,
+    SSE_KEY_ID,
+    SSE_CONTEXT,
+    SSE_BUCKET_KEY,
+    "x-amz-meta-",
+    "x-amz-tagging",
+    "x-amz-acl",
+    "x-amz-storage-class",
+];
+const MATCH: Names = &["if-match", "if-none-match"];
+const READ: Names = &[
+    "if-modified-since",
+    "if-unmodified-since",
+    "if-range",
+    "range",
+    "partNumber",
+    "x-amz-checksum-mode",
+    "response-cache-control",
+    "response-content-disposition",
+    "response-content-encoding",
+    "response-content-language",
+    "response-content-type",
+    "response-expires",
+];
+const COPY: Names = &[
+    COPY_SOURCE,
+    "x-amz-copy-source-if-match",
+    "x-amz-copy-source-if-none-match",
+    "x-amz-copy-source-if-modified-since",
+    "x-amz-copy-source-if-unmodified-since",
+    "x-amz-source-expected-bucket-owner",
+];
+const LIST: Names = &["prefix", "delimiter", "encoding-type"];
+
+/// The first matching line counts.
+#[rustfmt::skip]
+static OPERATIONS: &[Operation] = &[
+    line("ListBuckets",             "GET",    Service, "",          "s3:ListAllMyBuckets",
+         &[&["prefix", "bucket-region", "max-buckets", "continuation-token"]]),
+    line("GetBucketLocation",       "GET",    Bucket, "location",   "s3:GetBucketLocation", &[]),
+    line("GetBucketEncryption",     "GET",    Bucket, "encryption", "s3:GetEncryptionConfiguration",
+         &[]),
+    line("PutBucketEncryption",     "PUT",    Bucket, "encryption", "s3:PutEncryptionConfiguration",
+         &[CHECKSUM]),
+    line("DeleteBucketEncryption",  "DELETE", Bucket, "encryption", "s3:PutEncryptionConfiguration",
+         &[]),
+    line("GetBucketPolicy",         "GET",    Bucket, "policy",     "s3:GetBucketPolicy", &[]),
+    line("PutBucketPolicy",         "PUT",    Bucket, "policy",     "s3:PutBucketPolicy",
+         &[CHECKSUM]),
+    line("DeleteBucketPolicy",      "DELETE", Bucket, "policy",     "s3:DeleteBucketPolicy", &[]),
+    line("ListMultipartUploads",    "GET",    Bucket, "uploads",    "s3:ListBucketMultipartUploads",
+         &[LIST, &["key-marker", "upload-id-marker", "max-uploads"]]),
+    line("ListObjectsV2",           "GET",    Bucket, "list-type",  "s3:ListBucket",
+         &[LIST, &["max-keys", "continuation-token", "start-after", "fetch-owner"]]),
+    line("ListObjects",             "GET",    Bucket, "",           "s3:ListBucket",
+         &[LIST, &["max-keys", "marker"]]),
+    line("DeleteObjects",           "POST",   Bucket, "delete",     "s3:DeleteObject", &[CHECKSUM]),
+    line("HeadBucket",              "HEAD",   Bucket, "",           "s3:ListBucket", &[]),
+    line("CreateBucket",            "PUT",    Bucket, "",           "s3:CreateBucket",
+         &[&["x-amz-acl", "x-amz-object-ownership"]]),
+    line("DeleteBucket",            "DELETE", Bucket, "",           "s3:DeleteBucket", &[]),
+    line("GetObjectTagging",        "GET",    Object, "tagging",    "s3:GetObjectTagging", &[]),
+    line("PutObjectTagging",        "PUT",    Object, "tagging",    "s3:PutObjectTagging",
+         &[CHECKSUM]),
+    line("DeleteObjectTagging",     "DELETE", Object, "tagging",    "s3:DeleteObjectTagging", &[]),
+    line("CreateMultipartUpload",   "POST",   Object, "uploads",    "s3:PutObject",
+         &[CREATE, &["x-amz-checksum-algorithm", "x-amz-checksum-type"]]),
+    line("UploadPartCopy",          "PUT",    Object, "uploadId",   "s3:PutObject",
+         &[COPY, &["partNumber", "x-amz-copy-source-range"]]),
+    line("UploadPart",              "PUT",    Object, "uploadId",   "s3:PutObject",
+         &[STREAM, CHECKSUM, &["partNumber"]]),
+    line("CompleteMultipartUpload", "POST",   Object, "uploadId",   "s3:PutObject",
+         &[CHECKSUM, MATCH, &["x-amz-checksum-type", "x-amz-mp-object-size"]]),
+    line("AbortMultipartUpload",    "DELETE", Object, "uploadId",   "s3:AbortMultipartUpload", &[]),
+    line("ListParts",               "GET",    Object, "uploadId",   "s3:ListMultipartUploadParts",
+         &[&["max-parts", "part-number-marker"]]),
+    line("CopyObject",              "PUT",    Object, "",           "s3:PutObject",
+         &[COPY, CREATE, MATCH,
+           &["x-amz-checksum-algorithm", "x-amz-metadata-directive", "x-amz-tagging-directive",
+             "x-amz-object-annotation-directive"]]),
+    line("PutObject",               "PUT",    Object, "",           "s3:PutObject",
+         &[STREAM, CHECKSUM, CREATE, MATCH]),
+    line("GetObject",               "GET",    Object, "",           "s3:GetObject", &[READ, MATCH]),
+    line("HeadObject",              "HEAD",   Object, "",           "s3:GetObject", &[READ, MATCH]),
+    line("DeleteObject",            "DELETE", Object, "",           "s3:DeleteObject",
+         &[&["if-match"]]),
+];
+
+/// The headers that accept only some values. ACLs are always disabled, as by default in S3.
+pub const CHOICES: &[(&str, Names)] = &[
+    (SSE, &["aws:kms"]),
+    (SSE_BUCKET_KEY, &["true", "false"]),
+    ("x-amz-acl", &["private", "bucket-owner-full-control"]),
+    ("x-amz-object-ownership", &["BucketOwnerEnforced"]),
+    ("x-amz-storage-class", &["STANDARD"]),
+    ("x-amz-checksum-mode", &["ENABLED"]),
+    ("x-amz-checksum-type", &["COMPOSITE", "FULL_OBJECT"]),
+    ("x-amz-metadata-directive", &["COPY", "REPLACE"]),
+    ("x-amz-tagging-directive", &["COPY", "REPLACE"]),
+    // Objects have no annotations, so both values give the same copy. AWS CLI v2 sends this header.
+    ("x-amz-object-annotation-directive", &["COPY", "EXCLUDE"]),
+];
+
+const fn line(
+    name: &'static str,
+    method: &'static str,
+    level: Level,
+    selector: &'static str,
+    action: &'static str,
+    parameters: &'static [Names],
+) -> Operation {
+    Operation { name, method, level, selector, action, parameters }
+}
+
+impl Operation {
+    pub fn find(
+        method: &str,
+        level: Level,
+        query: &Query,
+        has_source: bool,
+    ) -> Option<&'static Self> {
+        OPERATIONS.iter().find(|operation| {
+            (operation.method, operation.level) == (method, level)
+                && (operation.selector.is_empty() || query.contains_key(operation.selector))
+                && operation.accepts(COPY_SOURCE) == has_source
+        })
+    }
+
+    pub fn accepts(&self, name: &str) -> bool {
+        let mut known = self.parameters.iter().copied().flatten().chain(ALWAYS);
+        name == self.selector
+            || known.any(|known| name == *known || known.ends_with('-') && name.starts_with(known))
+    }
+
+    /// Returns whether the body is the content of an object or a part.
+    pub fn is_upload(&self) -> bool {
+        self.parameters.contains(&STREAM)
+    }
+
+    /// Returns whether IAM policies decide alone, so that no bucket policy locks its owner out.
+    pub fn ignores_bucket_policy(&self) -> bool {
+        self.selector == "policy"
+    }
+
+    /// Returns the most bytes in the body.
+    pub fn body_limit(&self) -> u64 {
+        match self.name {
+            "PutObject" | "UploadPart" => crate::transfer::CONTENT_MAX,
+            "CompleteMultipartUpload" | "DeleteObjects" => DOCUMENT_BYTES.member as u64,
+            _ => SMALL_DOCUMENT_BYTES,
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Typed rows in redb, each with a CRC, and the recovery from a full disk.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+
+use keyward_env::{Entropy, OsEntropy};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::{StoreError, StoreResult};
+
+pub const INDEX_FILE: &str = "index.redb";
+/// A file that holds space for the index, so that deletions work on a full disk.
+const RESERVE_FILE: &str = "reserve";
+const RESERVE_BYTES: usize = 4 << 20;
+const CACHE_BYTES: usize = 8 << 20;
+const ROWS: TableDefinition<'_, Raw, Raw> = TableDefinition::new("rows");
+
+type Raw = &'static [u8];
+pub type Snapshot = Rows<redb::ReadOnlyTable<Raw, Raw>>;
+pub type Transaction<'a> = Rows<redb::Table<'a, Raw, Raw>>;
+
+pub trait Row: Serialize + DeserializeOwned {
+    /// The first byte of the keys of these rows.
+    const KIND: u8;
+}
+
+pub struct Index {
+    directory: PathBuf,
+    /// `None` after an I/O error: redb then rejects all work until it is opened again.
+    database: RwLock<Option<Database>>,
+    /// Writers wait here. In redb's own queue, a writer would panic after the previous one failed.
+    writer: Mutex<()>,
+    has_reserve: Mutex<bool>,
+}
+
+impl Index {
+    /// Creates the index, or verifies all of its pages.
+    pub fn open(directory: &Path) -> StoreResult<Self> {
+        let index = Self {
+            directory: directory.into(),
+            database: RwLock::default(),
+            writer: Mutex::default(),
+            has_reserve: Mutex::default(),
+        };
+        index.release_reserve();
+        *index.database.write() = Some(catch_damage(|| {
+            let mut database = builder().create(directory.join(INDEX_FILE)).map_err(failed)?;
+            database.check_integrity().map_err(failed)?;
+            Ok(database)
+        })?);
+        index.write(|_| Ok(()))?;
+        match index.require_reserve() {
+            Err(error @ StoreError::Full) => tracing::warn!("{error}"),
+            result => result?,
+        }
+        Ok(index)
+    }
+
+    /// Fails unless the reserve exists or fits on the disk. Every addition of data calls this first.
+    pub fn require_reserve(&self) -> StoreResult {
+        let mut has_reserve = self.has_reserve.lock();
+        if !*has_reserve {
+            // Without a margin, the reserve would take back the space that it has just freed.
+            require_space(&self.directory, 2 * RESERVE_BYTES as u64)?;
+            // A file system cannot compress random bytes.
+            let mut block = vec![0; 64 << 10];
+            let mut file = File::create(self.directory.join(RESERVE_FILE))?;
+            for _ in 0..RESERVE_BYTES / block.len() {
+                OsEntropy.fill(&mut block);
+                file.write_all(&block)?;
+            }
+            *has_reserve = true;
+        }
+        Ok(())
+    }
+
+    fn release_reserve(&self) {
+        let mut has_reserve = self.has_reserve.lock();
+        // The file may be gone already.
+        let _ = fs::remove_file(self.directory.join(RESERVE_FILE));
+        *has_reserve = false;
+    }
+
+    fn with_database<T>(&self, work: impl FnOnce(&Database) -> StoreResult<T>) -> StoreResult<T> {
+        let result = catch_damage(|| {
+            let mut database = self.database.read();
+            if database.is_none() {
+                drop(database);
+                let mut closed = self.database.write();
+                if closed.is_none() {
+                    *closed =
+                        Some(builder().open(self.directory.join(INDEX_FILE)).map_err(failed)?);
+                }
+                database = RwLockWriteGuard::downgrade(closed);
+            }
+            work(database.as_ref().expect("an open database"))
+        });
+        if is_io_error(&result) {
+            self.release_reserve();
+            *self.database.write() = None;
+        }
+        result
+    }
+
+    pub fn read<T>(&self, work: impl Fn(&Snapshot) -> StoreResult<T>) -> StoreResult<T> {
+        retry(|| {
+            self.with_database(|database| {
+                work(&Rows(
+                    database.begin_read().map_err(failed)?.open_table(ROWS).map_err(failed)?,
+                ))
+            })
+        })
+    }
+
+    /// Commits a change durably. After an I/O error, the change may or may not have happened.
+    pub fn write<T>(
+        &self,
+        work: impl FnOnce(&mut Transaction<'_>) -> StoreResult<T>,
+    ) -> StoreResult<T> {
+        let _writer = self.writer.lock();
+        self.with_database(|database| {
+            let mut transaction = database.begin_write().map_err(failed)?;
+            // Otherwise redb takes a damaged commit for an interrupted one, and silently undoes it.
+            transaction.set_two_phase_commit(true);
+            let value = work(&mut Rows(transaction.open_table(ROWS).map_err(failed)?))?;
+            transaction.commit().map_err(failed)?;
+            Ok(value)
+        })
+    }
+
+    /// Commits a change that is safe to repeat. On a full disk, it uses the reserve.
+    pub fn write_with_reserve<T>(
+        &self,
+        work: impl Fn(&mut Transaction<'_>) -> StoreResult<T>,
+    ) -> StoreResult<T> {
+        retry(|| self.write(&work))
+    }
+}
+
+pub fn require_space(directory: &Path, bytes: u64) -> StoreResult {
+    let disk = rustix::fs::statvfs(directory).map_err(io::Error::from)?;
+    // Some file systems do not report their size.
+    let fits = disk.f_blocks == 0 || disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes;
+    if fits { Ok(()) } else { Err(StoreError::Full) }
+}
+
+fn builder() -> redb::Builder {
+    let mut builder = Database::builder();
+    builder.set_cache_size(CACHE_BYTES);
+    builder
+}
+
+fn is_io_error<T>(result: &StoreResult<T>) -> bool {
+    matches!(result, Err(StoreError::Full | StoreError::Io(_)))
+}
+
+fn retry<T>(work: impl Fn() -> StoreResult<T>) -> StoreResult<T> {
+    let result = work();
+    if is_io_error(&result) { work() } else { result }
+}
+
+/// redb panics on some damaged pages.
+fn catch_damage<T>(work: impl FnOnce() -> StoreResult<T>) -> StoreResult<T> {
+    catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(|_| Err(StoreError::Damaged(format!("{INDEX_FILE} is unreadable"))))
+}
+
+fn failed(error: impl Into<redb::Error>) -> StoreError {
+    match error.into() {
+        redb::Error::Io(error) if error.kind() != io::ErrorKind::InvalidData => error.into(),
+        error @ (redb::Error::Corrupted(_) | redb::Error::Io(_)) => {
+            StoreError::Damaged(format!("{INDEX_FILE}: {error}"))
+        }
+        error => StoreError::Io(io::Error::other(format!("{INDEX_FILE}: {error}"))),
+    }
+}
+
+pub struct Rows<T>(T);
+
+impl<T: ReadableTable<Raw, Raw>> Rows<T> {
+    pub fn get<R: Row>(&self, name: &str) -> StoreResult<Option<R>> {
+        let key = key::<R>(name.as_bytes());
+        let value = self.0.get(&*key).map_err(failed)?;
+        value.map(|value| decode(&key, value.value())).transpose()
+    }
+
+    /// Returns the rows whose names have a prefix and are not less than `from`, in order.
+    pub fn scan<'a, R: Row>(
+        &'a self,
+        prefix: &str,
+        from: &[u8],
+    ) -> StoreResult<impl Iterator<Item = StoreResult<(String, R)>> + use<'a, R, T>> {
+        let end = key::<R>(&after_prefix(prefix));
+        let start = key::<R>(from.max(prefix.as_bytes())).min(end.clone());
+        Ok(self.0.range(&*start..&*end).map_err(failed)?.map(|entry| {
+            let (key, value) = entry.map_err(failed)?;
+            let row = decode(key.value(), value.value())?;
+            Ok((String::from_utf8_lossy(&key.value()[1..]).into_owned(), row))
+        }))
+    }
+}
+
+impl Transaction<'_> {
+    pub fn put<R: Row>(&mut self, name: &str, row: &R) -> StoreResult {
+        let key = key::<R>(name.as_bytes());
+        let mut value = serde_json::to_vec(row).expect("plain data");
+        value.extend(crc(&key, &value));
+        self.0.insert(&*key, &*value).map(drop).map_err(failed)
+    }
+
+    pub fn remove<R: Row>(&mut self, name: &str) -> StoreResult {
+        self.0.remove(&*key::<R>(name.as_bytes())).map(drop).map_err(failed)
+    }
+}
+
+/// Returns a bound above all names with a prefix. UTF-8 never contains the byte 0xff.
+pub fn after_prefix(prefix: &str) -> Vec<u8> {
+    [prefix.as_bytes(), &[0xff]].concat()
+}
+
+fn key<R: Row>(name: &[u8]) -> Vec<u8> {
+    [&[R::KIND], name].concat()
+}
+
+/// redb does not verify its own checksums when it reads a page.
+fn crc(key: &[u8], json: &[u8]) -> [u8; 4] {
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(key);
+    crc.update(json);
+    crc.finalize().to_be_bytes()
+}
+
+fn decode<R: Row>(key: &[u8], value: &[u8]) -> StoreResult<R> {
+    let intact = value.split_last_chunk().filter(|(json, stored)| crc(key, json) == **stored);
+    intact.and_then(|(json, _)| serde_json::from_slice(json).ok()).ok_or_else(|| {
+        StoreError::Damaged(format!("row {} of {INDEX_FILE} is invalid", key.escape_ascii()))
+    })
+}

@@ -1,0 +1,97 @@
+//! `keyward.v1.AuditService`: translates between gRPC and the service.
+
+use std::sync::Arc;
+
+use keyward_audit::{Filter, Order};
+use keyward_model::{KmsError, Timestamp};
+use keyward_proto::v1;
+use keyward_proto::v1::audit_service_server::AuditService;
+use tonic::Request;
+
+use crate::common::RpcResult;
+use crate::operator::OperatorServiceHandler;
+
+pub(crate) struct AuditServiceHandler(pub(crate) Arc<OperatorServiceHandler>);
+
+fn filter(request: v1::QueryAuditTrailRequest) -> Result<Filter, KmsError> {
+    if request.limit == Some(0) {
+        return Err(KmsError::validation("Limit is 0: it must be at least 1"));
+    }
+    let outcome = request.outcome.as_deref().map(str::parse).transpose();
+    Ok(Filter {
+        sequences: request.sequences.map(|range| range.start..range.end),
+        since: request.since_ms.map(Timestamp),
+        until: request.until_ms.map(Timestamp),
+        principal: request.principal,
+        key: request.key_id,
+        name: request.event_name,
+        error: request.error_code,
+        outcome: outcome.map_err(KmsError::validation)?,
+        limit: request.limit.map(|limit| limit as usize),
+        order: if request.newest_first { Order::NewestFirst } else { Order::OldestFirst },
+    })
+}
+
+#[tonic::async_trait]
+impl AuditService for AuditServiceHandler {
+    async fn get_audit_heads(
+        &self,
+        request: Request<v1::GetAuditHeadsRequest>,
+    ) -> RpcResult<v1::GetAuditHeadsResponse> {
+        let call = self.0.begin(&request, Vec::new()).await?;
+        let result = self.0.kms.audit_heads(&call.caller, call.timeout).await.map(|chains| {
+            let chains = chains.into_iter().map(|(node, chain)| v1::AuditChain {
+                node_id: node,
+                member: self.0.kms.node().has_member(node),
+                first_sequence: chain.first,
+                heads: chain
+                    .heads
+                    .iter()
+                    .map(|head| v1::AuditHead { sequence: head.sequence, hash: head.hash.into() })
+                    .collect(),
+            });
+            v1::GetAuditHeadsResponse {
+                region: self.0.region.to_string(),
+                chains: chains.collect(),
+            }
+        });
+        call.finish(result).await
+    }
+
+    async fn query_audit_trail(
+        &self,
+        request: Request<v1::QueryAuditTrailRequest>,
+    ) -> RpcResult<v1::QueryAuditTrailResponse> {
+        let node = request.get_ref().node_id;
+        let call = self.0.begin(&request, vec![("nodeId", node.to_string())]).await?;
+        let page = match filter(request.into_inner()) {
+            Ok(filter) => {
+                self.0.kms.query_audit_trail(&call.caller, node, filter, call.timeout).await
+            }
+            Err(error) => Err(error),
+        };
+        let response = page.map(|page| v1::QueryAuditTrailResponse {
+            records: page
+                .records
+                .into_iter()
+                .map(|entry| v1::AuditRecord { sequence: entry.sequence, json: entry.line })
+                .collect(),
+            damage: page.damage,
+            remaining: page
+                .remaining
+                .map(|left| v1::SequenceRange { start: left.start, end: left.end }),
+        });
+        call.finish(response).await
+    }
+
+    async fn verify_audit_trail(
+        &self,
+        request: Request<v1::VerifyAuditTrailRequest>,
+    ) -> RpcResult<v1::VerifyAuditTrailResponse> {
+        let (node, previous) = (request.get_ref().node_id, request.get_ref().previous.as_deref());
+        let call = self.0.begin(&request, vec![("nodeId", node.to_string())]).await?;
+        let result =
+            self.0.kms.verify_audit_trail(&call.caller, node, previous, call.timeout).await;
+        call.finish(result.map(|json| v1::VerifyAuditTrailResponse { json })).await
+    }
+}

@@ -1,0 +1,150 @@
+//! Usage (`docs/usage.md`). Each node counts its calls in memory, and adds them to the replicated
+//! totals every minute. So no call writes a Raft entry.
+
+mod series;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use keyward_env::Env;
+use keyward_model::{AccountId, ErrorCode, KmsError, NodeId};
+use keyward_raft::Member;
+use keyward_state::{Command, UsageBatch};
+use keyward_usage::{Counts, Grouping, Hour, Query, Report, Series};
+use parking_lot::Mutex;
+
+use crate::kms::{Kms, internal_error, not_initialized};
+use crate::peer::{AppRequest, AppResponse};
+
+/// The number of maps, each with its own lock.
+const SHARDS: usize = 64;
+/// The most series of one account and hour in a shard. All shards together have room for more than
+/// [`keyward_usage::SERIES_PER_HOUR_MAX`].
+const SERIES_PER_SHARD_MAX: usize = 256;
+/// The most series in one command, which is then about 100 KB large.
+const SERIES_PER_COMMAND: usize = 1000;
+
+type Shard = BTreeMap<(Hour, AccountId), BTreeMap<Series, Counts>>;
+
+/// The calls of this node that are not in the replicated totals yet.
+pub(crate) struct UsageCounters {
+    shards: [Mutex<Shard>; SHARDS],
+    outbox: tokio::sync::Mutex<Outbox>,
+}
+
+#[derive(Default)]
+struct Outbox {
+    sender: [u8; 8],
+    last_number: u64,
+    /// The batches that are not acknowledged yet.
+    batches: VecDeque<UsageBatch>,
+}
+
+impl Default for UsageCounters {
+    fn default() -> Self {
+        Self { shards: std::array::from_fn(|_| Mutex::default()), outbox: Default::default() }
+    }
+}
+
+impl UsageCounters {
+    fn add(&self, hour: Hour, series: Series, counts: Counts) {
+        let principal = series.principal.as_ref().map_or("", |arn| arn.as_str());
+        // Key ids are random.
+        let key = series.key.map_or(0, |(id, _)| id.bytes()[15]);
+        let hash = crc32fast::hash(principal.as_bytes()) ^ u32::from(key);
+        let mut shard = self.shards[hash as usize % SHARDS].lock();
+        let totals = shard.entry((hour, series.account)).or_default();
+        let has_room = totals.len() < SERIES_PER_SHARD_MAX || totals.contains_key(&series);
+        *totals.entry(if has_room { series } else { series.without_details() }).or_default() +=
+            counts;
+    }
+
+    fn take(&self) -> Vec<(Hour, Series, Counts)> {
+        let all = self.shards.iter().flat_map(|shard| std::mem::take(&mut *shard.lock()));
+        all.flat_map(|((hour, _), totals)| {
+            totals.into_iter().map(move |(series, counts)| (hour, series, counts))
+        })
+        .collect()
+    }
+}
+
+impl<E: Env> Kms<E> {
+    /// Adds the calls that this node has counted to the replicated totals.
+    pub(crate) async fn flush_usage(&self, deadline: Duration) -> Result<(), KmsError> {
+        let outbox =
+            self.node.env().timeout(self.remaining(deadline), self.usage.outbox.lock()).await;
+        let mut outbox = outbox.ok_or_else(|| {
+            KmsError::new(
+                ErrorCode::DependencyTimeoutException,
+                "earlier totals of usage are still being sent",
+            )
+        })?;
+        // Without a leader, new calls stay in the shards, whose size is limited.
+        self.send_usage(&mut outbox, deadline).await?;
+        for calls in self.usage.take().chunks(SERIES_PER_COMMAND) {
+            if outbox.last_number == 0 {
+                self.entropy.fill(&mut outbox.sender);
+            }
+            outbox.last_number += 1;
+            let batch = UsageBatch {
+                sender: outbox.sender,
+                number: outbox.last_number,
+                calls: calls.to_vec(),
+            };
+            outbox.batches.push_back(batch);
+        }
+        self.send_usage(&mut outbox, deadline).await
+    }
+
+    async fn send_usage(&self, outbox: &mut Outbox, deadline: Duration) -> Result<(), KmsError> {
+        while let Some(batch) = outbox.batches.front() {
+            self.change(deadline, Command::RecordUsage(batch.clone())).await?;
+            outbox.batches.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Has every node flush its calls. Returns the nodes that did not do so within `timeout`.
+    pub(crate) async fn flush_usage_of_all_nodes(&self, timeout: Duration) -> Vec<NodeId> {
+        let flush = |Member { node, address, .. }| async move {
+            let is_flushed = match node == self.node.id() {
+                true => self.flush_usage(self.node.env().boot_now() + timeout).await.is_ok(),
+                false => matches!(
+                    self.call_peer(node, &address, &AppRequest::FlushUsage, timeout).await,
+                    Ok(AppResponse::UsageFlushed(true))
+                ),
+            };
+            (!is_flushed).then_some(node)
+        };
+        let missing = futures_util::future::join_all(self.node.members().into_iter().map(flush));
+        missing.await.into_iter().flatten().collect()
+    }
+
+    /// Returns the query for all accounts in the current month.
+    pub fn usage_query(&self, by: Grouping) -> Result<Query, KmsError> {
+        let state = self.node.state();
+        let region = state.region.as_ref().ok_or_else(not_initialized)?.region.clone();
+        let now = Hour::of(self.node.region_now().max(state.time));
+        let hours = now.month().start..now.next();
+        Ok(Query {
+            region,
+            hours,
+            by,
+            account: None,
+            key: None,
+            principal: None,
+            after: String::new(),
+        })
+    }
+
+    /// Computes a report from this node's copy of the totals. It checks no permission.
+    pub async fn usage_report(&self, query: Query, timeout: Duration) -> Result<Report, KmsError> {
+        let permit = self.search_permit(timeout).await?;
+        let state = self.node.state();
+        let report = self.node.read_consistent(move |rows, _| {
+            let _permit = permit;
+            state.usage_report(rows, query)
+        });
+        report.await.map_err(|error| internal_error("failed to read the totals of usage", &error))
+    }
+}

@@ -1,0 +1,82 @@
+//! Critical moments of grants (rule 1 in `docs/decisions/0006-serving-leases.md`).
+
+use std::time::Duration;
+
+use super::{STEP_TIMEOUT, SceneContext};
+use crate::cluster::CrashKind;
+use crate::reference_model::Change;
+use crate::sleep;
+
+/// How long calls are observed after the critical moment.
+const AFTERMATH: Duration = Duration::from_secs(1);
+/// Only some requests arrive at the right time.
+const TRIES: usize = 4;
+
+impl SceneContext {
+    async fn create_key_through(&self, machine: usize) -> Option<bool> {
+        let node = (machine, self.sim.cluster.running(machine)?);
+        Some(self.sim.change_through(node, &Change::Create, STEP_TIMEOUT).await)
+    }
+
+    /// The time that a grant was in flight must not extend the lease.
+    pub(super) async fn a_late_grant(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (follower, _) = self.others(leader)?;
+        let (cluster, delay) = (&self.sim.cluster, self.rng.between_ms(700, 1500));
+        cluster.network.delay_responses(cluster.id(leader), cluster.id(follower), delay);
+        sleep(delay).await;
+        self.isolate(follower);
+        self.create_key_through(leader).await?;
+        sleep(AFTERMATH).await;
+        Some(())
+    }
+
+    /// A change is acknowledged before any follower has applied it. Then the leader is lost, and one
+    /// follower forgets its fence in a restart. Its next grant must have a fence after that change.
+    pub(super) async fn an_early_request(&mut self) -> Option<()> {
+        for _ in 0..TRIES {
+            let leader = self.leader().await?;
+            let (next, restarted) = self.others(leader)?;
+            let (cluster, delay) = (&self.sim.cluster, self.rng.between_ms(15, 35));
+            let block_appends =
+                |from, to| cluster.network.block_appends(cluster.id(from), cluster.id(to));
+            let receives_entry_after = async |machine, index| {
+                self.until(|_| self.last_log(machine).filter(|last| *last > index)).await
+            };
+            let before = self.last_log(leader)?;
+            block_appends(leader, restarted);
+            let hide_commit = async {
+                receives_entry_after(next, before).await;
+                block_appends(leader, next);
+            };
+            futures_util::join!(self.create_key_through(leader), hide_commit).0?;
+            self.isolate(leader);
+            let before = self.last_log(next)?;
+            cluster.kill(restarted, CrashKind::Kill);
+            sleep(Duration::from_millis(2)).await;
+            cluster.boot(restarted);
+            cluster.network.delay_responses(cluster.id(restarted), cluster.id(next), delay);
+            receives_entry_after(restarted, before).await?;
+            block_appends(next, restarted);
+            sleep(AFTERMATH).await;
+            self.heal();
+        }
+        Some(())
+    }
+
+    /// A leader without a majority must not extend leases, because the next leader does not wait
+    /// for such extensions.
+    pub(super) async fn a_learner_with_the_old_leader(&mut self) -> Option<()> {
+        let learner = self.sim.cluster.next_spare()?;
+        self.join(learner, false).await?;
+        let leader = self.leader().await?;
+        for other in self.sim.cluster.machines().filter(|other| ![leader, learner].contains(other))
+        {
+            self.cut_both(leader, other);
+            self.cut_both(learner, other);
+        }
+        self.watch(leader).await;
+        self.watch(leader).await;
+        Some(())
+    }
+}

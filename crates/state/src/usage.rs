@@ -1,0 +1,128 @@
+//! The stored totals of usage.
+//!
+//! Nodes send the calls that they have counted as [`UsageBatch`]es. The totals of the last hours are
+//! in memory, where batches add to them, and each series has a row in [`Table::RecentUsage`]. Older
+//! totals are only in [`Table::UsageHistory`], with many series in a row. That table also has the
+//! lifetimes of keys that are pending deletion or deleted. The key of each row there begins with an
+//! hour, and the row expires with that hour.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
+use keyward_model::{AccountId, Timestamp};
+use keyward_usage::prices::ROTATIONS_CHARGED;
+use keyward_usage::{Counts, Hour, KeyLifetime, Query, Report, ReportBuilder, Series};
+use rpds::RedBlackTreeMapSync;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::codec;
+use crate::rows::Key;
+use crate::state::State;
+use crate::store::{Store, StoreSnapshot, Table};
+
+pub(crate) const META_USAGE: &[u8] = b"usage";
+/// Follows the hour in the key of a history row with totals of calls.
+pub(crate) const CALLS: u8 = b'c';
+/// Follows the hour in the key of a history row with a [`KeyLifetime`].
+pub(crate) const LIFETIME: u8 = b'k';
+
+/// Calls that a node has counted. The node sends a batch until it is acknowledged, and only then the
+/// next one. Serialized by position.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageBatch {
+    /// Random for each start of a node.
+    pub sender: [u8; 8],
+    /// Increases with each batch of the sender.
+    pub number: u64,
+    /// The calls since the previous batch.
+    pub calls: Vec<(Hour, Series, Counts)>,
+}
+
+/// The totals that are in memory.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct RecentUsage {
+    pub(crate) totals: RedBlackTreeMapSync<(Hour, AccountId), RedBlackTreeMapSync<Series, Counts>>,
+    pub(crate) progress: Arc<UsageProgress>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct UsageProgress {
+    /// The number of the last batch of each recent sender. The latest sender comes first.
+    pub(crate) senders: VecDeque<([u8; 8], u64)>,
+    /// The number of history rows with totals that were ever written.
+    pub(crate) history_rows: u64,
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    codec::decode(bytes).map_err(|error| io::Error::other(format!("stored usage: {error}")))
+}
+
+impl RecentUsage {
+    pub(crate) fn load(store: &dyn Store) -> io::Result<Self> {
+        let mut usage = Self::default();
+        if let Some(bytes) = store.get(Table::Meta, META_USAGE)? {
+            usage.progress = decode(&bytes)?;
+        }
+        store.scan(Table::RecentUsage, &mut |key, counts| {
+            let (hour, series) = decode(key)?;
+            usage.add(hour, series, decode(counts)?);
+            Ok(())
+        })?;
+        Ok(usage)
+    }
+
+    /// Adds to the total of a series, and returns the new total.
+    pub(crate) fn add(&mut self, hour: Hour, series: Series, mut counts: Counts) -> Counts {
+        let slot = (hour, series.account);
+        let mut totals = self.totals.get(&slot).cloned().unwrap_or_default();
+        counts += totals.get(&series).copied().unwrap_or_default();
+        totals.insert_mut(series, counts);
+        self.totals.insert_mut(slot, totals);
+        counts
+    }
+}
+
+impl Key {
+    pub(crate) fn lifetime(&self, ended: Option<Timestamp>) -> KeyLifetime {
+        let rotations = self.materials.iter().filter_map(|material| Some(material.rotated?.0));
+        let rotations = rotations.take(ROTATIONS_CHARGED).collect();
+        KeyLifetime { key: (self.id, self.account), created: self.created, rotations, ended }
+    }
+}
+
+impl State {
+    /// Computes a report from the rows of this state's store. Blocks on the disk.
+    pub fn usage_report(&self, rows: &dyn StoreSnapshot, query: Query) -> io::Result<Report> {
+        let mut report = ReportBuilder::new(query);
+        rows.scan(Table::RecentUsage, &mut |key, counts| {
+            let (hour, series) = decode(key)?;
+            report.add_calls(hour, &series, decode(counts)?);
+            Ok(())
+        })?;
+        rows.scan(Table::UsageHistory, &mut |key, value| {
+            match key
+                .split_first_chunk()
+                .map(|(hour, rest)| (Hour(u32::from_be_bytes(*hour)), rest))
+            {
+                Some((_, [LIFETIME, ..])) => report.add_key(&decode(value)?),
+                Some((hour, [CALLS, ..])) if report.covers(hour) => {
+                    for (series, counts) in decode::<Vec<_>>(value)? {
+                        report.add_calls(hour, &series, counts);
+                    }
+                }
+                _ => {}
+            }
+            Ok(())
+        })?;
+        rows.scan(Table::Keys, &mut |_, value| {
+            let key: Key = decode(value)?;
+            if key.deletion_date.is_none() && !self.is_aws_managed(&key) {
+                report.add_key(&key.lifetime(None));
+            }
+            Ok(())
+        })?;
+        Ok(report.finish())
+    }
+}
