@@ -97,8 +97,11 @@ pub async fn call_until_served(
 
 /// Checks that all replicas hold the same rows once they have applied the same entries.
 pub async fn replicas_agree(sim: &Simulation) {
-    let applied =
-        |index: usize| sim.cluster.running(index).map(|running| running.kms.node().state().applied);
+    // The position on the disk: the state in memory follows it a moment later.
+    let applied = |index: usize| {
+        sim.cluster.running(index)?;
+        Some(keyward_raft::state_position(&sim.cluster.state_store(index)).ok()?.applied)
+    };
     for _ in 0..200 {
         let all: Vec<_> = sim.cluster.members().into_iter().map(applied).collect();
         if all[0].is_some() && all.iter().all(|index| *index == all[0]) {

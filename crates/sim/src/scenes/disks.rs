@@ -15,7 +15,7 @@ use crate::sleep;
 const COPY_AGE: Duration = Duration::from_secs(4);
 /// How long the node waits in isolation. If its disk counter increased meanwhile, it would exceed
 /// the value that the others remember, and they would accept the old copy.
-const ISOLATED_FOR: Duration = Duration::from_secs(15);
+const ISOLATED_FOR: Duration = Duration::from_secs(60);
 
 /// How often a disk stalls.
 const STALLS: usize = 5;
