@@ -15,6 +15,7 @@ mod credentials;
 #[cfg(test)]
 #[path = "../../../tests/support/fuzz.rs"]
 mod fuzz;
+mod metric_help;
 mod notify;
 mod observe;
 mod readdress;

@@ -24,6 +24,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
 use crate::config::{Config, LogFormat, ObserveSection};
+use crate::metric_help::describe_metrics;
 use crate::usage_metrics::UsageMetrics;
 
 /// The interval between updates of the gauges.
@@ -100,110 +101,7 @@ pub fn start_metrics() -> Option<PrometheusHandle> {
             recorder.run_upkeep();
         }
     });
-    metrics::describe_counter!("keyward_calls_total", "Calls by operation and outcome");
-    metrics::describe_histogram!(
-        "keyward_call_seconds",
-        "Duration of a call in seconds, by operation"
-    );
-    metrics::describe_counter!(
-        "keyward_log_lines_lost_total",
-        "Log lines that could not be written to standard error"
-    );
-    metrics::describe_counter!(
-        "keyward_connections_rejected_total",
-        "Rejected connections, by reason"
-    );
-    metrics::describe_counter!(
-        "keyward_pending_deletion_uses_total",
-        "Rejected uses of keys that are pending deletion"
-    );
-    metrics::describe_counter!(
-        "keyward_recovered_node_requests_total",
-        "Rejected requests of a node that was recovered separately to end this Region, which still \
-         runs"
-    );
-    metrics::describe_gauge!("keyward_keys_pending_deletion", "Keys that are pending deletion");
-    metrics::describe_gauge!(
-        "keyward_deletions_unpurged",
-        "Deleted keys and deleted imported materials that may still be in a file of this node"
-    );
-    metrics::describe_gauge!(
-        "keyward_key_material_expiry_seconds",
-        "Time until the next imported key material expires"
-    );
-    for (name, what) in [
-        ("keyward_multi_region_admitted", "1 while this node can use multi-Region keys"),
-        (
-            "keyward_region_last_contact_seconds",
-            "Seconds since a Region last responded, on the leader",
-        ),
-        ("keyward_region_behind", "Changes of a Region that have not arrived here"),
-        (
-            "keyward_region_behind_seconds",
-            "Age in seconds of the state that was replicated from a Region",
-        ),
-        ("keyward_region_unreplicated", "Changes here that a Region has not applied yet"),
-        (
-            "keyward_region_unreplicated_seconds",
-            "Age in seconds of the oldest change that a Region has not applied yet",
-        ),
-        ("keyward_region_alarm", "1 while the replication lag exceeds regions.alarm_seconds"),
-    ] {
-        metrics::describe_gauge!(name, what);
-    }
-    metrics::describe_gauge!("keyward_break_glass_open", "1 while break-glass is open");
-    metrics::describe_gauge!("keyward_raft_term", "Raft term");
-    metrics::describe_gauge!("keyward_raft_is_leader", "1 on the leader");
-    metrics::describe_gauge!("keyward_raft_leader_id", "Node id of the leader, 0 if unknown");
-    metrics::describe_gauge!(
-        "keyward_raft_committed_index",
-        "Last log index known to be committed"
-    );
-    metrics::describe_gauge!("keyward_raft_applied_index", "Last log index that is applied");
-    metrics::describe_gauge!(
-        "keyward_lease_seconds",
-        "Remaining time of the serving lease in seconds"
-    );
-    metrics::describe_gauge!("keyward_lease_serving", "1 while this node may serve calls");
-    metrics::describe_gauge!("keyward_keys", "KMS keys in the Region");
-    metrics::describe_gauge!("keyward_unsealed_keys", "Backing keys unsealed on this node");
-    for (name, what) in [
-        ("keyward_service_requests_rejected_total", "Invalid or throttled requests to services"),
-        ("keyward_unsealed_hits_total", "Uses of a key that was already unsealed"),
-        ("keyward_unsealed_misses_total", "Uses of a key that had to be unsealed first"),
-        ("keyward_unsealed_evictions_total", "Unsealed keys that were evicted from the cache"),
-        ("keyward_quota_admitted_total", "Calls that this node admitted, by quota"),
-        ("keyward_quota_throttled_total", "Calls that this node throttled, by quota"),
-        ("process_cpu_seconds_total", "User and system CPU time in seconds"),
-    ] {
-        metrics::describe_counter!(name, what);
-    }
-    for (name, what) in [
-        ("keyward_quota_share", "Calls per second that this node may admit, by quota"),
-        ("keyward_quota_tokens", "Calls that this node may admit at once, by quota"),
-        ("keyward_build_info", "1, with the version as a label"),
-        (
-            "keyward_certificate_expiry_timestamp_seconds",
-            "When a certificate expires, in seconds since the Unix epoch",
-        ),
-        ("keyward_disk_size_bytes", "Size in bytes of the file system that holds a directory"),
-        (
-            "keyward_disk_free_bytes",
-            "Free space in bytes of the file system that holds a directory",
-        ),
-        (
-            "keyward_backup_timestamp_seconds",
-            "When this node last sent a complete snapshot, in seconds since the Unix epoch",
-        ),
-        ("process_start_time_seconds", "When the process started, in seconds since the Unix epoch"),
-        ("process_resident_memory_bytes", "Resident memory in bytes"),
-        ("process_virtual_memory_bytes", "Virtual memory in bytes"),
-        ("process_threads", "Threads"),
-        ("process_open_fds", "Open file descriptors"),
-        ("process_max_fds", "Maximum number of open file descriptors"),
-    ] {
-        metrics::describe_gauge!(name, what);
-    }
+    describe_metrics();
     metrics::gauge!("keyward_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
     metrics::gauge!("process_start_time_seconds").set(RealEnv.wall_now_ms() as f64 / 1000.0);
     initialize_counters();

@@ -14,6 +14,8 @@ use keyward_usage::{Grouping, Report, Row};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::sync::Mutex;
 
+use crate::metric_help::describe_metrics;
+
 /// How long a computed page is reused. Anybody who reaches the port can request it.
 const PAGE_LIFETIME: Duration = Duration::from_secs(30);
 
@@ -61,7 +63,10 @@ impl UsageMetrics {
         let render = move || {
             // A new recorder has no gauges of last month's rows.
             let recorder = PrometheusBuilder::new().build_recorder();
-            metrics::with_local_recorder(&recorder, || reports.into_iter().for_each(set_gauges));
+            metrics::with_local_recorder(&recorder, || {
+                describe_metrics();
+                reports.into_iter().for_each(set_gauges);
+            });
             recorder.handle().render()
         };
         Ok(RealEnv.blocking(render).await)

@@ -1,0 +1,150 @@
+//! The help text of each metric.
+
+/// The name of a counter ends with `_total`. All others are gauges, except for [`HISTOGRAM`].
+const HELP: &[(&str, &str)] = &[
+    ("keyward_audit_chain_broken", "1 if this node found changed audit files when it started"),
+    ("keyward_audit_uncommitted_records", "Audit records that no committed chain head covers yet"),
+    (
+        "keyward_backup_timestamp_seconds",
+        "When this node last sent a complete snapshot, in seconds since the Unix epoch",
+    ),
+    ("keyward_break_glass_open", "1 while break-glass is open"),
+    ("keyward_build_info", "1, with the version as a label"),
+    ("keyward_call_seconds", "Duration of a call in seconds, by operation"),
+    ("keyward_calls_total", "Calls by operation and outcome"),
+    (
+        "keyward_certificate_expiry_timestamp_seconds",
+        "When a certificate expires, in seconds since the Unix epoch",
+    ),
+    ("keyward_connections_rejected_total", "Rejected connections, by reason"),
+    (
+        "keyward_deletions_unpurged",
+        "Deleted keys and deleted imported materials that may still be in a file of this node",
+    ),
+    ("keyward_disk_free_bytes", "Free space in bytes of the file system that holds a directory"),
+    ("keyward_disk_size_bytes", "Size in bytes of the file system that holds a directory"),
+    ("keyward_key_material_expiry_seconds", "Time until the next imported key material expires"),
+    ("keyward_keys", "KMS keys in the Region"),
+    ("keyward_keys_pending_deletion", "Keys that are pending deletion"),
+    ("keyward_lease_seconds", "Remaining time of the serving lease in seconds"),
+    ("keyward_lease_serving", "1 while this node may serve calls"),
+    ("keyward_log_lines_lost_total", "Log lines that could not be written to standard error"),
+    ("keyward_multi_region_admitted", "1 while this node can use multi-Region keys"),
+    ("keyward_pending_deletion_uses_total", "Rejected uses of keys that are pending deletion"),
+    ("keyward_quota_admitted_total", "Calls that this node admitted, by quota"),
+    ("keyward_quota_share", "Calls per second that this node may admit, by quota"),
+    ("keyward_quota_throttled_total", "Calls that this node throttled, by quota"),
+    ("keyward_quota_tokens", "Calls that this node may admit at once, by quota"),
+    ("keyward_raft_applied_index", "Last log index that is applied"),
+    ("keyward_raft_committed_index", "Last log index known to be committed"),
+    ("keyward_raft_is_leader", "1 on the leader"),
+    ("keyward_raft_leader_id", "Node id of the leader, 0 if unknown"),
+    ("keyward_raft_term", "Raft term"),
+    (
+        "keyward_recovered_node_requests_total",
+        "Rejected requests of a separately recovered node to end this Region",
+    ),
+    ("keyward_region_alarm", "1 while the replication lag exceeds regions.alarm_seconds"),
+    ("keyward_region_behind", "Changes of a Region that have not arrived here"),
+    (
+        "keyward_region_behind_seconds",
+        "Age in seconds of the state that was replicated from a Region",
+    ),
+    ("keyward_region_last_contact_seconds", "Seconds since a Region last responded, on the leader"),
+    ("keyward_region_unreplicated", "Changes here that a Region has not applied yet"),
+    (
+        "keyward_region_unreplicated_seconds",
+        "Age in seconds of the oldest change that a Region has not applied yet",
+    ),
+    ("keyward_service_requests_rejected_total", "Invalid or throttled requests to services"),
+    ("keyward_unsealed_evictions_total", "Unsealed keys that were evicted from the cache"),
+    ("keyward_unsealed_hits_total", "Uses of a key that was already unsealed"),
+    ("keyward_unsealed_keys", "Backing keys unsealed on this node"),
+    ("keyward_unsealed_misses_total", "Uses of a key that had to be unsealed first"),
+    (
+        "keyward_usage_bucket_key_saved_calls",
+        "The most calls that S3 Bucket Keys would save this month",
+    ),
+    (
+        "keyward_usage_bucket_key_savings_dollars",
+        "The most that S3 Bucket Keys would save this month",
+    ),
+    (
+        "keyward_usage_caching_saved_calls",
+        "The most calls that caching data keys would save this month",
+    ),
+    (
+        "keyward_usage_caching_savings_dollars",
+        "The most that caching data keys would save this month",
+    ),
+    ("keyward_usage_calls", "KMS calls this month, with any outcome"),
+    ("keyward_usage_denied_calls", "Calls with AccessDeniedException this month"),
+    (
+        "keyward_usage_failed_calls",
+        "Calls with any other error than a denial or throttling this month",
+    ),
+    ("keyward_usage_free_tier_dollars", "The cost that AWS's free tier would cover this month"),
+    ("keyward_usage_key_cost_dollars", "What AWS would charge for keys and rotations this month"),
+    ("keyward_usage_key_months", "Customer managed keys this month, weighted by time"),
+    ("keyward_usage_request_cost_dollars", "What AWS would charge for calls this month"),
+    ("keyward_usage_throttled_calls", "Calls with ThrottlingException this month"),
+    ("keyward_usage_truncated", "1 if a grouping has more rows than the page shows"),
+    ("process_cpu_seconds_total", "User and system CPU time in seconds"),
+    ("process_max_fds", "Maximum number of open file descriptors"),
+    ("process_open_fds", "Open file descriptors"),
+    ("process_resident_memory_bytes", "Resident memory in bytes"),
+    ("process_start_time_seconds", "When the process started, in seconds since the Unix epoch"),
+    ("process_threads", "Threads"),
+    ("process_virtual_memory_bytes", "Virtual memory in bytes"),
+];
+
+const HISTOGRAM: &str = "keyward_call_seconds";
+
+/// Passes the help texts to the current recorder.
+pub fn describe_metrics() {
+    for &(name, help) in HELP {
+        if name == HISTOGRAM {
+            metrics::describe_histogram!(name, help);
+        } else if name.ends_with("_total") {
+            metrics::describe_counter!(name, help);
+        } else {
+            metrics::describe_gauge!(name, help);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use super::HELP;
+
+    fn append_sources(path: &Path, sources: &mut String) {
+        if path.is_dir() {
+            for entry in fs::read_dir(path).unwrap() {
+                append_sources(&entry.unwrap().path(), sources);
+            }
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            sources.push_str(&fs::read_to_string(path).unwrap());
+        }
+    }
+
+    /// Reads the sources, because a running node shows some metrics only after a rare event.
+    #[test]
+    fn every_metric_has_a_help_text() {
+        let mut sources = String::new();
+        append_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), &mut sources);
+        let names: Vec<_> = ["counter", "gauge", "histogram"]
+            .iter()
+            .flat_map(|kind| {
+                sources.split(&format!("metrics::{kind}!(")).skip(1).collect::<Vec<_>>()
+            })
+            .filter_map(|call| call.trim_start().strip_prefix('"')?.split('"').next())
+            .collect();
+        assert!(names.contains(&"keyward_calls_total"), "the search finds metrics");
+        for name in names {
+            assert!(HELP.iter().any(|(known, _)| *known == name), "add {name} to HELP");
+        }
+    }
+}
