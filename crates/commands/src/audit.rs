@@ -115,7 +115,7 @@ pub struct RecordFilter {
 
 fn parse_key(text: &str) -> Result<String, &'static str> {
     if text.contains("alias/") {
-        return Err("most records do not name the alias: pass the id from `keyward alias list`");
+        return Err("cannot search by alias: pass the key id from `keyward alias list`");
     }
     Ok(text.to_owned())
 }

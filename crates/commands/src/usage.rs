@@ -28,7 +28,7 @@ pub enum UsageCommand {
 /// The selection of a report.
 #[derive(Args)]
 pub struct ReportArgs {
-    /// What each row stands for. A kind is a class of requests with one price
+    /// Group the rows by this property. `kind` is the price class of a request
     #[arg(long, default_value = "key",
         value_parser = ["key", "principal", "account", "operation", "kind", "month", "hour"])]
     by: String,
@@ -45,7 +45,7 @@ pub struct ReportArgs {
     /// Start of the period: a date in UTC, or a time in RFC 3339 [default: the start of this month]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<Timestamp>,
-    /// End of the period, which it does not include [default: now]
+    /// End of the period (exclusive) [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<Timestamp>,
     /// The period, as a calendar month in UTC

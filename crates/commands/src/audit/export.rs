@@ -31,7 +31,7 @@ pub struct ExportArgs {
     /// Ids of the nodes, separated by commas [default: all members]
     #[arg(long, value_delimiter = ',')]
     node: Vec<NodeId>,
-    /// The account in paths and digests. The files have the records of all accounts
+    /// Account id for paths and digests. It is no filter: the export has all accounts' records
     #[arg(long, value_name = "ID", default_value = "000000000000")]
     trail_account: AccountId,
     /// The S3 bucket that the digests name

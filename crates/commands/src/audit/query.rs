@@ -53,7 +53,9 @@ pub async fn query(connect: &ConnectArgs, args: QueryArgs) -> Result<(), Failure
         None => query_nodes(print, &connect.operator()?, &args.node, &filter).await?,
     };
     if is_empty && connect.output == Format::Table {
-        errln!("no records match: filters need whole values, such as an ARN or DisabledException");
+        errln!(
+            "no records match. A filter needs a complete value, such as an ARN or DisabledException"
+        );
     }
     if is_complete {
         return Ok(());

@@ -36,7 +36,7 @@ fn read_pem(path: &PathBuf, label: &str, option: &str) -> Result<Zeroizing<Vec<u
 }
 
 fn not_rsa(path: &Path) -> Failure {
-    Failure::usage(format!("{} is no RSA key of 2048, 3072 or 4096 bits", path.display())).next(
+    Failure::usage(format!("{} is not an RSA key of 2048, 3072 or 4096 bits", path.display())).next(
         "openssl genrsa -out audit.key 3072; openssl pkey -in audit.key -pubout -out audit.pub",
     )
 }

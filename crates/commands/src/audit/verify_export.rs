@@ -97,7 +97,11 @@ fn check(directory: &Path, key: &FileVerifier) -> io::Result<(Option<ExportSumma
         let problem = format!("digests are missing: expected {expected}, found {}", digests.len());
         findings.push((directory.to_owned(), problem));
     }
-    findings.extend(unsigned.into_iter().map(|path| (path, "no valid digest lists it".to_owned())));
+    findings.extend(
+        unsigned
+            .into_iter()
+            .map(|path| (path, "the file is not listed in a valid digest".to_owned())),
+    );
     Ok((summary, findings))
 }
 
