@@ -37,6 +37,8 @@ if [ "${1:-build}" = test ]; then
     need jq jq --version
     need openssl openssl version
     need xxd command -v xxd
+    # .ci/run copies the sources.
+    need rsync command -v rsync
     # Opens the report of a drill.
     need chromium command -v chromium
 fi
