@@ -147,11 +147,15 @@ class User:
 
     def signed_put(self, bucket, body, headers):
         """Returns the arguments of `send` for a PutObject whose body may contradict its headers."""
-        request = AWSRequest("PUT", f"{self.env['AWS_ENDPOINT_URL_S3']}/{bucket}/a",
-                             {"X-Amz-Content-SHA256": "UNSIGNED-PAYLOAD", **headers})
+        return self.signed("PUT", f"{bucket}/a", body, headers)
+
+    def signed(self, method, path, body, headers=()):
+        """Returns the arguments of `send` for any request."""
+        request = AWSRequest(method, f"{self.env['AWS_ENDPOINT_URL_S3']}/{path}",
+                             {"X-Amz-Content-SHA256": "UNSIGNED-PAYLOAD", **dict(headers)})
         key = Credentials(self.credentials["AccessKeyId"], self.credentials["SecretAccessKey"])
         SigV4Auth(key, "s3", self.region).add_auth(request)
-        return "PUT", request.url, body, dict(request.headers)
+        return method, request.url, body, dict(request.headers)
 
     def fetch(self, *request):
         """Sends a request as it is. Returns the status, and the body or the error code."""

@@ -123,6 +123,11 @@ def test_a_service_creates_only_its_own_key_in_the_account_of_its_caller(dev, ad
     assert not via_s3.can_encrypt(key) and not admin.can_encrypt(key)
 
 
+def test_a_service_cannot_pose_as_s3(dev, admin):
+    with pytest.raises(Exception, match="kms:ViaService of another service"):
+        admin.through(dev.service(f"s3.{REGION}.amazonaws.com"))
+
+
 def test_it_rotates_every_year(regions, admin, s3, via_s3):
     key, blob = use(via_s3), via_s3.encrypt(ALIAS)
     status, material = admin.GetKeyRotationStatus(KeyId=key), admin.current_material(key)

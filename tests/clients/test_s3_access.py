@@ -11,7 +11,7 @@ from boto3.s3.transfer import TransferConfig
 from parity import each
 from parity.access import DEV, OTHER_ACCOUNT, allow, deny, key_policy, new_name, policy, trust
 from s3_support import ALL_S3, DATA, LARGE, MIB, User, arn_of, bucket, dev, fails, key, partner, sse
-from support import OTHER_REGION, REGION
+from support import ACCOUNT, OTHER_REGION, REGION
 
 USE = ["kms:GenerateDataKey", "kms:Decrypt"]
 CONTEXT = "kms:EncryptionContext:aws:s3:arn"
@@ -273,3 +273,30 @@ def test_explain_names_the_action_the_object_and_the_bucket_policy(dev, partner,
     explanation = json.loads(dev.regions.keyward("explain", request_id, "--output", "json"))
     assert (explanation["Operation"], explanation["Resources"]) == ("s3:GetObject", [arn_of(bucket, "a")])
     assert explanation["Principal"] == partner.arn and "in the bucket policy" in explanation["Remedy"]
+
+
+@each("problem, action, name, condition", [
+    ("does not apply", "s3:GetObject", None, {}), ("does not apply", "s3:ListBucket", "*", {}),
+    ("invalid action", ["s3:GetObject", "s3:GetObjekt"], "*", {}), ("invalid action", "kms:*", "*", {}),
+    ("not supported", "s3:*", "*", dict(StringLike={"aws:UserAgent": "*"}))])
+def test_a_deny_that_would_never_apply_is_rejected(dev, bucket, problem, action, name, condition):
+    statement = deny(action, arn_of(bucket, name), to="*", **condition)
+    assert problem in fails("MalformedPolicy", dev.set_policy, bucket, statement)
+
+
+def test_kms_does_not_take_the_server_for_the_caller(dev, bucket, key):
+    dev.put(bucket)
+    local = dev.user(ALL_S3, allow("kms:*", IpAddress={"aws:SourceIp": "127.0.0.0/8"}))
+    local.kms.describe_key(KeyId=key)
+    assert "kms:Decrypt" in denied(local.get, bucket)
+    without_session = dev.user(ALL_S3, allow(USE, Null={"aws:MultiFactorAuthPresent": "true"}))
+    assert without_session.get(bucket) == DATA
+
+
+def test_a_stranger_cannot_test_who_owns_a_bucket(dev, partner, bucket):
+    dev.put(bucket)
+    request = dict(Bucket=bucket, Delete=dict(Objects=[dict(Key="a")]))
+    for account in [ACCOUNT, OTHER_ACCOUNT]:
+        assert len(partner.s3.delete_objects(**request, ExpectedBucketOwner=account)["Errors"]) == 1
+    denied(dev.s3.delete_objects, **request, ExpectedBucketOwner=OTHER_ACCOUNT)
+    assert dev.names(bucket) == ["a"]

@@ -87,3 +87,20 @@ def test_a_peer_reads_only_what_a_caller_has_asked_to_copy(dev, bucket):
     assert read(dev, {}, {}) == (400, "InvalidArgument")
     for action in ["s3:*", "kms:*"]:
         assert read(dev.user(allow(action)), source, {}) == (403, "AccessDenied")
+
+
+def test_a_completion_can_be_repeated_until_the_object_is_replaced(dev, bucket):
+    upload = dev.begin_upload(bucket, Metadata=dict(note="a\ttab"))
+    parts = [dev.put_part(upload, 1, DATA)]
+    assert dev.complete(upload, parts)["ETag"] == dev.complete(upload, parts)["ETag"]
+    fails("NoSuchUpload", dev.complete, upload, [parts[0] | dict(PartNumber=2)])
+    dev.put_in_parts(bucket)
+    fails("NoSuchUpload", dev.complete, upload, parts)
+
+
+def test_markup_in_a_key_does_not_delete_another_object(dev, bucket):
+    dev.put(bucket)
+    for key, status in [("a<![CDATA[.tmp]]>", 400), ("a<!-- -->.tmp", 400), ("a<?x?>.tmp", 400), ("a.tmp", 200)]:
+        body = f'<?xml version="1.0"?><Delete><Object><Key>{key}</Key></Object></Delete>'.encode()
+        assert dev.fetch(*dev.signed("POST", f"{bucket}?delete=", body))[0] == status
+    assert dev.names(bucket) == ["a"]

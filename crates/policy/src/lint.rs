@@ -1,5 +1,6 @@
 //! Warnings about valid documents that probably do not do what their authors intend.
 
+use crate::action::Actions;
 use crate::condition::{Condition, SetQualifier, Test};
 use crate::matcher::{EmptyContext, Match, Matcher, Mode};
 use crate::policy::Statement;
@@ -37,6 +38,22 @@ impl Policy {
             }));
         }
         warnings
+    }
+
+    /// Returns an action that applies to no resource of its statement. `actions_on` returns the
+    /// actions that exist for a resource, which can have wildcards.
+    #[must_use]
+    pub fn inapplicable_action<'a>(
+        &self,
+        actions_on: impl Fn(&str) -> Vec<&'a str>,
+    ) -> Option<&str> {
+        self.statements.iter().find_map(|Statement { actions, resources, .. }| {
+            let known = match actions.is_negated || resources.is_negated {
+                true => actions_on("*"),
+                false => resources.names().flat_map(&actions_on).collect(),
+            };
+            unmatched(actions, &known).first().copied()
+        })
     }
 }
 
@@ -147,18 +164,23 @@ fn alias_as_resource(Statement { actions, resources, .. }: &Statement) -> Option
 }
 
 fn unknown_action(Statement { actions, .. }: &Statement, kms_actions: &[&str]) -> Option<String> {
+    let name = excerpt(unmatched(actions, kms_actions).into_iter().find(|name| is_kms(name))?);
+    Some(format!("{name} matches no KMS action. Correct or remove the action."))
+}
+
+/// Returns the names and patterns that match none of the known actions.
+fn unmatched<'a>(actions: &'a Actions, known: &[&str]) -> Vec<&'a str> {
     let literals = actions
         .literals
         .iter()
-        .map(|(_, name)| name)
-        .filter(|name| !kms_actions.iter().any(|known| known.eq_ignore_ascii_case(name)));
+        .map(|(_, name)| &**name)
+        .filter(|name| !known.iter().any(|known| known.eq_ignore_ascii_case(name)));
     let patterns = actions.patterns.iter().filter_map(|(pattern, name)| {
         let matcher = Matcher::new(&EmptyContext, Mode::Exact);
-        (Match::any(kms_actions, |known| pattern.matches(known, &matcher)) == Match::No)
-            .then_some(name)
+        (Match::any(known, |known| pattern.matches(known, &matcher)) == Match::No)
+            .then_some(&**name)
     });
-    let name = excerpt(literals.chain(patterns).find(|name| is_kms(name))?);
-    Some(format!("{name} matches no KMS action. Correct or remove the action."))
+    literals.chain(patterns).collect()
 }
 
 fn is_kms(action: &str) -> bool {

@@ -12,7 +12,7 @@ pub enum StoreError {
     Full,
     #[error("{0}")]
     Io(io::Error),
-    #[error("stored data is damaged: {0}; restore it from a backup")]
+    #[error("stored data is damaged: {0}; restore the whole data directory from a backup")]
     Damaged(String),
     /// The request is at fault, not the store.
     #[error(transparent)]

@@ -22,7 +22,7 @@ use crate::error::{no_such_bucket, not_implemented};
 use crate::format::random_id;
 use crate::keyward::{Keyward, Permission};
 use crate::limits::{Budget, Connection};
-use crate::operations::{COPY_SOURCE, Level};
+use crate::operations::{COPY_SOURCE, EXPECTED_OWNER, Level};
 use crate::payload::{DOCUMENT_BYTES, read_document};
 use crate::peers::{PeerRequest, Peers, Purpose};
 use crate::request::{Request, arn};
@@ -174,17 +174,18 @@ impl Server {
             bucket: bucket.as_ref(),
             conditions: &conditions,
         };
-        let caller = match request.operation.name {
-            // The handler authorizes each key in the body.
-            "DeleteObjects" => self.keyward.authenticate(&request).await?,
-            _ => self.keyward.authorize(&request, permission(request.operation.action)).await?,
-        };
+        // This handler authorizes each key in the body, and only then checks the owner.
+        if request.operation.name == "DeleteObjects" {
+            let caller = self.keyward.authenticate(&request).await?;
+            return Ok(Call::new(self.clone(), request, caller, bucket, None));
+        }
+        let caller = self.keyward.authorize(&request, permission(request.operation.action)).await?;
         // A conditional change reveals the ETag.
         if !request.head.method.is_safe() && request.header("if-match").is_some() {
             self.keyward.authorize(&request, permission("s3:GetObject")).await?;
         }
         let owner = bucket.as_ref().map_or(&caller.account, |bucket| &bucket.owner);
-        api::check_owner(&request, "x-amz-expected-bucket-owner", owner)?;
+        api::check_owner(&request, EXPECTED_OWNER, owner)?;
         Ok(Call::new(self.clone(), request, caller, bucket, upload))
     }
 

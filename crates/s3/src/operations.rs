@@ -29,6 +29,7 @@ pub struct Operation {
 type Names = &'static [&'static str];
 
 pub const COPY_SOURCE: &str = "x-amz-copy-source";
+pub const EXPECTED_OWNER: &str = "x-amz-expected-bucket-owner";
 pub const SSE: &str = "x-amz-server-side-encryption";
 pub const SSE_KEY_ID: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 pub const SSE_CONTEXT: &str = "x-amz-server-side-encryption-context";
@@ -43,7 +44,7 @@ const ALWAYS: Names = &[
     "x-amz-content-sha256",
     "x-amz-security-token",
     "x-amz-user-agent",
-    "x-amz-expected-bucket-owner",
+    EXPECTED_OWNER,
 ];
 const CHECKSUM: Names = &[
     "x-amz-sdk-checksum-algorithm",
@@ -157,6 +158,16 @@ pub const CHOICES: &[(&str, Names)] = &[
     // Objects have no annotations, so both values give the same copy. AWS CLI v2 sends this header.
     ("x-amz-object-annotation-directive", &["COPY", "EXCLUDE"]),
 ];
+
+/// Returns the actions that can apply to a resource in a bucket policy.
+pub fn actions_on(resource: &str) -> Vec<&'static str> {
+    let applies = |operation: &&Operation| match (operation.name, operation.level) {
+        ("CreateBucket" | "DeleteObjects", _) | (_, Service) => false,
+        (_, Bucket) => !resource.contains('/'),
+        (_, Object) => resource.contains(['/', '*']),
+    };
+    OPERATIONS.iter().filter(applies).map(|operation| operation.action).collect()
+}
 
 const fn line(
     name: &'static str,

@@ -61,6 +61,16 @@ pub async fn read_document(
         if all.iter().filter(|byte| **byte == b'<').count() > XML_TAGS_MAX {
             return Err(s3_error!(MalformedXML, "The body has more than {XML_TAGS_MAX} tags."));
         }
+        // The parser of `s3s` drops such parts of a text, so that a key would name another object.
+        let is_markup = |pair: &[u8]| pair == b"<!" || pair == b"<?";
+        if request.operation.name != "PutBucketPolicy"
+            && all.trim_ascii().windows(2).skip(1).any(is_markup)
+        {
+            return Err(s3_error!(
+                MalformedXML,
+                "Remove CDATA sections, comments and processing instructions."
+            ));
+        }
         Ok((all.into(), permits))
     };
     let late = || s3_error!(RequestTimeout, "Reading the body took over {DOCUMENT_TIMEOUT:?}.");

@@ -15,6 +15,8 @@ use crate::operations::{CHOICES, CONDITIONS, COPY_SOURCE, Level, Operation};
 use crate::store::Pairs;
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
+/// The longest canonical request of a presigned URL that Keyward accepts.
+const PRESIGNED_BYTES_MAX: usize = 20 << 10;
 const EXPIRES_SECONDS_MAX: u32 = 7 * 24 * 3600;
 const CONTENT_SHA256: &str = "x-amz-content-sha256";
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
@@ -284,6 +286,11 @@ impl Proof {
         let (path, query) = (sigv4::encode_path(path), sigv4::canonical_query(query));
         let canonical =
             sigv4::canonical_request(head, &path, &query, signed_headers, payload_hash.as_bytes());
+        if is_presigned && canonical.len() > PRESIGNED_BYTES_MAX {
+            return Err(malformed(format!(
+                "The encoded URL and its signed headers exceed {PRESIGNED_BYTES_MAX} bytes."
+            )));
+        }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let form = [
             ("AccessKeyId", Some(credential.access_key_id.to_owned())),
@@ -341,6 +348,17 @@ mod tests {
         let secret = b"wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
         let key = sigv4::SigningKey::derive(secret, "20130524/us-east-1/s3/aws4_request");
         assert_eq!(key.sign(form["StringToSign"].as_bytes()), form["Signature"]);
+    }
+
+    #[test]
+    fn a_small_request_cannot_cause_a_large_proof() {
+        let repeated = PRESIGNED.replace("SignedHeaders=host", "SignedHeaders=host;a;A");
+        let expanding = format!("prefix={}&{PRESIGNED}", "!".repeat(15_000));
+        for query in [repeated, expanding] {
+            let request = http::Request::get(format!("/bucket?{query}")).body(()).unwrap();
+            let parsed = Request::parse(request.into_parts().0, [127, 0, 0, 1].into());
+            assert_eq!(parsed.err().unwrap().code().as_str(), "AuthorizationQueryParametersError");
+        }
     }
 
     #[test]

@@ -89,8 +89,8 @@ fn add_values(head: &Parts, request: &mut Vec<u8>, name: &str) {
         if number > 0 {
             request.push(b',');
         }
-        // Several spaces count as one, and those at the ends do not count.
-        let words = value.as_bytes().split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+        // A run of spaces and tabs counts as one space. Those at the ends do not count.
+        let words = value.as_bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         for (number, word) in words.enumerate() {
             if number > 0 {
                 request.push(b' ');

@@ -8,8 +8,7 @@ use http::{HeaderMap, HeaderName};
 use crate::date::{basic_date, parse_basic_date, parse_http_date};
 use crate::{ALGORITHM, Query, X_AMZ_DATE};
 
-/// The most signed headers. A client could otherwise name one large header thousands of times, and
-/// the canonical request would contain each copy.
+/// The most signed headers.
 const SIGNED_HEADERS_MAX: usize = 64;
 
 /// Why a signature cannot be read. The messages are AWS's.
@@ -30,6 +29,8 @@ pub enum ParseError {
     Date(String),
     #[error("'SignedHeaders' must name at most {SIGNED_HEADERS_MAX} headers.")]
     TooManyHeaders,
+    #[error("'SignedHeaders' must name each header only once.")]
+    RepeatedHeader,
     #[error("'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization.")]
     UnsignedHost,
     // AWS's message repeats the credential. But a client that has mixed up the id and the secret of
@@ -113,6 +114,13 @@ impl<'a> Authorization<'a> {
         };
         if signed_headers.split(';').count() > SIGNED_HEADERS_MAX {
             return Err(ParseError::TooManyHeaders);
+        }
+        // The canonical request would contain a copy of the header for each repetition.
+        let mut names = signed_headers.split(';');
+        while let Some(name) = names.next() {
+            if names.clone().any(|later| later.eq_ignore_ascii_case(name)) {
+                return Err(ParseError::RepeatedHeader);
+            }
         }
         let this = Self { credential, signed_headers, signature, date, seconds };
         if this.signs(&HOST) { Ok(this) } else { Err(ParseError::UnsignedHost) }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use keyward_policy::{Policy, PolicyKind};
+use keyward_policy::{ConditionKey, Policy, PolicyKind};
 use s3s::{S3Response, S3Result, dto, s3_error};
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,7 +12,7 @@ use super::{Call, Response, empty, named};
 use crate::error::{custom, not_implemented};
 use crate::format::random_id;
 use crate::now;
-use crate::operations::CONDITIONS;
+use crate::operations::{CONDITIONS, actions_on};
 use crate::peers::Peer;
 use crate::request::arn;
 use crate::store::{Bucket, DefaultEncryption};
@@ -171,9 +171,21 @@ fn check_policy(bucket: &str, text: &str) -> Result<(), String> {
     if text.len() > POLICY_BYTES_MAX {
         return Err(format!("The policy exceeds {POLICY_BYTES_MAX} bytes."));
     }
-    Policy::parse(PolicyKind::Resource, bucket, text).map_err(|error| error.to_string())?;
+    let policy =
+        Policy::parse(PolicyKind::Resource, bucket, text).map_err(|error| error.to_string())?;
     let document: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let own = arn(bucket, "");
+    if let Some(action) = policy.inapplicable_action(actions_on) {
+        return Err(match policy.inapplicable_action(|_| actions_on("*")) {
+            Some(unknown) => format!(
+                "Policy has invalid action {unknown:?}. Use only actions that this server supports."
+            ),
+            None => format!(
+                "Action {action:?} does not apply to any resource in its statement. Actions on \
+                 objects need {own}/*, and actions on the bucket need {own}."
+            ),
+        });
+    }
     for statement in list(&document["Statement"]) {
         for resource in list(&statement["Resource"]).iter().filter_map(Value::as_str) {
             let named = resource.split('/').next().unwrap_or_default();
@@ -184,13 +196,16 @@ fn check_policy(bucket: &str, text: &str) -> Result<(), String> {
             }
         }
         for (key, _) in members(&statement["Condition"]).flat_map(|(_, keys)| members(keys)) {
-            if key
-                .to_ascii_lowercase()
-                .strip_prefix("s3:")
-                .is_some_and(|name| !CONDITIONS.contains(&name))
+            let is_ours = |name: &str| {
+                CONDITIONS.iter().any(|known| name.eq_ignore_ascii_case(&format!("s3:{known}")))
+            };
+            if matches!(ConditionKey::parse(key), Some(ConditionKey::Other(name)) if !is_ours(&name))
             {
                 let known = CONDITIONS.join(", s3:");
-                return Err(format!("The condition key {key:?} is not supported. Use s3:{known}."));
+                return Err(format!(
+                    "The condition key {key:?} is not supported. Use s3:{known}, or an aws: key \
+                     that Keyward sets."
+                ));
             }
         }
     }

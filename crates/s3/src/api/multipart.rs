@@ -8,6 +8,7 @@ use super::headers::{self, Headers};
 use super::listing::page_size;
 use super::{Call, Response, empty, etag, named, owner, preconditions, set_checksum, timestamp};
 use crate::checksum::{self, Algorithm, Checksum, Scheme, Verifier};
+use crate::error::no_such_upload;
 use crate::format::{Codec, Subject, random_id};
 use crate::now;
 use crate::payload::Payload;
@@ -117,7 +118,6 @@ impl Call {
         &self,
         input: dto::CompleteMultipartUploadInput,
     ) -> Response<dto::CompleteMultipartUploadOutput> {
-        let upload = self.upload()?.clone();
         let listed = input.multipart_upload.and_then(|upload| upload.parts).unwrap_or_default();
         if listed.is_empty() {
             return Err(s3_error!(MalformedXML, "You must specify at least one part."));
@@ -125,18 +125,10 @@ impl Call {
         if !listed.is_sorted_by(|a, b| a.part_number < b.part_number) {
             return Err(s3_error!(InvalidPartOrder, "List the parts in ascending order."));
         }
-        let codec = self.upload_codec().await?;
-        let completed = self.store(move |store, bucket, request| {
-            let assemble = |parts: &[Part]| assemble(request, &upload, &codec, &listed, parts);
-            let object = store.complete_upload(
-                bucket,
-                &upload,
-                assemble,
-                preconditions::for_change(request),
-            )?;
-            Ok((codec.open(Subject::Object(&object.contents), &object.manifest)?, object))
-        });
-        let (checksum, object) = completed.await?;
+        let (checksum, object) = match self.upload.clone() {
+            Some(upload) => self.complete(upload, listed).await?,
+            None => self.find_completed(input.upload_id, &listed).await?,
+        };
         let path = self.request.head.uri.path();
         let mut output = dto::CompleteMultipartUploadOutput {
             location: self.request.header("host").map(|host| format!("https://{host}{path}")),
@@ -148,6 +140,45 @@ impl Call {
         };
         set_checksum!(output, checksum);
         Headers::encryption(&self.request, object.envelope.as_ref()).respond(output)
+    }
+
+    async fn complete(
+        &self,
+        upload: Upload,
+        listed: Vec<dto::CompletedPart>,
+    ) -> S3Result<(Option<Checksum>, Object)> {
+        let codec = self.upload_codec().await?;
+        self.store(move |store, bucket, request| {
+            let assemble = |parts: &[Part]| assemble(request, &upload, &codec, &listed, parts);
+            let object = store.complete_upload(
+                bucket,
+                &upload,
+                assemble,
+                preconditions::for_change(request),
+            )?;
+            Ok((codec.open(Subject::Object(&object.contents), &object.manifest)?, object))
+        })
+        .await
+    }
+
+    /// Returns the result of an earlier CompleteMultipartUpload. A client repeats that request if
+    /// the response was lost.
+    async fn find_completed(
+        &self,
+        upload_id: String,
+        listed: &[dto::CompletedPart],
+    ) -> S3Result<(Option<Checksum>, Object)> {
+        let found =
+            self.store(|store, bucket, request| store.get(&bucket.object_row(&request.key)));
+        let is_result = |object: &Object| {
+            let numbers = object.contents.iter().map(|content| Some(i32::from(content.number)));
+            object.upload_id == Some(upload_id)
+                && numbers.eq(listed.iter().map(|part| part.part_number))
+        };
+        let object = found.await?.filter(is_result).ok_or_else(no_such_upload)?;
+        let (_, checksum) = self.open(&self.request.key, &object).await?;
+        check_declared(&self.request, object.size(), checksum.as_ref())?;
+        Ok((checksum, object))
     }
 
     pub async fn abort_multipart_upload(&self) -> Response<dto::AbortMultipartUploadOutput> {
@@ -254,6 +285,7 @@ fn assemble(
         envelope: upload.envelope.clone(),
         manifest: codec.seal(Subject::Object(&contents), checksum.as_ref()),
         contents,
+        upload_id: Some(upload.id.clone()),
     };
     check_declared(request, object.size(), checksum.as_ref())?;
     Ok(object)

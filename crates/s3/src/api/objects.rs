@@ -8,11 +8,12 @@ use s3s::{Body, S3Error, S3Response, S3Result, dto, s3_error};
 
 use super::headers::{self, Headers};
 use super::multipart::part_number;
-use super::{Call, Response, empty, etag, preconditions};
+use super::{Call, Response, check_owner, empty, etag, preconditions};
 use crate::checksum::{Checksum, Verifier};
 use crate::error::{custom, no_such_key, not_implemented};
 use crate::format::{Codec, Subject};
 use crate::keyward::{Denial, Permission, RESOURCES_MAX};
+use crate::operations::EXPECTED_OWNER;
 use crate::payload::Payload;
 use crate::request::{Request, arn};
 use crate::store::{Attributes, Object, Pairs, Pin};
@@ -79,8 +80,15 @@ impl Call {
             transfer::write(&self.server.store, &codec, 0, payload, verifier).await?;
         let contents = vec![file.content.clone()];
         let manifest = codec.seal(Subject::Object(&contents), Some(&checksum));
-        let object =
-            Object { etag, modified: crate::now(), attributes, envelope, contents, manifest };
+        let object = Object {
+            etag,
+            modified: crate::now(),
+            attributes,
+            envelope,
+            contents,
+            manifest,
+            upload_id: None,
+        };
         self.store(|store, bucket, request| {
             store.put_object(
                 bucket,
@@ -215,7 +223,10 @@ impl Call {
                 }
             }
         }
-        self.delete(allowed.clone()).await?;
+        if !allowed.is_empty() {
+            check_owner(&self.request, EXPECTED_OWNER, &self.bucket()?.owner)?;
+            self.delete(allowed.clone()).await?;
+        }
         let deleted = allowed
             .into_iter()
             .map(|key| dto::DeletedObject { key: Some(key), ..Default::default() });

@@ -27,29 +27,43 @@ impl Store {
     }
 
     /// Removes a file unless the index refers to it. After a failure, the next start tries again.
-    fn remove_if_unused(&self, file: &str) {
+    /// Returns whether the file was removed.
+    fn remove_if_unused(&self, file: &str) -> bool {
         let remove = || {
             // A changed index must not be able to name other paths.
             let is_ours = file.len() == 32 && file.bytes().all(|byte| byte.is_ascii_hexdigit());
-            if is_ours && self.get::<UsedFile>(file)?.is_none() {
+            let is_unused = is_ours && self.get::<UsedFile>(file)?.is_none();
+            if is_unused {
                 fs::remove_file(self.path(file))?;
             }
-            StoreResult::Ok(())
+            StoreResult::Ok(is_unused)
         };
-        if let Err(error) = remove() {
+        remove().unwrap_or_else(|error| {
             tracing::warn!("failed to remove the unused file {file}: {error}");
+            false
+        })
+    }
+
+    fn remove_all(&self, contents: &[Content]) {
+        for content in contents {
+            self.remove_if_unused(&content.file);
         }
     }
 
     /// Removes the files that a crash has left.
     pub(super) fn remove_orphans(&self) -> StoreResult {
+        let mut removed = 0;
         for directory in fs::read_dir(&self.objects)? {
             let directory = directory?;
             if directory.file_name().len() == 2 {
                 for file in fs::read_dir(directory.path())? {
-                    self.remove_if_unused(&file?.file_name().to_string_lossy());
+                    let name = file?.file_name();
+                    removed += u64::from(self.remove_if_unused(&name.to_string_lossy()));
                 }
             }
+        }
+        if removed > 0 {
+            tracing::warn!("removed {removed} content files that the index does not list");
         }
         Ok(())
     }
@@ -60,8 +74,7 @@ impl Store {
             return;
         }
         let store = self.clone();
-        let remove =
-            move || contents.iter().for_each(|content| store.remove_if_unused(&content.file));
+        let remove = move || store.remove_all(&contents);
         match tokio::runtime::Handle::try_current() {
             Ok(_) => drop(RealEnv.blocking(remove)),
             Err(_) => remove(),
@@ -75,7 +88,7 @@ impl Store {
         let pin = self.pins.lock().get(pin_name(&contents)).and_then(Weak::upgrade);
         match pin {
             Some(pin) => *pin.deleted.lock() = contents,
-            None => contents.iter().for_each(|content| self.remove_if_unused(&content.file)),
+            None => self.remove_all(&contents),
         }
     }
 

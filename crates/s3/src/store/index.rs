@@ -2,18 +2,21 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use keyward_env::{Entropy, OsEntropy};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::error::{StoreError, StoreResult};
 
 pub const INDEX_FILE: &str = "index.redb";
+/// A copy of the row [`Commits`]. It is written after each commit, so it is never ahead of the index.
+pub const COMMITS_FILE: &str = "commits";
 /// A file that holds space for the index, so that deletions work on a full disk.
 const RESERVE_FILE: &str = "reserve";
 const RESERVE_BYTES: usize = 4 << 20;
@@ -29,6 +32,14 @@ pub trait Row: Serialize + DeserializeOwned {
     const KIND: u8;
 }
 
+/// The row `commits`: the number of commits of the index.
+#[derive(Default, Serialize, Deserialize)]
+struct Commits(u64);
+
+impl Row for Commits {
+    const KIND: u8 = b'c';
+}
+
 pub struct Index {
     directory: PathBuf,
     /// `None` after an I/O error: redb then rejects all work until it is opened again.
@@ -36,6 +47,7 @@ pub struct Index {
     /// Writers wait here. In redb's own queue, a writer would panic after the previous one failed.
     writer: Mutex<()>,
     has_reserve: Mutex<bool>,
+    commits: File,
 }
 
 impl Index {
@@ -46,6 +58,12 @@ impl Index {
             database: RwLock::default(),
             writer: Mutex::default(),
             has_reserve: Mutex::default(),
+            commits: File::options()
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(directory.join(COMMITS_FILE))?,
         };
         index.release_reserve();
         *index.database.write() = Some(catch_damage(|| {
@@ -53,12 +71,27 @@ impl Index {
             database.check_integrity().map_err(failed)?;
             Ok(database)
         })?);
-        index.write(|_| Ok(()))?;
+        index.write(|rows| index.check_age(rows))?;
         match index.require_reserve() {
             Err(error @ StoreError::Full) => tracing::warn!("{error}"),
             result => result?,
         }
         Ok(index)
+    }
+
+    /// Rejects an index from an older backup. With it, all newer content files would look unused.
+    fn check_age(&self, rows: &Transaction<'_>) -> StoreResult {
+        let (mut copy, Commits(commits)) = ([0; 8], rows.get("commits")?.unwrap_or_default());
+        // A new file is empty, and so counts as zero.
+        self.commits.read_at(&mut copy, 0)?;
+        match u64::from_be_bytes(copy).saturating_sub(commits) {
+            0 => Ok(()),
+            missing => Err(StoreError::Io(io::Error::other(format!(
+                "{INDEX_FILE} lacks the last {missing} changes of this directory: restore the whole \
+                 directory from one backup. To give up these changes and delete their objects, \
+                 remove the file `{COMMITS_FILE}`"
+            )))),
+        }
     }
 
     /// Fails unless the reserve exists or fits on the disk. Every addition of data calls this first.
@@ -127,8 +160,14 @@ impl Index {
             let mut transaction = database.begin_write().map_err(failed)?;
             // Otherwise redb takes a damaged commit for an interrupted one, and silently undoes it.
             transaction.set_two_phase_commit(true);
-            let value = work(&mut Rows(transaction.open_table(ROWS).map_err(failed)?))?;
+            let mut rows = Rows(transaction.open_table(ROWS).map_err(failed)?);
+            let value = work(&mut rows)?;
+            let commits = rows.get::<Commits>("commits")?.unwrap_or_default().0 + 1;
+            rows.put("commits", &Commits(commits))?;
+            drop(rows);
             transaction.commit().map_err(failed)?;
+            // The change has succeeded even if this fails. The next commit writes the copy again.
+            let _ = self.commits.write_all_at(&commits.to_be_bytes(), 0);
             Ok(value)
         })
     }

@@ -134,9 +134,11 @@ impl Store {
                 return Err(s3_error!(BucketNotEmpty, "Delete the bucket's objects first.").into());
             }
             let mut unused = Vec::new();
-            let uploads: Vec<_> = rows.scan::<Upload>(&prefix, b"")?.collect();
-            for upload in uploads {
-                unused.extend(contents(rows.remove_upload(bucket, &upload?.1)?));
+            // One at a time, because nothing limits the number of uploads.
+            let first =
+                |rows: &Transaction<'_>| rows.scan::<Upload>(&prefix, b"")?.next().transpose();
+            while let Some((_, upload)) = first(rows)? {
+                unused.extend(contents(rows.remove_upload(bucket, &upload)?));
             }
             rows.remove::<Bucket>(&bucket.name)?;
             Ok(unused)

@@ -69,6 +69,8 @@ pub struct Object {
     pub envelope: Option<Envelope>,
     pub contents: Vec<Content>,
     pub manifest: Manifest,
+    /// The multipart upload that created the object.
+    pub upload_id: Option<String>,
 }
 
 impl Object {

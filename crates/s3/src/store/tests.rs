@@ -17,7 +17,8 @@ struct Fixture {
 
 fn object(contents: Vec<Content>) -> Object {
     let (attributes, manifest) = (Attributes::default(), Manifest::Plain(None));
-    Object { etag: "the-etag".into(), modified: 0, attributes, envelope: None, contents, manifest }
+    let (etag, envelope, upload_id) = ("the-etag".into(), None, None);
+    Object { etag, modified: 0, attributes, envelope, contents, manifest, upload_id }
 }
 
 fn is_damaged<T>(result: StoreResult<T>) -> bool {
@@ -188,6 +189,24 @@ fn a_start_removes_only_orphans_and_needs_the_lock_and_the_index() {
     drop(fixture.store);
     fs::remove_file(directory.join(INDEX_FILE)).unwrap();
     assert!(is_damaged(Store::open(directory)) && object.exists());
+}
+
+#[test]
+fn an_index_from_an_older_backup_removes_files_only_on_request() {
+    let mut fixture = Fixture::new(false);
+    let directory = fixture.directory.path().to_owned();
+    drop(fixture.store);
+    let backup = fs::read(directory.join(INDEX_FILE)).unwrap();
+    fixture.store = Store::open(&directory).unwrap();
+    let object = fixture.put("key", b"data").unwrap();
+    drop(fixture.store);
+    fs::write(directory.join(INDEX_FILE), backup).unwrap();
+    for _ in 0..3 {
+        let error = Store::open(&directory).err().unwrap().to_string();
+        assert!(error.contains("lacks the last 2 changes") && object.exists(), "{error}");
+    }
+    fs::remove_file(directory.join(index::COMMITS_FILE)).unwrap();
+    assert!(Store::open(&directory).is_ok() && !object.exists());
 }
 
 #[test]

@@ -289,6 +289,12 @@ impl<E: Env> Kms<E> {
         let (_, signer) = self.signer(ctx).await?.map_err(|Rejection(_, error)| error)?;
         self.action_limits.calls.take(&signer.source().arn, 1, self.node.env().boot_now())?;
         let via = match short_name(ctx.service()) {
+            name if name.ends_with(".amazonaws.com") => {
+                return Err(KmsError::access_denied(format!(
+                    "{name} cannot act for a caller, because its name can be the kms:ViaService of \
+                     another service. Register a name such as s3.amazonaws.com or backup.example."
+                )));
+            }
             name if name == ctx.service() => name.to_owned(),
             short => format!("{short}.{}.amazonaws.com", ctx.requester.region),
         };

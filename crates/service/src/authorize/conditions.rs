@@ -77,6 +77,11 @@ impl Context for Check<'_> {
             (C::UserName, _) if entity.kind == EntityKind::User => {
                 visit(Value::Text(entity.name()))
             }
+            // A forwarded call has these keys only if the principal signed with a session.
+            (
+                C::TokenIssueTime | C::MultiFactorAuthPresent,
+                Some(SessionKind::Forwarded { access_key, .. }),
+            ) if !access_key.starts_with("ASIA") => {}
             (C::TokenIssueTime, _) => {
                 session.iter().for_each(|session| visit(Value::Date(session.issued)))
             }
@@ -112,7 +117,8 @@ impl Context for Check<'_> {
             (C::SecureTransport, _) => {
                 visit(Value::Bool(requester.client.is_none_or(|client| client.is_secure)))
             }
-            (C::SourceIp, _) => requester
+            // The address of a forwarded call is the service's, and says nothing about the principal.
+            (C::SourceIp, _) if !is_forwarded => requester
                 .client
                 .iter()
                 .flat_map(|client| client.ip)
