@@ -139,7 +139,8 @@ def test_query_merges_all_nodes(region):
     env = region.regions.env[REGION]
     region.run(f"audit query --operator-cert {env['KEYWARD_CERT']} --operator-key {env['KEYWARD_KEY']}", status=3)
     assert [record["eventName"] for record in region.query("--outcome denied")] == ["GetAuditHeads"]
-    for bad in ["--outcome good", "--key-id alias/a", "--since 2026-02-01 --until 2026-01-01", "--node 1 --directory ."]:
+    for bad in ["--outcome good", "--key-id alias/a", "--key-id 1234abcd",
+                "--since 2026-02-01 --until 2026-01-01", "--node 1 --directory ."]:
         region.run(f"audit query {bad}", status=2)
     assert "no intact audit segment" in region.run("audit query --directory .", status=1).stderr
     assert "not a member" in region.run("audit query --node 9", status=1).stderr
@@ -183,6 +184,9 @@ def test_a_copy_is_verified_against_signed_heads(region):
     assert run(sys.executable, "-c", documented("hashlib"), input=text) == f"{head['Sequence']} {head['Hash']}\n"
     options = "--directory copy --heads heads.json --public-key audit.pub"
     assert region.verify(options, offline=True) == region.verify("--directory copy") == region.verify("--node 2")
+    exported = json.loads(region.run("audit export --directory copy --out of-copy --signing-key audit.key").stdout)
+    assert (exported["Nodes"], exported["Records"]) == ([2], head["Sequence"])
+    region.run("audit verify --export of-copy --public-key audit.pub", offline=True)
     last = max(copy.iterdir())
     with replaced(last, last.read_bytes()[:-10]):
         assert region.finding(options, offline=True)["Sequence"] == head["Sequence"]
@@ -225,6 +229,10 @@ def test_export_is_valid_for_aws_cli_and_openssl(region, capsys):
     logs, digests = (sorted(region.work.glob(f"november/AWSLogs/*/{kind}/{REGION}/*/*/*/*.json.gz"))
                      for kind in ["CloudTrail", "CloudTrail-Digest"])
     records = [record for log in logs for record in json.loads(gzip.decompress(log.read_bytes()))["Records"]]
+    for record in records:
+        # As strict as trailscraper, a reader of CloudTrail's files.
+        seconds = datetime.datetime.strptime(record["eventTime"], "%Y-%m-%dT%H:%M:%SZ").isoformat()
+        record["eventTime"] = f"{seconds}.{record.pop('keywardMilliseconds')}Z"
     assert {position(record): record for record in records}.items() >= expected.items()
     assert min(record["eventTime"] for record in records) == since and len(digests) >= 2
 
@@ -291,3 +299,5 @@ def test_forgeries_on_stopped_nodes_stay_visible(binary):
         region.run("cluster remove 2")
         assert "former member 2" in region.run("audit verify", status=1).stderr
         assert "rewritten" in region.finding(f"--directory {path.parent}")["Problem"]
+        export = f"audit export --directory {path.parent} --out no --signing-key audit.key"
+        assert "rewritten" in region.run(export, status=1).stderr

@@ -73,6 +73,20 @@ def test_each_kind_of_request_has_its_price(dev, boto_kms, key):
     assert rows(dev, f"--key-id {signing} --by kind")["other asymmetric"]["RequestCost"] == 0.000015
 
 
+def test_a_failed_re_encrypt_counts_for_its_source_key(dev, boto_kms, key):
+    blob = boto_kms.encrypt(KeyId=key, Plaintext=b"text")["CiphertextBlob"]
+    boto_kms.disable_key(KeyId=key)
+    with pytest.raises(boto_kms.exceptions.DisabledException):
+        boto_kms.re_encrypt(CiphertextBlob=blob, DestinationKeyId=boto_kms.create_key()["KeyMetadata"]["Arn"])
+    assert rows(dev, f"--key-id {key} --by operation")["ReEncrypt"]["Failed"] == 1
+    assert "ReEncrypt" in dev.run(f"audit query --key-id {key} --outcome failure").stdout
+
+
+def test_an_empty_csv_report_has_its_header(dev):
+    [header] = dev.run(f"usage report --principal arn:aws:iam::{ACCOUNT}:user/nobody --csv").stdout.splitlines()
+    assert header.startswith("Name,Calls,")
+
+
 def test_csv_and_metrics_have_the_figures_of_the_report(dev, key):
     expected = rows(dev, "--by account")[ACCOUNT]
     [row] = csv.DictReader(io.StringIO(dev.run("usage report --by account --csv").stdout))

@@ -9,7 +9,7 @@ use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use parking_lot::Mutex;
 
-use crate::files::{Files, SegmentFile};
+use crate::files::{FileVersion, Files, SegmentFile};
 use crate::ring::to_usize;
 use crate::segment;
 
@@ -101,6 +101,10 @@ impl CompressedFile {
 }
 
 impl SegmentFile for CompressedFile {
+    fn version(&self) -> io::Result<FileVersion> {
+        self.file.version()
+    }
+
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<usize> {
         let window = &mut *self.window.lock();
         if offset < window.offset {

@@ -4,7 +4,7 @@
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -72,6 +72,19 @@ pub trait SegmentFile: Send + Sync {
 
     /// Returns the length in bytes.
     fn length(&self) -> io::Result<u64>;
+
+    /// Returns which file this is, and when it last changed.
+    fn version(&self) -> io::Result<FileVersion>;
+}
+
+/// Tells whether a file was replaced or changed. Unlike the time of modification, neither field can
+/// be set by the file's owner.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FileVersion {
+    /// The device and the inode.
+    pub id: (u64, u64),
+    /// The time of the last change of the inode, in seconds and nanoseconds.
+    pub changed: (i64, i64),
 }
 
 /// A file that is mapped into memory. The operating system has written data immediately, without a
@@ -99,9 +112,10 @@ impl Files for RealFiles {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let names = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().into_string().ok()));
-        // The trail's own files have UTF-8 names, so others are ignored.
-        names.filter_map(io::Result::transpose).collect()
+        // Verification must also see a forged file whose name is not UTF-8.
+        std::fs::read_dir(dir)?
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into()))
+            .collect()
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn SegmentFile>> {
@@ -177,5 +191,10 @@ impl SegmentFile for RealFile {
 
     fn length(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
+    }
+
+    fn version(&self) -> io::Result<FileVersion> {
+        let file = self.0.metadata()?;
+        Ok(FileVersion { id: (file.dev(), file.ino()), changed: (file.ctime(), file.ctime_nsec()) })
     }
 }

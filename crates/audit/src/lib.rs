@@ -52,7 +52,7 @@ pub use chain::{ChainHash, ChainHead};
 pub use config::{Retention, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MIN, SyncMode, TrailConfig};
 pub use connection::{Actor, ClientDetails, Tls};
 pub use error::{AuditError, Damage, ReadError};
-pub use files::{Files, MappedFile, RealFiles, SegmentFile};
+pub use files::{FileVersion, Files, MappedFile, RealFiles, SegmentFile};
 pub use json::{Pair, Value};
 pub use page::RecordPage;
 pub use read::{

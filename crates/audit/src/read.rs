@@ -374,8 +374,9 @@ impl Iterator for TrailReader {
                 Some(Ok(entry))
             }
             Err(error) => {
+                // Reading continues with the next segment.
                 if matches!(error, ReadError::File { .. }) {
-                    self.left = 0;
+                    (self.scanner, self.reverse) = (None, None);
                 }
                 Some(Err(error))
             }

@@ -5,6 +5,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use keyward_model::NodeId;
+
 use crate::chain::ChainHash;
 use crate::compress::Stream;
 use crate::error::{AuditError, Damage};
@@ -12,6 +14,7 @@ use crate::files::{Files, SegmentFile};
 use crate::ring;
 use crate::scan::{ScanItem, SegmentScanner};
 use crate::segment::{self, DamageKind};
+use crate::verify::node_of;
 
 /// The result of the recovery at start-up.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,8 +32,8 @@ pub struct TrailRecovery {
     /// Damage in the last segment, if valid records follow it. The damaged bytes are left
     /// unchanged, because a crash does not cause such damage.
     pub damaged: Vec<Damage>,
-    /// The file to which data was moved: a last segment without readable records, or the records
-    /// after a hole.
+    /// The file to which data was moved: a last segment without readable records, or the lines
+    /// after its last valid record.
     pub renamed_segment: Option<PathBuf>,
 }
 
@@ -46,8 +49,20 @@ pub struct TruncatedRecord {
 }
 
 /// Scans the last segment and truncates it after its last complete record.
-pub(crate) fn recover(files: &dyn Files, dir: &Path) -> Result<TrailRecovery, AuditError> {
+pub(crate) fn recover(
+    files: &dyn Files,
+    dir: &Path,
+    node: NodeId,
+) -> Result<TrailRecovery, AuditError> {
     files.create_dir(dir).map_err(AuditError::file("create", dir.to_owned()))?;
+    // This node's heads would vouch for the other node's records, whatever has happened to them.
+    if let Some(other) = node_of(files, dir).ok().flatten().filter(|other| *other != node) {
+        let why = format!(
+            "it has the records of node {other}, but this is node {node}: move its files to another \
+             directory, or change audit.directory"
+        );
+        return Err(AuditError::file("use", dir.to_owned())(io::Error::other(why)));
+    }
     let names = files.list(dir).map_err(AuditError::file("list", dir.to_owned()))?;
     for name in names.iter().filter(|name| segment::is_unfinished(name)) {
         let path = dir.join(name);
@@ -108,7 +123,6 @@ fn recover_last(
     recovery.hash = segment::read_header(&*file)?.map(|header| header.previous).unwrap_or_default();
     let crashed = files.list(dir)?.iter().any(|name| name == ring::FILE_NAME);
     let maybe_unsynced = file.length()?.saturating_sub(ring::BYTES_MAX);
-    let mut has_hole = false;
     let mut records_end = 0;
     let mut damaged = Vec::new();
     loop {
@@ -121,7 +135,7 @@ fn recover_last(
             ScanItem::Damage(damage) => {
                 // A power failure can lose unsynced pages and keep later ones. The chain cannot
                 // continue after such a hole.
-                has_hole =
+                let has_hole =
                     crashed && damage.kind == DamageKind::Zeros && damage.offset >= maybe_unsynced;
                 damaged.push(damage);
                 if has_hole {
@@ -138,25 +152,24 @@ fn recover_last(
     let header_damaged = records_end == 0 && !damaged.is_empty();
     let data_end = data_end(&*file, records_end)?;
     if header_damaged && data_end > 0 {
-        let mut renamed = path.clone().into_os_string();
-        renamed.push(segment::DAMAGED);
-        files.rename(&path, renamed.as_ref())?;
-        recovery.renamed_segment = Some(renamed.into());
+        let renamed = segment::damaged_path(files, dir, first)?;
+        files.rename(&path, &renamed)?;
+        recovery.renamed_segment = Some(renamed);
         return Ok(());
     }
     if records_end == 0 {
         // The segment has a header and no record. The new segment replaces it under the same name.
         return Ok(());
     }
-    if has_hole {
-        let mut name = segment::path(dir, recovery.next_sequence).into_os_string();
-        name.push(segment::DAMAGED);
-        let mut copy = Stream { file: files.create(name.as_ref())?, offset: 0 };
+    // A crash leaves at most a part of a line. Whole lines may be evidence of tampering.
+    if !damaged.is_empty() && data_end > records_end {
+        let name = segment::damaged_path(files, dir, recovery.next_sequence)?;
+        let mut copy = Stream { file: files.create(&name)?, offset: 0 };
         let rest = Stream { file: Arc::clone(&file), offset: records_end };
         io::copy(&mut rest.take(data_end - records_end), &mut copy)?;
         copy.file.sync()?;
         files.sync_dir(dir)?;
-        recovery.renamed_segment = Some(name.into());
+        recovery.renamed_segment = Some(name);
     }
     if data_end > records_end {
         let bytes = data_end - records_end;

@@ -64,12 +64,12 @@ fn plan_removal(segments: &[SegmentInfo], retention: Retention, now: Timestamp) 
     let mut bytes = 0;
     let mut firsts = Vec::new();
     let mut last = 0;
-    for pair in segments.windows(2) {
+    for (at, pair) in segments.windows(2).enumerate() {
         let too_large = retention.bytes.is_some_and(|max| total - bytes > max);
-        // All records of a segment are older than the first record of the next one.
-        let too_old = oldest_kept
-            .as_ref()
-            .is_some_and(|kept| pair[1].begins.as_ref().is_some_and(|begins| begins < kept));
+        // All records of a segment are older than the first record of any later one. A damaged
+        // segment has no known beginning.
+        let ends = segments[at + 1..].iter().find_map(|later| later.begins.as_ref());
+        let too_old = oldest_kept.as_ref().zip(ends).is_some_and(|(kept, ends)| ends < kept);
         if !too_large && !too_old {
             break;
         }
@@ -221,5 +221,8 @@ mod tests {
             [1, 11],
             "a segment of unknown age is kept"
         );
+        let mut damaged = segments();
+        damaged[1].begins = None;
+        assert_eq!(plan_removal(&damaged, retention, all_old).unwrap().firsts, [1, 11, 21]);
     }
 }

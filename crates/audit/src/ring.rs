@@ -17,7 +17,7 @@ use std::sync::Arc;
 use crate::chain::ChainHash;
 use crate::config::TrailConfig;
 use crate::error::AuditError;
-use crate::files::{Files, MappedFile, SegmentFile};
+use crate::files::{FileVersion, Files, MappedFile, SegmentFile};
 use crate::record::RECORD_BYTES_MAX;
 use crate::scan::SegmentScanner;
 use crate::segment;
@@ -207,6 +207,10 @@ pub(crate) fn scan(
 struct MemoryFile(Vec<u8>);
 
 impl SegmentFile for MemoryFile {
+    fn version(&self) -> io::Result<FileVersion> {
+        Ok(FileVersion::default())
+    }
+
     fn allocate(&self, _: u64) -> io::Result<()> {
         Err(io::ErrorKind::ReadOnlyFilesystem.into())
     }

@@ -35,8 +35,8 @@ const COMPRESSED: &str = ".gz";
 const NAME_DIGITS: usize = 20;
 /// Suffix of a segment's name while the segment is being created.
 const UNFINISHED: &str = ".new";
-/// Suffix of a segment that was renamed because it contains nothing readable.
-pub(crate) const DAMAGED: &str = ".damaged";
+/// Suffix of a file with data that was moved out of the trail.
+const DAMAGED: &str = ".damaged";
 
 const HEADER_START: &[u8] = b"{\"keywardAuditSegment\":{\"crc32\":\"";
 const LINE_START: &[u8] = b"{\"additionalEventData\":{\"keyward\":{\"crc32\":\"";
@@ -91,6 +91,20 @@ pub(crate) fn open(
 /// created.
 pub(crate) fn unfinished_path(dir: &Path, first: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{first:0NAME_DIGITS$}{SUFFIX}{UNFINISHED}"))
+}
+
+/// Returns an unused path for data that is moved out of the trail at the record `first`.
+pub(crate) fn damaged_path(files: &dyn Files, dir: &Path, first: u64) -> io::Result<PathBuf> {
+    let (names, mut name) = (files.list(dir)?, format!("{PREFIX}{first:0NAME_DIGITS$}{SUFFIX}"));
+    let start = name.len();
+    name.push_str(DAMAGED);
+    for number in 2.. {
+        if !names.contains(&name) {
+            break;
+        }
+        name.replace_range(start.., &format!(".{number}{DAMAGED}"));
+    }
+    Ok(dir.join(name))
 }
 
 /// Returns true for the file names of [`unfinished_path`].

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::files::{Files, MappedFile, SegmentFile};
+use crate::files::{FileVersion, Files, MappedFile, SegmentFile};
 
 /// The contents of a file. Allocated space that was never written reads as zeros.
 #[derive(Clone, Default)]
@@ -321,6 +321,10 @@ struct FaultyFile {
 }
 
 impl SegmentFile for FaultyFile {
+    fn version(&self) -> io::Result<FileVersion> {
+        Ok(FileVersion { id: (0, self.inode), ..FileVersion::default() })
+    }
+
     fn allocate(&self, len: u64) -> io::Result<()> {
         let mut disk = self.disk.lock();
         disk.check_available()?;

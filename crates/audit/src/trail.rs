@@ -27,6 +27,7 @@ use crate::config::{SyncMode, TrailConfig};
 use crate::error::AuditError;
 use crate::files::Files;
 use crate::json::Value;
+use crate::page::TimeRange;
 use crate::record::{RECORD_BYTES_MAX, Record};
 use crate::recovery::{TrailRecovery, recover};
 use crate::retention::{self, PendingRemoval};
@@ -113,8 +114,8 @@ pub(crate) struct TrailInner {
     kept_from: AtomicU64,
     /// The sequence number of this run's first record.
     opened_at: u64,
-    /// The earliest and the latest time in closed segments, by their ranges of sequence numbers.
-    pub(crate) time_ranges: Mutex<BTreeMap<(u64, u64), [String; 2]>>,
+    /// The times in closed segments, by their ranges of sequence numbers.
+    pub(crate) time_ranges: Mutex<BTreeMap<(u64, u64), TimeRange>>,
     /// Notified when space in the ring is freed.
     freed: Notify,
     health: watch::Sender<Health>,
@@ -159,7 +160,7 @@ impl Trail {
         files: Arc<dyn Files>,
         config: TrailConfig,
     ) -> Result<(Self, TrailRecovery), AuditError> {
-        let mut recovery = recover(&*files, &config.dir)?;
+        let mut recovery = recover(&*files, &config.dir, config.node)?;
         let first =
             RingCursor { position: 0, sequence: recovery.next_sequence, hash: recovery.hash };
         let mut recovered = ring::recover_lines(&*files, &config.dir, first.sequence)
@@ -503,7 +504,7 @@ impl TrailInner {
         }
     }
 
-    /// Restores the current segment if it was removed, and records that in the trail.
+    /// Restores the current segment if it was removed or replaced, and records that in the trail.
     fn check_files(self: &Arc<Self>) {
         let ring = ring::path(&self.config.dir);
         if let Err(error) = self.files.open(&ring, false) {

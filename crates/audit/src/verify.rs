@@ -146,6 +146,15 @@ impl Verification {
         Ok(())
     }
 
+    /// Reports records that the running node has not written. `next` is its next sequence number.
+    pub(crate) fn check_end(&mut self, dir: &Path, next: u64) {
+        if self.last.sequence >= next {
+            let problem =
+                format!("the node has not written records {next} to {}", self.last.sequence);
+            self.add(Finding { file: dir.to_owned(), offset: 0, sequence: next, problem });
+        }
+    }
+
     fn check_segment(
         &mut self,
         files: &dyn Files,

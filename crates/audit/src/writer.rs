@@ -235,15 +235,27 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Checks that the segment's file still exists. If it was removed or renamed, writes the
-    /// segment again, since the open file still has all records. Then returns the sequence number
-    /// of the segment's first record. No sync may be running.
+    /// Checks that the segment's file still exists. If it was removed, renamed or replaced, writes
+    /// the segment again, since the open file still has all records. Then returns the sequence
+    /// number of the segment's first record. No sync may be running.
     pub(crate) fn restore_removed(&mut self) -> Result<Option<u64>, AuditError> {
         let Some(segment) = self.segment.as_ref().filter(|_| !self.failed) else { return Ok(None) };
         match self.files.open(&segment.path, false) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(AuditError::file("open", segment.path.clone())(error)),
-            Ok(_) => return Ok(None),
+            Ok(named) => {
+                let to_error = |what| AuditError::file(what, segment.path.clone());
+                let id = |file: &dyn SegmentFile| file.version().map(|version| version.id);
+                if id(&*named).map_err(to_error("read"))?
+                    == id(&*segment.file).map_err(to_error("read"))?
+                {
+                    return Ok(None);
+                }
+                // The other file may be evidence.
+                segment::damaged_path(&*self.files, &self.dir, segment.first.sequence)
+                    .and_then(|kept| self.files.rename(&segment.path, &kept))
+                    .map_err(to_error("rename"))?;
+            }
         }
         let first = segment.first;
         let mut lines = vec![0; to_usize(segment.length - segment.header)];
@@ -253,7 +265,10 @@ impl SegmentWriter {
         self.replace_segment(first, &lines)?;
         self.synced = self.written;
         let first = first.sequence;
-        tracing::error!(first, "the current audit segment was removed, and was written again");
+        tracing::error!(
+            first,
+            "the current audit segment was removed or replaced, and was written again"
+        );
         Ok(Some(first))
     }
 

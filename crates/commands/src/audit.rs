@@ -17,7 +17,7 @@ use keyward_audit::{CallOutcome, Filter, ReadError, RealFiles, follow};
 use keyward_console::output::{Format, errln, print_line};
 use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
-use keyward_model::Timestamp;
+use keyward_model::{KeyId, Timestamp};
 use keyward_node::{Config, ConfigFile, Overrides};
 use serde_json::Value;
 
@@ -59,7 +59,8 @@ pub enum AuditCommand {
     Heads(verify::HeadsArgs),
     /// Write verified records as CloudTrail's log files and signed digests (operators only)
     #[command(after_help = "Example:
-  keyward audit export --out november --signing-key audit.key --since 2026-11-01 --until 2026-12-01")]
+  keyward audit export --out november --signing-key audit.key --since 2026-11-01 --until 2026-12-01
+  keyward audit export --out node-2 --signing-key audit.key --directory copy")]
     Export(export::ExportArgs),
 }
 
@@ -117,7 +118,12 @@ fn parse_key(text: &str) -> Result<String, &'static str> {
     if text.contains("alias/") {
         return Err("cannot search by alias: pass the key id from `keyward alias list`");
     }
-    Ok(text.to_owned())
+    // A mistyped id would match no record, and so make the key look unused.
+    let id = text.rsplit_once(":key/").map_or(text, |(_, id)| id);
+    match id.parse::<KeyId>() {
+        Ok(parsed) if parsed.to_string() == id => Ok(text.to_owned()),
+        _ => Err("expected a key id in lower case, or a key ARN"),
+    }
 }
 
 /// Formats seconds since 1970 as RFC 3339.
@@ -169,19 +175,12 @@ fn print_record(format: Format, line: &str) {
         (name, _) => (name, text("/resources/0/ARN")),
     };
     let line = format!("{}  {name:<22}  {who}  {resource}  {outcome}", text("/eventTime"));
-    // A caller's text must not be able to fake further lines.
-    print_line(&line.replace(char::is_control, " "));
+    print_one_line(&line);
 }
 
-fn report_damage(error: ReadError) -> Result<(), Failure> {
-    match error {
-        // Reading continues after the damaged part.
-        ReadError::Damaged(_) => {
-            errln!("warning: {error}");
-            Ok(())
-        }
-        _ => Err(Failure::from_error(error)),
-    }
+/// Prints a text with parts from a caller or a file name, which must not fake further lines.
+fn print_one_line(text: &str) {
+    print_line(&text.replace(char::is_control, " "));
 }
 
 pub async fn audit(connect: &ConnectArgs, command: AuditCommand) -> Result<(), Failure> {
@@ -201,7 +200,9 @@ pub async fn audit(connect: &ConnectArgs, command: AuditCommand) -> Result<(), F
                 match following.poll_next() {
                     Ok(Some(entry)) => print_record(connect.output, &entry.line),
                     Ok(None) => RealEnv.sleep(POLL_INTERVAL).await,
-                    Err(error) => report_damage(error)?,
+                    // Reading continues after the damaged part.
+                    Err(error @ ReadError::Damaged(_)) => errln!("warning: {error}"),
+                    Err(error) => return Err(Failure::from_error(error)),
                 }
             }
         }

@@ -120,10 +120,16 @@ fn to_csv(report: &Report) -> Result<Vec<u8>, Failure> {
         name: &'a str,
     }
     let mut csv = csv::Writer::from_writer(Vec::new());
-    for row in &report.rows {
-        csv.serialize((Name { name: &row.name }, row.figures)).map_err(Failure::from_error)?;
+    let rows = report.rows.iter().map(|row| (row.name.as_str(), row.figures));
+    // The writer needs a row to derive the header.
+    for (name, figures) in rows.chain(report.rows.is_empty().then(Default::default)) {
+        csv.serialize((Name { name }, figures)).map_err(Failure::from_error)?;
     }
-    csv.into_inner().map_err(|error| Failure::from_error(error.into_error()))
+    let mut bytes = csv.into_inner().map_err(|error| Failure::from_error(error.into_error()))?;
+    if report.rows.is_empty() {
+        bytes.truncate(bytes.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1));
+    }
+    Ok(bytes)
 }
 
 fn dollars(amount: f64) -> String {

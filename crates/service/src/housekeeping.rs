@@ -146,10 +146,13 @@ impl<E: Env> Kms<E> {
         if self.node.leads() {
             results.push(self.finish_voters_change().await);
             self.execute_deletions(&state).await;
-            results.push(self.delete_expired_materials(&state).await);
-            results.push(self.complete_rotations(&state).await);
-            self.start_rotations(&state).await;
-            results.push(self.rotate_domain_key_if_due(&state).await);
+            // These steps wait while the trail fails, because their service events would be lost.
+            if self.audit.check().is_ok() {
+                results.push(self.delete_expired_materials(&state).await);
+                results.push(self.complete_rotations(&state).await);
+                self.start_rotations(&state).await;
+                results.push(self.rotate_domain_key_if_due(&state).await);
+            }
             results.push(self.create_deletion_secret(&state).await);
         }
         for error in results.into_iter().filter_map(Result::err) {

@@ -82,6 +82,11 @@ impl Trail {
         verification: &mut Verification,
         goes_on: &dyn Fn() -> bool,
     ) -> Result<(), ReadError> {
-        verification.advance(&*self.0.files, &self.0.config.dir, &|| self.0.kept_from(), goes_on)
+        let dir = &self.0.config.dir;
+        verification.advance(&*self.0.files, dir, &|| self.0.kept_from(), goes_on)?;
+        if verification.done {
+            verification.check_end(dir, self.next_sequence());
+        }
+        Ok(())
     }
 }

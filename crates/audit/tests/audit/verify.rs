@@ -8,6 +8,7 @@ use keyward_audit::{
     CommittedHeads, Files, Filter, Order, RealFiles, Record, Trail, TrailConfig, Value,
     Verification,
 };
+use keyward_env::RealEnv;
 use keyward_model::Timestamp;
 
 use crate::common::*;
@@ -112,6 +113,73 @@ fn new_heads_do_not_hide_a_rewritten_chain() {
     node.finds(8, 9, "committed record 9");
     node.run(2);
     node.finds(7, 7, "records 7 to 9 do not match");
+}
+
+#[test]
+fn a_start_keeps_edited_last_records_as_evidence() {
+    let mut node = Node::new();
+    for suffix in ["jsonl.damaged", "jsonl.2.damaged"] {
+        node.edit(7, |lines| lines.push(format!("{} {suffix}", lines[3])));
+        node.run(0);
+        node.disk.remove(&path(10)).unwrap();
+        let kept = node.disk.content(&path(10).with_extension(suffix)).unwrap();
+        assert!(kept.ends_with(format!("{suffix}\n").as_bytes()));
+    }
+}
+
+#[test]
+fn a_node_does_not_continue_the_trail_of_another_node() {
+    let node = Node::new();
+    let config = TrailConfig { node: 2, ..config(Path::new(DIR)) };
+    let error = Trail::open(&RealEnv, Arc::new(node.disk.clone()), config).err().unwrap();
+    assert!(error.to_string().contains("records of node 1, but this is node 2"), "{error}");
+}
+
+#[test]
+fn a_replaced_current_segment_loses_no_record() {
+    let node = Node::new();
+    runtime().block_on(async {
+        let (trail, _) = open(&(Arc::new(node.disk.clone()) as _), config(Path::new(DIR)));
+        node.disk.put(&path(10), b"another file");
+        append(&trail, "key").unwrap().await.unwrap();
+        trail.close().await.unwrap();
+    });
+    assert!(node.verify().findings.is_empty() && node.verify().last.sequence >= 10);
+    assert_eq!(
+        node.disk.content(&path(10).with_extension("jsonl.damaged")).unwrap(),
+        b"another file"
+    );
+}
+
+#[test]
+fn a_search_by_time_sees_a_repaired_segment() {
+    let node = Node::new();
+    let original = node.disk.content(&path(4)).unwrap();
+    node.edit(4, |lines| {
+        for line in &mut lines[1..] {
+            *line = with_checksum(&line.replace("\"eventTime\":\"20", "\"eventTime\":\"19"));
+        }
+    });
+    runtime().block_on(async {
+        let (trail, _) = open(&(Arc::new(node.disk.clone()) as _), config(Path::new(DIR)));
+        let filter = Filter { since: Some(Timestamp(1)), ..Filter::default() };
+        assert_eq!(trail.query(&filter, &|| true).unwrap().records.len(), 6);
+        node.disk.put(&path(4), &original);
+        assert_eq!(trail.query(&filter, &|| true).unwrap().records.len(), 9);
+    });
+}
+
+#[test]
+fn a_query_continues_after_a_file_that_it_cannot_read() {
+    let node = Node::new();
+    node.disk.remove(&path(4)).unwrap();
+    node.disk.put(&path(4).with_extension("jsonl.gz"), b"this is not a gzip file");
+    for order in [Order::OldestFirst, Order::NewestFirst] {
+        let filter = Filter { order, ..Filter::default() };
+        let items = keyward_audit::read(Arc::new(node.disk.clone()), Path::new(DIR), filter);
+        let (records, errors): (Vec<_>, Vec<_>) = items.unwrap().partition(Result::is_ok);
+        assert_eq!((records.len(), errors.len()), (6, 1));
+    }
 }
 
 #[test]

@@ -21,6 +21,9 @@ pub const LOG_START: &str = "{\"Records\":[";
 pub const LOG_END: &str = "]}";
 /// A log file ends once it has this many bytes, before compression.
 const LOG_BYTES: usize = 16 * 1024 * 1024;
+// A caller's text cannot contain these patterns, because its quotes are escaped.
+const EVENT_TIME: &str = "},\"eventTime\":\"";
+const MILLISECONDS: &str = "Z\",\"keywardMilliseconds\":\"";
 const HOUR_SECONDS: i64 = 3600;
 
 /// A digest's entry for a log file, which has consecutive records of one node.
@@ -87,6 +90,22 @@ pub fn signing_string(
     format!("{end}\n{bucket}/{object}\n{}\n{}", sha256(digest), previous.unwrap_or("null"))
 }
 
+/// Moves the milliseconds of `eventTime` to a member of their own. CloudTrail's times have none, and
+/// some of its readers reject them.
+fn as_exported(line: &str) -> Option<String> {
+    let (start, rest) = line.split_once(EVENT_TIME)?;
+    let (time, end) = rest.split_once("Z\"")?;
+    let (seconds, milliseconds) = time.split_once('.')?;
+    Some(format!("{start}{EVENT_TIME}{seconds}{MILLISECONDS}{milliseconds}\"{end}"))
+}
+
+/// Reverses [`as_exported`]. The chain hash covers the result.
+pub fn as_recorded(record: &str) -> Option<String> {
+    let (start, rest) = record.split_once(MILLISECONDS)?;
+    let (milliseconds, end) = rest.split_once('"')?;
+    Some(format!("{start}.{milliseconds}Z\"{end}"))
+}
+
 /// A log file that is not written yet. Its times are in seconds.
 struct OpenLog {
     text: String,
@@ -113,6 +132,9 @@ impl ExportWriter {
     /// Adds the one record that `part` describes.
     pub fn add(&mut self, part: ChainPart, time: Timestamp, line: &str) -> Result<(), Failure> {
         let second = time.0 / 1000;
+        let line = &as_exported(line).ok_or_else(|| {
+            Failure::new(format!("record {} of node {} has no time", part.last.sequence, part.node))
+        })?;
         if let Some(log) = &mut self.open
             && (log.part.node, log.part.last) == (part.node, part.previous)
             && log.oldest / HOUR_SECONDS == second / HOUR_SECONDS

@@ -1,11 +1,16 @@
 //! `keyward audit export`. This machine follows the chain of the exported records up to a committed
 //! head before it signs them.
 
+use std::fmt::Display;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use keyward_audit::{ChainHash, ChainHead, Filter, Order, event_time};
+use keyward_audit::{
+    ChainHash, ChainHead, Filter, Order, RealFiles, TrailEntry, TrailReader, Verification,
+    event_time, read,
+};
 use keyward_client::Client;
 use keyward_console::output::{errln, print_fields};
 use keyward_console::{ConnectArgs, Failure, with_spinner};
@@ -15,6 +20,7 @@ use keyward_model::{AccountId, NodeId};
 use super::cloudtrail::{ChainPart, ExportSummary, ExportWriter};
 use super::remote::{NodeRecords, RegionHeads, verify_node};
 use super::signing::FileSigner;
+use super::verify::verify_directory;
 use super::{POLL_INTERVAL, TimeRange, format_time, parse_time};
 
 /// The options of `keyward audit export`.
@@ -31,6 +37,9 @@ pub struct ExportArgs {
     /// Ids of the nodes, separated by commas [default: all members]
     #[arg(long, value_delimiter = ',')]
     node: Vec<NodeId>,
+    /// Export the files in this directory, such as those of a former member
+    #[arg(long, value_name = "DIR", conflicts_with = "node")]
+    directory: Option<PathBuf>,
     /// Account id for paths and digests. It is no filter: the export has all accounts' records
     #[arg(long, value_name = "ID", default_value = "000000000000")]
     trail_account: AccountId,
@@ -47,26 +56,59 @@ struct Export {
     summary: ExportSummary,
 }
 
+/// Consecutive records of one node.
+enum Records {
+    Remote(Box<NodeRecords>),
+    Local(Box<TrailReader>),
+}
+
+impl Records {
+    async fn try_next(&mut self, client: &Client) -> Result<Option<TrailEntry>, Failure> {
+        match self {
+            Self::Local(reader) => reader.next().transpose().map_err(Failure::from_error),
+            Self::Remote(records) => {
+                let record = records.try_next(client).await?;
+                Ok(record.map(|record| TrailEntry { sequence: record.sequence, line: record.json }))
+            }
+        }
+    }
+}
+
+fn broken(node: NodeId, why: impl Display) -> Failure {
+    Failure::new(format!("nothing was exported: the trail of node {node} is broken: {why}"))
+        .next("run `keyward audit verify`, or select other nodes with --node")
+}
+
+/// Returns the head before the oldest record, if the trail is intact. A forger could have moved
+/// records out of the time range, so the whole trail counts.
+fn intact_start(node: NodeId, verified: &Verification) -> Result<ChainHead, Failure> {
+    match verified.findings.first() {
+        Some(finding) => Err(broken(node, finding)),
+        None => Ok(verified.start.unwrap_or_default()),
+    }
+}
+
 pub async fn export(connect: &ConnectArgs, args: ExportArgs) -> Result<(), Failure> {
     let range = args.range.restrict(Filter::default())?;
     let (signer, client) = (FileSigner::read(&args.signing_key)?, connect.operator()?);
     let heads = RegionHeads::fetch(&client).await?;
     let summary = ExportSummary {
         region: heads.region.to_string(),
-        nodes: heads.select(&args.node),
+        nodes: args.directory.as_ref().map_or_else(|| heads.select(&args.node), |_| [].into()),
         since: range.since.map(|time| format_time(time.0 / 1000)),
         until: range.until.map(|time| format_time(time.0 / 1000)),
-        exported: heads.time,
+        exported: heads.time.clone(),
         ..ExportSummary::default()
     };
     std::fs::create_dir(&args.out).map_err(|error| {
         Failure::new(format!("cannot create {}: {error}", args.out.display()))
             .next("pass a new directory as --out")
     })?;
-    let writer = ExportWriter::new(args.out.clone(), args.trail_account, heads.region, args.bucket);
+    let writer =
+        ExportWriter::new(args.out.clone(), args.trail_account, heads.region.clone(), args.bucket);
     let timeout = Duration::from_secs(connect.timeout);
     let export = Export { client, timeout, range, writer, summary };
-    let result = with_spinner("exporting", export.run(&signer)).await;
+    let result = with_spinner("exporting", export.run(&heads, args.directory, &signer)).await;
     let summary = result.inspect_err(|_| drop(std::fs::remove_dir_all(&args.out)))?;
     if summary.records == 0 {
         errln!("warning: the export has no records: check --since and --until");
@@ -76,35 +118,67 @@ pub async fn export(connect: &ConnectArgs, args: ExportArgs) -> Result<(), Failu
 }
 
 impl Export {
-    async fn run(mut self, signer: &FileSigner) -> Result<ExportSummary, Failure> {
+    async fn run(
+        mut self,
+        heads: &RegionHeads,
+        directory: Option<PathBuf>,
+        signer: &FileSigner,
+    ) -> Result<ExportSummary, Failure> {
         for node in self.summary.nodes.clone() {
             self.add_node(node).await?;
+        }
+        if let Some(directory) = directory {
+            self.add_directory(heads, directory).await?;
         }
         self.writer.finish(&mut self.summary, signer)?;
         Ok(self.summary)
     }
 
-    async fn add_node(&mut self, node: NodeId) -> Result<(), Failure> {
-        let broken = |why: String| {
-            Failure::new(format!("nothing was exported: the trail of node {node} is broken: {why}"))
-                .next("run `keyward audit verify`, or select other nodes with --node")
-        };
-        // A forger could have moved records out of the time range, so the whole trail counts.
-        let verified = verify_node(&self.client, node).await?;
-        if let Some(finding) = verified.findings.first() {
-            return Err(broken(finding.to_string()));
+    async fn add_directory(
+        &mut self,
+        heads: &RegionHeads,
+        directory: PathBuf,
+    ) -> Result<(), Failure> {
+        let (node, verified) = verify_directory(heads, None, directory.clone()).await?;
+        let start = intact_start(node, &verified)?;
+        let mut committed = heads.chains.get(&node).into_iter().flat_map(|chain| &chain.heads);
+        let head = *committed.find(|head| head.sequence == verified.covered).unwrap_or(&start);
+        if let omitted @ 1.. = verified.last.sequence.saturating_sub(head.sequence) {
+            errln!(
+                "warning: the last {omitted} records are not exported: no committed head covers them"
+            );
         }
+        self.summary.nodes.insert(node);
+        let filter = Filter { sequences: Some(0..head.sequence + 1), ..Filter::default() };
+        let reader = read(Arc::new(RealFiles), &directory, filter).map_err(Failure::from_error)?;
+        self.add_records(node, Records::Local(Box::new(reader)), 0, start, head).await
+    }
+
+    async fn add_node(&mut self, node: NodeId) -> Result<(), Failure> {
+        let start = intact_start(node, &verify_node(&self.client, node).await?)?;
         let first = self.find(node, Order::OldestFirst).await?;
         let Some((first, last)) = first.zip(self.find(node, Order::NewestFirst).await?) else {
             return Ok(());
         };
         let head = self.wait_for_head(node, last).await?;
         let sequences = Some(first.saturating_sub(1)..head.sequence.saturating_add(1));
-        let mut records = NodeRecords::new(node, Filter { sequences, ..Filter::default() });
-        let mut previous = verified.start.unwrap_or_default();
+        let records = NodeRecords::new(node, Filter { sequences, ..Filter::default() });
+        self.add_records(node, Records::Remote(Box::new(records)), first, start, head).await
+    }
+
+    /// Adds the records in the time range, and checks that the chain leads to `head`. The chain
+    /// begins with the record before `first`, or else after `previous`.
+    async fn add_records(
+        &mut self,
+        node: NodeId,
+        mut records: Records,
+        first: u64,
+        mut previous: ChainHead,
+        head: ChainHead,
+    ) -> Result<(), Failure> {
         let mut is_first = true;
         while let Some(record) = records.try_next(&self.client).await? {
-            let (sequence, line) = (record.sequence, record.json.as_str());
+            let (sequence, line) = (record.sequence, record.line.as_str());
             if std::mem::take(&mut is_first) && sequence < first {
                 previous = ChainHead { sequence, hash: ChainHash::stated_in(line.as_bytes()) };
                 continue;
@@ -115,7 +189,10 @@ impl Export {
             }
             let time = event_time(line).and_then(|time| parse_time(time).ok());
             let Some((hash, time)) = previous.hash.follow(line.as_bytes()).zip(time) else {
-                return Err(broken(format!("record {sequence} does not match its chain hash")));
+                return Err(broken(
+                    node,
+                    format!("record {sequence} does not match its chain hash"),
+                ));
             };
             let part = ChainPart { node, previous, last: ChainHead { sequence, hash } };
             if self.range.since.is_none_or(|since| time >= since)
@@ -128,7 +205,10 @@ impl Export {
             previous = part.last;
         }
         if previous != head {
-            return Err(broken(format!("record {} is not the committed head", head.sequence)));
+            return Err(broken(
+                node,
+                format!("record {} is not the committed head", head.sequence),
+            ));
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use keyward_console::{ConnectArgs, Failure, with_spinner};
 use keyward_model::NodeId;
 
 use super::remote::{NodeRecords, RegionHeads};
-use super::{RecordFilter, TimeRange, configured_directory, print_record, report_damage};
+use super::{RecordFilter, TimeRange, configured_directory, print_record};
 
 /// The options of `keyward audit query`.
 #[derive(Args)]
@@ -77,7 +77,7 @@ fn query_directory(
         is_complete &= entry.is_ok();
         match entry {
             Ok(entry) => print(&entry.line),
-            Err(error) => report_damage(error)?,
+            Err(error) => errln!("warning: {error}"),
         }
     }
     Ok(is_complete)

@@ -11,6 +11,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
 use serde_json::{Value, json};
 
+use super::print_one_line;
 use super::remote::{RegionHeads, about_node, verify_node};
 use super::signing::{FileSigner, FileVerifier, write_new};
 use super::verify_export::verify_export;
@@ -96,7 +97,7 @@ pub async fn verify(connect: &ConnectArgs, args: VerifyArgs) -> Result<(), Failu
     Err(Failure::new(failed.join("; ")).next("see \"If verification fails\" in docs/audit.md"))
 }
 
-async fn verify_directory(
+pub async fn verify_directory(
     heads: &RegionHeads,
     node: Option<NodeId>,
     directory: PathBuf,
@@ -169,6 +170,6 @@ fn print_results(format: Format, results: &[(NodeId, Result<Verification, Failur
     }
     print_list(format, "Nodes", &COLUMNS[..shown], &rows);
     for line in details.iter().filter(|_| format == Format::Table) {
-        outln!("{line}");
+        print_one_line(line);
     }
 }

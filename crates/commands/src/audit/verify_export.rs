@@ -6,13 +6,16 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
-use keyward_console::output::{Format, outln, print_fields};
+use keyward_console::output::{Format, print_fields};
 use keyward_console::{Failure, with_spinner};
 use keyward_env::{Env, RealEnv};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::cloudtrail::{ChainPart, ExportSummary, LOG_START, LogFile, signing_string};
+use super::cloudtrail::{
+    ChainPart, ExportSummary, LOG_START, LogFile, as_recorded, signing_string,
+};
+use super::print_one_line;
 use super::signing::{FileVerifier, sha256, signature_path};
 
 /// No file of an export is this large, in decompressed bytes.
@@ -48,7 +51,7 @@ pub async fn verify_export(
     }
     print_fields(format, &fields);
     for (file, problem) in findings.iter().filter(|_| format == Format::Table) {
-        outln!("{}: {problem}", file.display());
+        print_one_line(&format!("{}: {problem}", file.display()));
     }
     if findings.is_empty() {
         return Ok(());
@@ -152,7 +155,9 @@ fn locate_change(bytes: &[u8], ChainPart { node, previous, last }: ChainPart) ->
         let mut values =
             serde_json::Deserializer::from_slice(rest).into_iter::<serde::de::IgnoredAny>();
         let record = values.next().and_then(Result::ok).map(|_| &rest[..values.byte_offset()]);
-        let Some(next) = record.and_then(|record| hash.follow(record)) else {
+        let Some(next) = record
+            .and_then(|record| hash.follow(as_recorded(str::from_utf8(record).ok()?)?.as_bytes()))
+        else {
             return format!(
                 "byte {offset}: record {sequence} of node {node} was changed or removed"
             );

@@ -132,7 +132,7 @@ impl<E: Env> Kms<E> {
                 "the audit trail does not match its committed heads: run `keyward audit verify`"
             );
             self.audit.event("DetectBrokenAuditChain", now, "", &details);
-        } else if (1..found).contains(&committed) {
+        } else if committed < found {
             // Nothing proves that this node wrote these records.
             self.audit.event("AdoptAuditRecords", now, "", &details);
         }

@@ -17,7 +17,7 @@ use keyward_state::KeyUse;
 use keyward_usage::OwnedKey;
 use tower::Layer;
 
-use super::parameters::{arn_of, with_parameters};
+use super::parameters::{arns_of, with_parameters};
 use super::{Trace, audit_failed, identity, may_have_changed, traced};
 use crate::call::{Call, CallRequest, Caller};
 use crate::grants::named_by_token;
@@ -46,7 +46,7 @@ impl<E: Env> PendingRecord<E> {
         let caller = &*self.caller;
         let operation = self.request.operation();
         let changes = operation.plane() == Plane::Manage;
-        let key;
+        let keys;
         let material: Value<'_> = result.ok().and_then(Response::used_material).into();
         let mut date = Value::Absent;
         let [first, second] = match result {
@@ -61,8 +61,8 @@ impl<E: Env> PendingRecord<E> {
             }
             Ok(Response::GetKeyDeletionStatus(r)) => [Some(r.key_id.as_str()), None],
             _ => {
-                key = arn_of(&self.kms.node.state(), caller, &self.request);
-                [key.as_ref().map(KeyArn::as_str), None]
+                keys = arns_of(&self.kms.node.state(), caller, &self.request);
+                keys.each_ref().map(|key| key.as_ref().map(KeyArn::as_str))
             }
         };
         let both = [first, second].map(Option::unwrap_or_default);

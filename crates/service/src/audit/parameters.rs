@@ -55,19 +55,31 @@ pub(super) fn with_parameters<T>(request: &Request, record: impl FnOnce(&[Pair<'
     record(&pairs[..count])
 }
 
-/// Returns the ARN of the key that a request concerns, if the Region has that key.
-pub(super) fn arn_of(state: &State, caller: &Caller, request: &Request) -> Option<KeyArn> {
-    let region = &state.region.as_ref()?.region;
-    let resolver = KeyResolver { state, region, account: caller.principal.account() };
+/// Returns the ARNs of the keys that a request concerns, as far as the Region has them. ReEncrypt has
+/// two, the source first.
+pub(super) fn arns_of(state: &State, caller: &Caller, request: &Request) -> [Option<KeyArn>; 2] {
+    let Some(facts) = &state.region else { return [None, None] };
+    let resolver =
+        KeyResolver { state, region: &facts.region, account: caller.principal.account() };
+    let find = |text: &str| match text.parse() {
+        Ok(id) => state.key(&id),
+        Err(_) => resolver.find(&KeyName { text, member: "keyId", alias: true }).ok()?,
+    };
+    let source = request.ciphertext().and_then(|(blob, named)| match named {
+        Some(name) => find(name.text),
+        None => state.key(&parse_blob(blob).ok()?.key_id()),
+    });
     let named = match request {
         Request::RetireGrant(request) => request.key_id.as_deref(),
-        _ => request.key().or(request.ciphertext().and_then(|(_, key)| key)).map(|name| name.text),
+        _ => request.key().map(|name| name.text),
     };
-    let key = match (named, request.ciphertext()) {
-        (Some(text), _) if let Ok(id) = text.parse() => state.key(&id),
-        (Some(text), _) => resolver.find(&KeyName { text, member: "keyId", alias: true }).ok()?,
-        (None, Some((blob, _))) => state.key(&parse_blob(blob).ok()?.key_id()),
-        (None, None) => state.key(&named_by_token(request)?.0),
+    let key = match named {
+        Some(text) => find(text),
+        None => named_by_token(request).and_then(|(id, _)| state.key(&id)),
     };
-    key.map(|key| resolver.arn(key))
+    let mut keys = [source, key].into_iter().flatten().map(|key| resolver.arn(key));
+    let (first, second) = (keys.next(), keys.next());
+    let second =
+        second.filter(|second| first.as_ref().map(KeyArn::as_str) != Some(second.as_str()));
+    [first, second]
 }
