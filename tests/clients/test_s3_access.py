@@ -278,7 +278,8 @@ def test_explain_names_the_action_the_object_and_the_bucket_policy(dev, partner,
 @each("problem, action, name, condition", [
     ("does not apply", "s3:GetObject", None, {}), ("does not apply", "s3:ListBucket", "*", {}),
     ("invalid action", ["s3:GetObject", "s3:GetObjekt"], "*", {}), ("invalid action", "kms:*", "*", {}),
-    ("not supported", "s3:*", "*", dict(StringLike={"aws:UserAgent": "*"}))])
+    ("not supported", "s3:*", "*", dict(StringLike={"aws:UserAgent": "*"})),
+    ("not supported", "s3:*", "*", dict(StringLike={"kms:ViaService": "*"}))])
 def test_a_deny_that_would_never_apply_is_rejected(dev, bucket, problem, action, name, condition):
     statement = deny(action, arn_of(bucket, name), to="*", **condition)
     assert problem in fails("MalformedPolicy", dev.set_policy, bucket, statement)

@@ -3,8 +3,8 @@ import json
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
 
-from parity.access import allow, new_name
-from s3_support import DATA, LARGE, PARTS, arn_of, bucket, dev, fails, key, succeeds
+from parity.access import allow, deny, new_name
+from s3_support import DATA, LARGE, PARTS, arn_of, bucket, dev, fails, key, sse, succeeds
 from support import OTHER_REGION, REGION
 
 NAMES = sorted([" a ", "a", "/a", "a//b", "a/../b", "a+b c%2F", "<&>\"'", "é/😀", "b\r\n\tc", "c?versionId=1", "é" * 512])
@@ -89,11 +89,15 @@ def test_a_peer_reads_only_what_a_caller_has_asked_to_copy(dev, bucket):
         assert read(dev.user(allow(action)), source, {}) == (403, "AccessDenied")
 
 
-def test_a_completion_can_be_repeated_until_the_object_is_replaced(dev, bucket):
-    upload = dev.begin_upload(bucket, Metadata=dict(note="a\ttab"))
+def test_a_completion_can_be_repeated_until_the_object_is_replaced(dev, bucket, key):
+    dev.set_policy(bucket, deny("s3:PutObject", arn_of(bucket, "*"), to="*",
+                                Null={"s3:x-amz-server-side-encryption": "true"}))
+    upload = dev.begin_upload(bucket, Metadata=dict(note="a\ttab"), **sse(key))
     parts = [dev.put_part(upload, 1, DATA)]
     assert dev.complete(upload, parts)["ETag"] == dev.complete(upload, parts)["ETag"]
-    fails("NoSuchUpload", dev.complete, upload, [parts[0] | dict(PartNumber=2)])
+    for other in [dict(PartNumber=2), dict(ETag='"00"')]:
+        fails("NoSuchUpload", dev.complete, upload, [parts[0] | other])
+    dev.s3.delete_bucket_policy(Bucket=bucket)
     dev.put_in_parts(bucket)
     fails("NoSuchUpload", dev.complete, upload, parts)
 

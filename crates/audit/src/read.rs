@@ -374,9 +374,9 @@ impl Iterator for TrailReader {
                 Some(Ok(entry))
             }
             Err(error) => {
-                // Reading continues with the next segment.
+                // Reading continues with the next segment. Backwards, it has advanced already.
                 if matches!(error, ReadError::File { .. }) {
-                    (self.scanner, self.reverse) = (None, None);
+                    self.scanner = None;
                 }
                 Some(Err(error))
             }

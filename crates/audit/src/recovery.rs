@@ -166,8 +166,10 @@ fn recover_last(
         let name = segment::damaged_path(files, dir, recovery.next_sequence)?;
         let mut copy = Stream { file: files.create(&name)?, offset: 0 };
         let rest = Stream { file: Arc::clone(&file), offset: records_end };
-        io::copy(&mut rest.take(data_end - records_end), &mut copy)?;
-        copy.file.sync()?;
+        io::copy(&mut rest.take(data_end - records_end), &mut copy)
+            .and_then(|_| copy.file.sync())
+            // The next start tries again, under a new name.
+            .inspect_err(|_| drop(files.remove(&name)))?;
         files.sync_dir(dir)?;
         recovery.renamed_segment = Some(name);
     }

@@ -31,6 +31,16 @@ struct OpenSegment {
     synced: u64,
 }
 
+impl OpenSegment {
+    /// Reads the records before the offset `end`.
+    fn lines(&self, end: u64) -> Result<Vec<u8>, AuditError> {
+        let mut lines = vec![0; to_usize(end - self.header)];
+        let read = self.file.read_at(self.header, &mut lines);
+        lines.truncate(read.map_err(AuditError::file("read", self.path.clone()))?);
+        Ok(lines)
+    }
+}
+
 /// Writes records from the ring to segments. Its methods block on the disk.
 ///
 /// A record stays in the ring until it is synced in a segment. So after a failure the ring has all
@@ -228,9 +238,19 @@ impl SegmentWriter {
         ring: &Ring,
         to: RingCursor,
     ) -> Result<(), AuditError> {
-        let mut lines = vec![0; to_usize(to.position - self.synced.position)];
-        ring.read(self.synced.position, &mut lines);
-        self.replace_segment(self.synced, &lines)?;
+        let is_missing = |segment: &&OpenSegment| {
+            let opened = self.files.open(&segment.path, false);
+            opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        };
+        // Then only the open file has the synced records.
+        let (first, mut lines) = match self.segment.as_ref().filter(is_missing) {
+            Some(segment) => (segment.first, segment.lines(segment.synced)?),
+            None => (self.synced, Vec::new()),
+        };
+        let synced = lines.len();
+        lines.resize(synced + to_usize(to.position - self.synced.position), 0);
+        ring.read(self.synced.position, &mut lines[synced..]);
+        self.replace_segment(first, &lines)?;
         (self.written, self.synced) = (to, to);
         Ok(())
     }
@@ -257,11 +277,7 @@ impl SegmentWriter {
                     .map_err(to_error("rename"))?;
             }
         }
-        let first = segment.first;
-        let mut lines = vec![0; to_usize(segment.length - segment.header)];
-        let read = segment.file.read_at(segment.header, &mut lines);
-        let read = read.map_err(AuditError::file("read", segment.path.clone()))?;
-        lines.truncate(read);
+        let (first, lines) = (segment.first, segment.lines(segment.length)?);
         self.replace_segment(first, &lines)?;
         self.synced = self.written;
         let first = first.sequence;
@@ -343,6 +359,26 @@ fn whole_lines(lines: &[u8], room: u64, is_empty: bool) -> Option<usize> {
 mod tests {
     use super::*;
     use crate::testing::FaultyFiles;
+
+    #[test]
+    fn a_replaced_segment_is_written_again_after_the_disk_has_failed() {
+        let disk = FaultyFiles::new();
+        let config = TrailConfig::new(PathBuf::from("/audit"), 1, "eu-west-1".parse().unwrap());
+        let (ring, path) = (Ring::create(&disk, &config).unwrap(), segment::path(&config.dir, 1));
+        let start = RingCursor { position: 0, sequence: 1, hash: ChainHash::default() };
+        let (end, mut line) = (RingCursor { sequence: 2, ..start }, Vec::new());
+        segment::line(&mut line, 1, 1, 0, b"}}");
+        let mut writer =
+            SegmentWriter::open(Arc::new(disk.clone()), &config, start, &line, end).unwrap();
+        disk.put(&path, b"another file");
+        disk.set_faults(|faults| faults.torn_writes = Some(10));
+        writer.restore_removed().unwrap_err();
+        writer.abandon_segment();
+        disk.set_faults(|faults| faults.torn_writes = None);
+        writer.replace_failed_segment(&ring, end).unwrap();
+        writer.finish().unwrap();
+        assert!(disk.content(&path).unwrap().ends_with(&line));
+    }
 
     #[test]
     fn records_of_a_failed_write_and_later_ones_are_in_the_next_segment() {

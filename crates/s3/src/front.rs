@@ -26,7 +26,7 @@ use crate::operations::{COPY_SOURCE, EXPECTED_OWNER, Level};
 use crate::payload::{DOCUMENT_BYTES, read_document};
 use crate::peers::{PeerRequest, Peers, Purpose};
 use crate::request::{Request, arn};
-use crate::store::{Bucket, Store, Upload};
+use crate::store::{Bucket, Object, Pairs, Store, Upload};
 
 pub struct Server {
     pub region: String,
@@ -154,19 +154,37 @@ impl Server {
         self.dispatch(call, body.into()).await
     }
 
+    /// Returns the upload that a request names, and its condition keys. These remain after the
+    /// upload is completed.
+    async fn find_upload(
+        &self,
+        request: &Request,
+        bucket: Option<&Bucket>,
+    ) -> S3Result<(Option<Upload>, Option<Pairs>)> {
+        let Some((bucket, id)) = bucket.zip(request.parameter("uploadId").map(str::to_owned))
+        else {
+            return Ok((None, None));
+        };
+        let (upload, object) =
+            (bucket.upload_row(&request.key, &id), bucket.object_row(&request.key));
+        let find = move |store: &Arc<Store>| {
+            if let Some(upload) = store.get::<Upload>(&upload)? {
+                let conditions = upload.conditions.clone();
+                return Ok((Some(upload), Some(conditions)));
+            }
+            let completed = store.get::<Object>(&object)?.and_then(|object| object.upload);
+            Ok((None, completed.filter(|upload| upload.id == id).map(|upload| upload.conditions)))
+        };
+        self.store.run(find).await
+    }
+
     async fn authorize(
         self: &Arc<Self>,
         request: Arc<Request>,
         bucket: Option<Bucket>,
     ) -> S3Result<Call> {
-        let mut upload: Option<Upload> = None;
-        if let (Some(bucket), Some(id)) = (&bucket, request.parameter("uploadId")) {
-            let name = bucket.upload_row(&request.key, id);
-            upload = self.store.run(move |store| store.get(&name)).await?;
-        }
-        let conditions = upload
-            .as_ref()
-            .map_or_else(|| request.conditions(), |upload| upload.conditions.clone());
+        let (upload, conditions) = self.find_upload(&request, bucket.as_ref()).await?;
+        let conditions = conditions.unwrap_or_else(|| request.conditions());
         let resources = &[arn(&request.bucket, &request.key)];
         let permission = |action| Permission {
             action,

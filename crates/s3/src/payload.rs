@@ -63,8 +63,9 @@ pub async fn read_document(
         }
         // The parser of `s3s` drops such parts of a text, so that a key would name another object.
         let is_markup = |pair: &[u8]| pair == b"<!" || pair == b"<?";
+        let declaration = all.iter().position(|byte| *byte == b'<').map_or(0, |start| start + 1);
         if request.operation.name != "PutBucketPolicy"
-            && all.trim_ascii().windows(2).skip(1).any(is_markup)
+            && all.windows(2).skip(declaration).any(is_markup)
         {
             return Err(s3_error!(
                 MalformedXML,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
-use keyward_audit::{RealFiles, Record, Trail, TrailConfig, Value as Recorded};
+use keyward_audit::{RealFiles, Record, Trail, TrailConfig, Value as Recorded, node_of};
 use keyward_connection::{PrivateKeyPem, TlsFiles};
 use keyward_console::output::{Format, outln, print_fields};
 use keyward_console::{Failure, pem};
@@ -90,6 +90,12 @@ pub async fn restore(format: Format, args: RestoreArgs) -> Result<(), Failure> {
         return Err(RestoreError::OtherRegion { found, expected, config: config_name }.into());
     }
     let (mut rollback, draft_directory) = FileRollback::begin(&config)?;
+    // The restored node has a new id, so it would reject these files at the end of the restore.
+    if let Ok(Some(node)) = node_of(&RealFiles, &config.audit_directory()) {
+        let directory = path_string(&config.audit_directory());
+        return Err(Failure::new(format!("{directory} has the audit trail of node {node}"))
+            .next("move its files to another directory, and restore again"));
+    }
     // With --roots-of, another node's root can decrypt the snapshot. So this node's own root need
     // not exist yet.
     let create = !args.node.roots_of.is_empty();

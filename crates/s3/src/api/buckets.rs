@@ -196,11 +196,14 @@ fn check_policy(bucket: &str, text: &str) -> Result<(), String> {
             }
         }
         for (key, _) in members(&statement["Condition"]).flat_map(|(_, keys)| members(keys)) {
-            let is_ours = |name: &str| {
-                CONDITIONS.iter().any(|known| name.eq_ignore_ascii_case(&format!("s3:{known}")))
+            let is_supported = match key.to_ascii_lowercase().split_once(':') {
+                Some(("s3", name)) => CONDITIONS.contains(&name),
+                Some(("aws", _)) => {
+                    !matches!(ConditionKey::parse(key), Some(ConditionKey::Other(_)))
+                }
+                _ => false,
             };
-            if matches!(ConditionKey::parse(key), Some(ConditionKey::Other(name)) if !is_ours(&name))
-            {
+            if !is_supported {
                 let known = CONDITIONS.join(", s3:");
                 return Err(format!(
                     "The condition key {key:?} is not supported. Use s3:{known}, or an aws: key \

@@ -13,7 +13,7 @@ use crate::format::{Codec, Subject, random_id};
 use crate::now;
 use crate::payload::Payload;
 use crate::request::Request;
-use crate::store::{Object, Part, Upload};
+use crate::store::{CompletedUpload, Object, Part, Upload};
 use crate::transfer::{self, Written};
 
 const PARTS_MAX: u16 = 10_000;
@@ -172,7 +172,8 @@ impl Call {
             self.store(|store, bucket, request| store.get(&bucket.object_row(&request.key)));
         let is_result = |object: &Object| {
             let numbers = object.contents.iter().map(|content| Some(i32::from(content.number)));
-            object.upload_id == Some(upload_id)
+            object.upload.as_ref().is_some_and(|upload| upload.id == upload_id)
+                && object.etag == object_etag(listed)
                 && numbers.eq(listed.iter().map(|part| part.part_number))
         };
         let object = found.await?.filter(is_result).ok_or_else(no_such_upload)?;
@@ -256,6 +257,15 @@ fn find_part<'a>(
     if [bare, with_checksum].contains(listed) { Ok((part, checksum)) } else { Err(invalid()) }
 }
 
+/// Returns the MD5 digest of the ETags of the parts, and their number.
+fn object_etag(listed: &[dto::CompletedPart]) -> String {
+    let mut md5 = Md5::new();
+    for etag in listed.iter().flat_map(|part| &part.e_tag) {
+        md5.update(&hex::decode(etag.value()).unwrap_or_default());
+    }
+    format!("{}-{}", hex::encode(md5.finalize()), listed.len())
+}
+
 fn assemble(
     request: &Request,
     upload: &Upload,
@@ -263,10 +273,9 @@ fn assemble(
     listed: &[dto::CompletedPart],
     parts: &[Part],
 ) -> S3Result<Object> {
-    let (mut contents, mut checksums, mut md5) = (Vec::new(), Vec::new(), Md5::new());
+    let (mut contents, mut checksums) = (Vec::new(), Vec::new());
     for entry in listed {
-        let (Part { content, etag, .. }, checksum) = find_part(codec, entry, parts)?;
-        md5.update(&hex::decode(etag).unwrap_or_default());
+        let (Part { content, .. }, checksum) = find_part(codec, entry, parts)?;
         checksums.push((checksum, content.size));
         contents.push(content.clone());
     }
@@ -279,13 +288,16 @@ fn assemble(
     }
     let checksum = upload.checksum.map(|scheme| scheme.combine(&checksums));
     let object = Object {
-        etag: format!("{}-{}", hex::encode(md5.finalize()), contents.len()),
+        etag: object_etag(listed),
         modified: now(),
         attributes: upload.attributes.clone(),
         envelope: upload.envelope.clone(),
         manifest: codec.seal(Subject::Object(&contents), checksum.as_ref()),
         contents,
-        upload_id: Some(upload.id.clone()),
+        upload: Some(CompletedUpload {
+            id: upload.id.clone(),
+            conditions: upload.conditions.clone(),
+        }),
     };
     check_declared(request, object.size(), checksum.as_ref())?;
     Ok(object)

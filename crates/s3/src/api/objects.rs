@@ -87,7 +87,7 @@ impl Call {
             envelope,
             contents,
             manifest,
-            upload_id: None,
+            upload: None,
         };
         self.store(|store, bucket, request| {
             store.put_object(

@@ -53,6 +53,8 @@ pub struct Index {
 impl Index {
     /// Creates the index, or verifies all of its pages.
     pub fn open(directory: &Path) -> StoreResult<Self> {
+        // A full disk needs this space for the start. The file may be gone already.
+        let _ = fs::remove_file(directory.join(RESERVE_FILE));
         let index = Self {
             directory: directory.into(),
             database: RwLock::default(),
@@ -65,7 +67,6 @@ impl Index {
                 .truncate(false)
                 .open(directory.join(COMMITS_FILE))?,
         };
-        index.release_reserve();
         *index.database.write() = Some(catch_damage(|| {
             let mut database = builder().create(directory.join(INDEX_FILE)).map_err(failed)?;
             database.check_integrity().map_err(failed)?;

@@ -69,8 +69,15 @@ pub struct Object {
     pub envelope: Option<Envelope>,
     pub contents: Vec<Content>,
     pub manifest: Manifest,
-    /// The multipart upload that created the object.
-    pub upload_id: Option<String>,
+    pub upload: Option<CompletedUpload>,
+}
+
+/// The multipart upload that created an object. A client can repeat its completion.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct CompletedUpload {
+    pub id: String,
+    /// [`Upload::conditions`].
+    pub conditions: Pairs,
 }
 
 impl Object {

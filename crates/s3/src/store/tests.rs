@@ -17,8 +17,8 @@ struct Fixture {
 
 fn object(contents: Vec<Content>) -> Object {
     let (attributes, manifest) = (Attributes::default(), Manifest::Plain(None));
-    let (etag, envelope, upload_id) = ("the-etag".into(), None, None);
-    Object { etag, modified: 0, attributes, envelope, contents, manifest, upload_id }
+    let (etag, envelope, upload) = ("the-etag".into(), None, None);
+    Object { etag, modified: 0, attributes, envelope, contents, manifest, upload }
 }
 
 fn is_damaged<T>(result: StoreResult<T>) -> bool {
