@@ -160,6 +160,10 @@ async fn run_scenario(sim: &Arc<Simulation>, seed: u64, plan: &Plan, options: &O
         Some(scene) => {
             let quota_callers = quota_callers.as_ref().map(|(quota_callers, _)| quota_callers);
             scene.play(sim, quota_callers, seed).await;
+            // The final checks retry each call, which takes hours if the Region is broken.
+            if !sim.model.lock().violations.is_empty() {
+                return;
+            }
             heal(sim);
         }
         None => {

@@ -59,8 +59,8 @@ pub enum Scene {
     /// A restarted follower asks a new leader for a lease, just before that leader applies the last
     /// acknowledged change.
     EarlyRequest,
-    /// The leader reaches only a learner, which keeps asking it for leases.
-    MinorityLearner,
+    /// The leader of five voters reaches only one follower, which keeps asking it for leases.
+    MinorityFollower,
 }
 
 impl Scene {
@@ -77,7 +77,7 @@ impl Scene {
         Self::UnreachableHolder,
         Self::LateGrant,
         Self::EarlyRequest,
-        Self::MinorityLearner,
+        Self::MinorityFollower,
     ];
 
     /// Returns the name of the scene, as `keyward-sim --scene` takes it.
@@ -95,7 +95,7 @@ impl Scene {
             Self::UnreachableHolder => "unreachable-holder",
             Self::LateGrant => "late-grant",
             Self::EarlyRequest => "early-request",
-            Self::MinorityLearner => "minority-learner",
+            Self::MinorityFollower => "minority-follower",
         }
     }
 
@@ -109,8 +109,8 @@ impl Scene {
     /// scene needs.
     pub(crate) fn plan(self, seed: u64) -> Plan {
         let machines = match self {
-            Self::EarlyFence => 5,
-            Self::HalfRemoved | Self::UncommittedRemoval | Self::MinorityLearner => 4,
+            Self::EarlyFence | Self::MinorityFollower => 5,
+            Self::HalfRemoved | Self::UncommittedRemoval => 4,
             _ => 3,
         };
         let plan = Plan::calm(seed, machines);
@@ -141,7 +141,7 @@ impl Scene {
             (Self::StaleDisk, _) => context.a_stale_disk_that_waits().await,
             (Self::LateGrant, _) => context.a_late_grant().await,
             (Self::EarlyRequest, _) => context.an_early_request().await,
-            (Self::MinorityLearner, _) => context.a_learner_with_the_old_leader().await,
+            (Self::MinorityFollower, _) => context.a_follower_with_the_old_leader().await,
             (Self::SlowDisk, _) => context.a_slow_disk().await,
             (Self::UnreachableHolder, Some(quota_callers)) => {
                 context.an_unreachable_holder(quota_callers).await

@@ -102,18 +102,19 @@ async fn inject(
 }
 
 /// Waits until the node is rejected, and checks the reason. The time limit starts after the last
-/// fault.
-pub(crate) async fn must_be_rejected(sim: &Arc<Simulation>, index: usize, corrupt: bool) {
+/// fault. Returns false after a violation.
+pub(crate) async fn must_be_rejected(sim: &Arc<Simulation>, index: usize, corrupt: bool) -> bool {
     let cluster = &sim.cluster;
     let mut deadline = None;
     loop {
         match cluster.rejection(index) {
-            Some(Rejection::StaleDisk(_)) if !corrupt => return,
-            Some(Rejection::Storage(_)) if corrupt => return,
+            Some(Rejection::StaleDisk(_)) if !corrupt => return true,
+            Some(Rejection::Storage(_)) if corrupt => return true,
             Some(other) => {
                 let id = cluster.id(index);
                 let what = format!("A WRONG REASON to reject the disk of node {id}: {other:?}");
-                return sim.model.lock().add_violation(what);
+                sim.model.lock().add_violation(what);
+                return false;
             }
             None => {}
         }
@@ -122,7 +123,8 @@ pub(crate) async fn must_be_rejected(sim: &Arc<Simulation>, index: usize, corrup
             if cluster.world.now() > deadline {
                 let nodes = cluster.describe();
                 let what = format!("A STALE DISK IS ACCEPTED: node {}: {nodes}", cluster.id(index));
-                return sim.model.lock().add_violation(what);
+                sim.model.lock().add_violation(what);
+                return false;
             }
         }
         sleep(RETRY_INTERVAL).await;

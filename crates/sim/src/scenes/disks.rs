@@ -105,8 +105,10 @@ impl SceneContext {
         self.heal();
         // From here on, the rejection has a time limit.
         self.sim.healed.store(true, Ordering::Relaxed);
-        must_be_rejected(&self.sim, machine, false).await;
-        replace(&self.sim, machine).await;
+        // An accepted copy can stop consensus. Then the operator would try the replacement forever.
+        if must_be_rejected(&self.sim, machine, false).await {
+            replace(&self.sim, machine).await;
+        }
         self.sim.cluster.end_maintenance(machine);
         Some(())
     }

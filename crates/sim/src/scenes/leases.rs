@@ -66,14 +66,16 @@ impl SceneContext {
 
     /// A leader without a majority must not extend leases, because the next leader does not wait
     /// for such extensions.
-    pub(super) async fn a_learner_with_the_old_leader(&mut self) -> Option<()> {
-        let learner = self.sim.cluster.next_spare()?;
-        self.join(learner, false).await?;
+    pub(super) async fn a_follower_with_the_old_leader(&mut self) -> Option<()> {
+        while let Some(spare) = self.sim.cluster.next_spare() {
+            self.join(spare, true).await?;
+        }
         let leader = self.leader().await?;
-        for other in self.sim.cluster.machines().filter(|other| ![leader, learner].contains(other))
-        {
+        let mut majority = self.sim.cluster.others(leader);
+        let follower = majority.swap_remove(self.rng.index(majority.len()));
+        for other in majority {
             self.cut_both(leader, other);
-            self.cut_both(learner, other);
+            self.cut_both(follower, other);
         }
         self.watch(leader).await;
         self.watch(leader).await;
