@@ -123,7 +123,7 @@ const FOUND: &[Case] = &[
     regions(Bug::CursorOverHistories, 16, 8, "REGIONS DIFFER"),
     regions(Bug::EarlyAcknowledgement, 0, 8, "A MATERIAL ENCRYPTS TOO EARLY"),
     regions(Bug::OldEpochAccepted, 38, 4, "REGIONS DIFFER"),
-    regions(Bug::LastEpochOnly, 392, 4, "A LOST CHANGE IS NOT REPORTED"),
+    regions(Bug::LastEpochOnly, 614, 4, "A LOST CHANGE IS NOT REPORTED"),
     regions(Bug::SupersededMaterialDropped, 0, 4, "REGIONS DIFFER"),
     regions(Bug::TokensMixedUp, 0, 4, "A CIPHERTEXT DOES NOT DECRYPT"),
     regions(Bug::RotationBeforeReplicas, 0, 4, "A MATERIAL ENCRYPTS TOO EARLY"),
