@@ -1,10 +1,12 @@
-//! An arena of locked memory that holds every long-lived secret of the process.
+//! An arena of locked memory for secrets of up to 64 bytes, such as root keys, domain keys and
+//! symmetric backing keys. Asymmetric and HMAC keys are not here: they are in the memory of the
+//! library that computes with them (`material.rs`).
 //!
-//! An unprivileged process may lock 8 MiB by default. Secrets therefore share one mapping of
-//! fixed-size slots instead of taking a page each. `mlock` keeps the mapping out of swap,
-//! `MADV_DONTDUMP` out of core dumps, and `MADV_WIPEONFORK` out of child processes. A guard page on
-//! either side faults when it is touched. `docs/decisions/0004-one-locked-arena.md` lists what the
-//! arena does and does not protect from.
+//! An unprivileged process may lock 8 MiB by default. Secrets therefore share a mapping of
+//! fixed-size slots instead of taking a page each, and the arena locks more of the mapping as it
+//! fills. `mlock` keeps the slots out of swap, `MADV_DONTDUMP` out of core dumps, and
+//! `MADV_WIPEONFORK` out of child processes. A guard page on either side faults when it is touched.
+//! `docs/decisions/0004-one-locked-arena.md` lists what the arena does and does not protect from.
 //!
 //! **Invariants:** `unsafe` for secret memory is in this module alone. A slot has at most one
 //! [`Secret`], and a free slot is all zeros.
