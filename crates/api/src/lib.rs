@@ -5,6 +5,13 @@
 //! servers of all protocols use them: a server decodes a [`Request`], [`validate`] checks it,
 //! [`dispatch!`] calls the operation's handler, and the server encodes the [`Response`]. Messages
 //! have two formats: Protocol Buffers for gRPC, and the JSON of AWS's own protocol.
+//!
+//! # Files
+//! * `operation.rs`: who may call an operation, and the key states that allow it.
+//! * `member.rs`: the constraints on the members of requests.
+//! * `json.rs`: AWS JSON 1.1.
+//! * `actions.rs`: one table of the actions of IAM and STS. `action_request.rs` has their requests
+//!   and responses.
 
 mod action_request;
 pub mod actions;

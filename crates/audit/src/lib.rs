@@ -11,6 +11,10 @@
 //! * [`read()`] and [`follow`] read the trail.
 //! * [`Verification`] checks the hash chain (`chain.rs`) against the heads that the node committed
 //!   ([`Trail::checkpoint`]).
+//! * `trail.rs` appends records, and `record.rs` has their format.
+//! * `recovery.rs` repairs the trail after a crash. `retention.rs` compresses and removes old
+//!   segments.
+//! * `page.rs` answers queries in pages.
 //! * `ring.rs` and `segment.rs` describe the files, and `writer.rs` what happens when a disk fails.
 //!   `docs/decisions/0008-audit-log.md` has the reasons.
 //!

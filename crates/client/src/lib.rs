@@ -9,6 +9,12 @@
 //!
 //! **Invariant:** this crate does not depend on the server's internals. It shares only
 //! `keyward-model` and the API's definitions (`keyward-api`, `keyward-proto`) with the server.
+//!
+//! # Files
+//! * `connection.rs`, `data_plane.rs` and `failover.rs`: single calls, streams, and failover
+//!   between Regions.
+//! * `data_keys.rs`: the cache of data keys.
+//! * `esdk/`: the message format. Start at `mod.rs`.
 
 mod connection;
 mod data_keys;

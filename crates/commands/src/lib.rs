@@ -2,6 +2,13 @@
 //!
 //! **Invariant:** a command reads its options, calls the Region and prints the result. Only the
 //! Region decides.
+//!
+//! # Files
+//! * Each file has one command of `keyward`, such as `cluster.rs`, `roots.rs` or `quotas.rs`. A
+//!   directory of the same name has its parts.
+//! * `keys.rs` and `keys/`: keys, aliases, grants, and the commands that use keys.
+//! * `access.rs` and `access/`: users, groups, roles, policies, approvals and break-glass.
+//! * `all_regions.rs`: changes that a command makes in every Region.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 #![allow(missing_docs, reason = "the help texts document the options")]

@@ -9,6 +9,12 @@
 //! [`Terminator::accept_with`] accepts their connections. Their limits apply to each address.
 //!
 //! **Invariant:** this crate knows no protocol above TLS.
+//!
+//! # Files
+//! * `terminator.rs` accepts connections, and `connector.rs` opens them to other nodes.
+//! * `trust.rs` has the trusted authorities, and `verifier.rs` checks certificates against them.
+//! * `identity.rs` reads the identity from a certificate.
+//! * `limits.rs` limits the connections and the memory of each client.
 
 mod connection;
 mod connector;

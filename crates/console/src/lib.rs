@@ -1,5 +1,11 @@
 //! What the commands of `keyward` share: how they connect to a Region, what they print, how they
 //! fail, and how they write files.
+//!
+//! # Files
+//! * `connect.rs`: the options that connect a command to a Region.
+//! * `output.rs`: all output, as tables or JSON. `failure.rs` has the errors of commands.
+//! * `new_file.rs` and `atomic_file.rs`: files for results, and files that are replaced in one
+//!   step.
 
 // All output goes through `output.rs`, which reports write errors and escapes control characters.
 #![deny(clippy::print_stdout, clippy::print_stderr)]

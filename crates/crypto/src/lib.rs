@@ -12,6 +12,13 @@
 //!
 //! AWS-LC accepts no random generator from its caller. It uses its own generator for RSA keys, OAEP
 //! seeds, PSS salts and ECDSA nonces. All other random outputs depend only on the [`Entropy`].
+//!
+//! # Files
+//! * `key.rs` and `public_key.rs`: the operations of a key.
+//! * `operations.rs`: the interface of a family of key specs. Each family has one file, such as
+//!   `rsa.rs` or `ml_kem.rs`.
+//! * `import.rs`: the wrapping of key material for import.
+//! * `stack.rs`: overwrites the secrets that the libraries leave on the stack.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,12 @@
 //! `keyward dev`: Regions on this machine. A single node runs in this process. Several nodes run as
 //! processes of their own, under a supervisor. The data is kept for the next start.
+//!
+//! # Files
+//! * `region.rs` creates the files of a Region, and `fleet.rs` supervises its processes. `node.rs`
+//!   is one such process.
+//! * `regions.rs` links several Regions through `proxy.rs`. `s3.rs` adds S3 servers.
+//! * `fault.rs` injects faults.
+//! * `demo.rs` and `demo_regions.rs` are the demos.
 
 mod demo;
 mod demo_regions;

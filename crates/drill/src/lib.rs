@@ -1,4 +1,11 @@
 //! `keyward drill`: rehearses a disaster on real processes, and reports the effect on every call.
+//!
+//! # Files
+//! * `definition.rs` is the TOML file of a drill, and `check/` finds its errors before it runs.
+//! * `provision.rs` starts the Regions. `runner.rs` runs the loads and steps, and records them in
+//!   `history.rs`.
+//! * `limits.rs` checks the drill's promises, and `invariants/` what must hold in every drill.
+//! * `report.rs` writes the report, and `sign.rs` signs it.
 
 mod change_generator;
 mod check;

@@ -16,6 +16,15 @@
 //! * [`ParsedCiphertext`] is the part of the ciphertext format that needs no key.
 //! * [`CryptoProvider`] is the interface to the library that computes the primitives.
 //!
+//! # Files
+//! * `hsm.rs`: the entry point. `cache.rs` holds the unsealed backing keys.
+//! * `ciphertext.rs` and `token.rs`: the formats of ciphertexts and of sealed keys. Both use
+//!   `sealing.rs`.
+//! * `root/`: one file or directory for each root provider. `watch.rs` stops the use of keys if no
+//!   root responds for too long.
+//! * `reseal.rs` sends domain keys to another node, and `transfer.rs` key material to another
+//!   Region.
+//!
 //! # Scope
 //! This crate has no network, consensus, authorization or account code. It reads and writes three
 //! kinds of file: a root key, a passphrase root's parameters, and the public data of a Shamir root.

@@ -2,6 +2,8 @@
 //! binary.
 //!
 //! **Invariant:** this crate only reads the command line. Everything else is in the libraries.
+//!
+//! `cli.rs` assembles the command line from the crates `commands`, `dev` and `drill`.
 
 // All output goes through `keyward_console::output`, which reports write errors and escapes control
 // characters.

@@ -7,6 +7,10 @@
 //!
 //! **Invariant:** the load generator uses only what every caller and operator can use. This crate
 //! does not depend on the server's internals.
+//!
+//! # Files
+//! * `arrivals.rs` schedules the calls, `mix.rs` chooses their operations, and `run.rs` makes them.
+//! * `stats.rs` counts them. `report.rs` and `page.rs` write the results.
 
 mod arrivals;
 mod mix;

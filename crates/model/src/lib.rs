@@ -3,6 +3,14 @@
 //!
 //! **Invariant:** no I/O, no async, no clocks, no randomness, no cryptography. This crate holds
 //! only data and pure functions over data.
+//!
+//! # Files
+//! * `ids.rs`: identifiers and ARNs.
+//! * `key_type.rs` and `key_state.rs`: key specs, usages and algorithms; key states.
+//! * `error.rs`: AWS's error names, and Keyward's messages.
+//! * `limits.rs`: the limits and defaults of calls and of stored objects.
+//! * `access.rs`: what another node, another Region or a joining machine may request
+//!   (`docs/security.md`).
 
 mod access;
 mod error;

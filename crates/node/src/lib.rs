@@ -7,6 +7,13 @@
 //!
 //! **Invariant:** this crate reads files and starts the layers below. Those layers decide what a
 //! Region does.
+//!
+//! # Files
+//! * `server.rs` starts a node, and `observe.rs` serves its metrics and health checks.
+//! * `setup.rs` creates a Region or joins one.
+//! * `roots/spec.rs` has the options of each root provider.
+//! * `snapshot/` saves, verifies and restores backups.
+//! * `stopped.rs` opens the disks of a stopped node, for the commands that repair it.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 

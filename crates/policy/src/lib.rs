@@ -8,6 +8,12 @@
 //!
 //! Policies and requests are untrusted. The parser limits the wildcard searches of a document, and
 //! each decision has a work limit. A request that exceeds the work limit is denied.
+//!
+//! # Files
+//! * `parse.rs` compiles a document into the types of `policy.rs`.
+//! * `evaluate.rs` decides, with `condition.rs`, `pattern.rs` and `grant.rs`. `explain.rs` says
+//!   why.
+//! * `condition_key.rs` lists the condition keys.
 
 mod action;
 mod condition;

@@ -10,6 +10,13 @@
 //!   the limit.
 //! * Small limits, and limits per minute or day, are **prepaid**: the leader keeps a [`Ledger`] and
 //!   allocates whole tokens, which a node keeps in [`PrepaidTokens`].
+//!
+//! # Files
+//! * `definition.rs`, `pool.rs` and `profile.rs`: a quota, the operations that share one, and AWS's
+//!   values.
+//! * `rate.rs` and `divide.rs`: shared limits.
+//! * `prepaid.rs` and `ledger.rs`: prepaid limits, on a node and on the leader.
+//! * `crates/service/src/quota` distributes the shares and tokens among the nodes.
 
 mod definition;
 mod divide;

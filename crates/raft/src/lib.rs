@@ -7,6 +7,16 @@
 //!
 //! **Invariant:** the rules for KMS keys are not here. `crates/state` applies the commands, and
 //! messages of the layer above pass through as bytes. All decisions about leases are in `lease.rs`.
+//!
+//! # Files
+//! * `node.rs` is the interface for higher layers. `node/` has its parts, such as elections,
+//!   membership, and the purge of deleted keys.
+//! * `log_store.rs`, `state_machine.rs` and `network.rs` connect openraft to the stores and the
+//!   transport. `rocks.rs` is the store on RocksDB.
+//! * `region_time.rs` derives the Region's time from the voters' clocks.
+//! * `disk.rs` detects disks that lost data.
+//! * `recover.rs` and `restore.rs` continue a Region that has lost its majority, or all of its
+//!   nodes.
 
 mod addresses;
 mod disk;

@@ -12,6 +12,12 @@
 //!
 //! **Invariant:** this crate knows no wire format except its own messages, and holds no key
 //! material in plaintext.
+//!
+//! # Files
+//! * `pull.rs` pulls the feeds of other Regions, and `link.rs` has the state of each link.
+//! * `forward.rs` forwards signed requests.
+//! * `messages.rs` has all messages between Regions.
+//! * `crates/state` builds the feed (`state/feed.rs`) and merges pulled changes (`apply/merge.rs`).
 
 mod forward;
 mod link;

@@ -2,6 +2,9 @@
 //!
 //! `front.rs` shows every step of a request, `operations.rs` declares the operations, and `api/`
 //! has their handlers. `store/` owns the data directory, and `format.rs` defines its encryption.
+//! `listener.rs` accepts connections, and `limits.rs` limits each client. `keyward.rs` calls
+//! Keyward, and `encryption.rs` gets the data keys from it. `peers.rs` reaches the servers of other
+//! Regions.
 
 mod api;
 mod cache;

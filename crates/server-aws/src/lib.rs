@@ -6,6 +6,11 @@
 //!
 //! **Invariant:** this crate verifies signatures, and translates between AWS's protocols and
 //! `crates/service`. That crate decides what a call does, and whether it is allowed.
+//!
+//! # Files
+//! * `server.rs` accepts connections, and `request.rs` shows every step of a request.
+//! * `sigv4.rs` verifies its signature.
+//! * `query.rs` is the Query protocol. `response.rs` encodes responses and errors.
 
 mod body;
 mod forwarding;

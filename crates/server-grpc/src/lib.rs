@@ -7,6 +7,15 @@
 //! a Region is initialized, this crate checks that its authority is the one in the node's
 //! configuration, because only the TLS layer knows that authority.
 //!
+//! # Files
+//! * `server.rs` assembles the services, and `connection.rs` routes requests to them.
+//! * `key_service.rs` serves the operations of AWS KMS, and `data_plane.rs` their streams.
+//! * `access.rs` serves the actions of IAM and STS.
+//! * `operator.rs`, `quota.rs`, `region.rs`, `audit.rs` and `snapshot.rs` serve operators.
+//! * `peer.rs` and `link.rs` carry the messages between nodes and between Regions. `join.rs` serves
+//!   machines that join.
+//! * `errors.rs` maps each error to a gRPC status.
+//!
 //! [`DataPlane`]: keyward_proto::v1::data_plane_server::DataPlane
 //! [`KeyService`]: keyward_proto::v1::key_service_server::KeyService
 //! [`OperatorService`]: keyward_proto::v1::operator_service_server::OperatorService

@@ -4,6 +4,20 @@
 //! **Invariant:** no wire formats. A data-plane call writes no Raft entry, and waits for no disk
 //! once its key is unsealed. The only lock that all calls share is that of the audit trail. A
 //! control-plane call is exactly one Raft command (two for a rotation).
+//!
+//! # Files
+//! * Calls take one of three paths: `stack.rs` and `kms.rs` for KMS, `actions.rs` for IAM and STS,
+//!   and `operator.rs` for operators.
+//! * `authenticate.rs` identifies the caller, `quota/` throttles it, `authorize/` checks its
+//!   permissions, and `audit/` records the call. `usage.rs` counts it.
+//! * `crypto/` has the data-plane operations. `compute.rs` keeps slow cryptography off the async
+//!   threads.
+//! * `keys.rs`, `key_policy.rs`, `grants.rs`, `import.rs` and `rotation.rs` have the control-plane
+//!   operations. `managed_keys.rs` creates AWS managed keys.
+//! * `actions/` has the handlers of IAM and STS, and `regions/` those of multi-Region keys and
+//!   links.
+//! * `authority.rs` and `renewal.rs` issue and renew certificates.
+//! * `housekeeping.rs` has the periodic work, such as rotations and deletions (`deletion.rs`).
 
 mod access_keys;
 mod actions;

@@ -1,5 +1,10 @@
 //! AWS Signature Version 4 ("Create a signed AWS API request" in the IAM User Guide), without I/O
 //! or clocks.
+//!
+//! # Files
+//! * `parse.rs` reads the signature of a request.
+//! * `canonical.rs` builds the text that a signature covers, and `key.rs` derives the key that
+//!   signs it.
 
 mod canonical;
 mod date;

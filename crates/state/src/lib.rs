@@ -4,6 +4,15 @@
 //! **Invariant:** no clocks, no randomness, no threads, no network. `apply` is a function of
 //! (state, command) alone: time and randomness are part of the command. A row in the store and its
 //! value in memory change through one call.
+//!
+//! # Files
+//! * `command.rs` lists everything that can change. `apply/` applies it, through the `Tx` of
+//!   `apply/mod.rs`.
+//! * `state.rs` and `state/` have the state in memory, its queries, and the feed for other Regions.
+//! * `rows.rs` has the main rows. `access/` has those of IAM, grants, sessions and approvals, and
+//!   `multi_region.rs` those about other Regions.
+//! * `codec.rs` encodes rows and commands, with a schema version.
+//! * `store.rs` is the store's trait, and `mem_store.rs` a store for tests and the simulator.
 
 mod access;
 mod access_key;
