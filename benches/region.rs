@@ -1,6 +1,6 @@
-//! The benchmarks whose figures the README and the docs quote. They run on real processes, and
-//! print each figure with its limit: `make bench`, or for a single benchmark
-//! `cargo bench -p keyward --bench region -- --only keys --keys 100000`.
+//! The benchmarks of `docs/figures.md` that run on real processes. They print each figure with its
+//! limit: `cargo bench -p keyward --bench region -- --only keys --keys 100000`. `make bench` runs
+//! each of them, and writes the page.
 
 #[path = "figures/access.rs"]
 mod access;
@@ -30,6 +30,8 @@ mod quotas;
 mod recording;
 #[path = "figures/regions.rs"]
 mod regions;
+#[path = "figures/report.rs"]
+mod report;
 #[path = "figures/roots.rs"]
 mod roots;
 #[path = "figures/scale.rs"]
@@ -46,6 +48,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use keyward_env::{AsyncRuntime, Env, RealEnv};
+use report::{Verdict, figure, figure_with_limit};
 use support::{KEYWARD, Load, MachineShare, Region, create_key, encrypt, resident_mb, set_enabled};
 
 #[tokio::main]
@@ -66,12 +69,12 @@ async fn main() {
     let is_selected = |name: &str| only.as_deref().is_none_or(|only| only == name);
     if only.as_deref() == Some("quick") {
         let all_hold = quick::measure_ratios().await;
+        report::finish();
         std::process::exit(i32::from(!all_hold));
     }
     if is_selected("start") {
-        for nodes in [1, 3] {
-            let duration = measure_dev_up(nodes);
-            println!("dev up until ready, {nodes} node(s): {} ms", duration.as_millis());
+        for (name, nodes) in [("one node", 1), ("three nodes", 3)] {
+            figure(name, &format!("{} ms", measure_dev_up(nodes).as_millis()));
         }
     }
     if is_selected("kills") {
@@ -117,12 +120,19 @@ async fn main() {
     if is_selected("failover") {
         failover::compare_with_openbao().await;
     }
+    report::finish();
 }
 
-/// Prints a duration with its limit.
-fn print_with_limit(name: &str, duration: Duration, limit: Duration) {
-    let verdict = if duration < limit { "holds" } else { "EXCEEDED" };
-    println!("{name}: {} ms (limit {} s: {verdict})", duration.as_millis(), limit.as_secs());
+/// Reports a duration with its limit.
+fn report_duration(name: &str, duration: Duration, limit: Duration) {
+    let value = format!("{:.2} s", duration.as_secs_f64());
+    let verdict = Verdict::of(duration < limit);
+    figure_with_limit(name, &value, &format!("{} s", limit.as_secs()), verdict);
+}
+
+/// Reports the number of failed calls, where none may fail.
+fn report_failed_calls(name: &str, failed: usize) {
+    figure_with_limit(name, &failed.to_string(), "0", Verdict::of(failed == 0));
 }
 
 /// Returns the median and the maximum in milliseconds.
@@ -160,7 +170,7 @@ async fn measure_changes_and_kills(kills: usize) {
     let client = region.client(&[]);
     let key = create_key(&client).await.expect("a key");
     let ciphertext = encrypt(&client, &key).await.expect("a ciphertext").ciphertext_blob;
-    println!("ciphertext overhead: {} bytes", ciphertext.len() - b"plaintext".len());
+    figure("ciphertext overhead", &format!("{} bytes", ciphertext.len() - b"plaintext".len()));
     let idle: Vec<u64> = (1..=3).map(|node| resident_mb(region.pid(node))).collect();
     println!("memory of each idle node: {idle:?} MB");
     let mut samples = Vec::new();
@@ -170,9 +180,7 @@ async fn measure_changes_and_kills(kills: usize) {
         samples.push(RealEnv.boot_now() - began);
     }
     let (median, max) = median_and_max_ms(samples);
-    println!(
-        "time until a change is acknowledged, all nodes up: median {median} ms, maximum {max} ms"
-    );
+    figure("a change, all nodes up", &format!("median {median} ms, maximum {max} ms"));
 
     for planned in [false, true] {
         measure_node_failure(&mut region, &key, kills, planned).await;
@@ -213,8 +221,10 @@ async fn measure_node_failure(region: &mut Region, key: &str, times: usize, plan
     }
     let (median, max) = median_and_max_ms(delays);
     let event = if planned { "SIGTERM to any node" } else { "kill -9 of the leader" };
-    println!(
-        "{event}, {times} times: time until a change is acknowledged: median {median} ms, maximum {max} ms; calls on the \
-         other nodes: {succeeded} succeeded, {failed} failed"
+    println!("{event}, {times} times");
+    figure(&format!("a change after {event}"), &format!("median {median} ms, maximum {max} ms"));
+    figure(
+        &format!("calls on the other nodes during {event}"),
+        &format!("{succeeded} succeeded, {failed} failed"),
     );
 }

@@ -9,7 +9,10 @@ use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use serde_json::json;
 
-use crate::servers::{BenchCall, BenchServer, ServerKind, encrypt_request, median, ratio, verdict};
+use crate::report::figure;
+use crate::servers::{
+    BenchCall, BenchServer, ServerKind, encrypt_request, median, ratio, report_ratio_interval,
+};
 use crate::support::{Region, code, create_key, resident_mb};
 
 const ACCOUNT: &str = "arn:aws:iam::111122223333:root";
@@ -112,15 +115,11 @@ pub async fn measure_policy_cost() {
         }
     }
     let [plain, by_policy, by_grant] = costs;
-    println!("CPU time of Encrypt with the default policies: {:.1} us", median(plain.clone()));
+    println!("CPU time of Encrypt with the default policies: {:.1} µs", median(plain.clone()));
     println!("with a key policy, a conditional IAM policy and a grant:");
     for (name, costs) in [("the policies", by_policy), ("the grant", by_grant)] {
-        let (middle, low, high) = ratio(&costs, &plain);
-        println!(
-            "  allowed by {name}: {:.1} us: ratio {middle:.2} ({low:.2} to {high:.2}), limit {CPU_RATIO_MAX}: {}",
-            median(costs),
-            verdict(low, high, CPU_RATIO_MAX)
-        );
+        let name = format!("Encrypt allowed by {name}");
+        report_ratio_interval(&name, ratio(&costs, &plain), CPU_RATIO_MAX);
     }
 }
 
@@ -154,15 +153,11 @@ pub async fn measure_many_grants(count: usize) {
     let (restart, full_mb) = measure_restarts(&mut region).await;
     let (revoke, _) = measure_revocations(&region, &keys[0], grant).await;
     let bytes = (full_mb.saturating_sub(empty_mb) << 20) as f64 / count as f64;
-    println!(
-        "memory after a restart: {full_mb} MB with {count} grants, {empty_mb} MB with one: {bytes:.0} bytes per grant"
-    );
-    println!(
-        "median restart: {restart:.0} ms with {count} grants, {restart_without:.0} ms with one"
-    );
-    println!(
-        "median RevokeGrant: {revoke:.2} ms with {count} grants, {revoke_without:.2} ms with one"
-    );
+    println!("with {count} grants, compared with one grant: {bytes:.0} bytes of memory per grant");
+    figure("memory after a restart", &format!("{full_mb} MB; with one grant {empty_mb} MB"));
+    let (restart, restart_without) = (restart / 1e3, restart_without / 1e3);
+    figure("restart", &format!("{restart:.1} s; with one grant {restart_without:.1} s"));
+    figure("RevokeGrant", &format!("{revoke:.2} ms; with one grant {revoke_without:.2} ms"));
 }
 
 /// Returns the median time until a stopped node serves in milliseconds, and its memory then in MB.

@@ -18,7 +18,8 @@ use tokio_rustls::TlsConnector;
 use crate::https::{EncryptWorkload, connect, connector, exchange};
 use crate::loads::{IN_FLIGHT, measure_window};
 use crate::openbao::{OpenBao, find_program};
-use crate::servers::{ChildServer, median, print_ratio, ratio};
+use crate::report::{Verdict, figure, figure_with_limit};
+use crate::servers::{ChildServer, median, ratio, report_ratio};
 use crate::support::{Region, create_key, resident_mb, wait_until};
 
 /// The number of rounds, with one window for each server.
@@ -41,7 +42,7 @@ pub async fn measure_memory_and_encrypt() {
     let tls = connector(&fs::read(region.pki("ca.pem")).expect("a PEM file"));
     let request = signed_encrypt_request(&region, &endpoint, &key);
     let response = first_response(&tls, &endpoint, &request).await;
-    print_memory_at_rest(&region, "before the load").await;
+    let before_mb = measure_memory_at_rest(&region).await;
 
     let (echo, echo_endpoint) = ChildServer::spawn_aws_echo(&region, &response);
     first_response(&tls, &echo_endpoint, &request).await;
@@ -71,25 +72,29 @@ pub async fn measure_memory_and_encrypt() {
         }
     }
     println!(
-        "server CPU time of Encrypt with TLS and SigV4, {IN_FLIGHT} in flight: {:.1} us; median and 96 % interval of {ROUNDS} pairs",
-        median(costs[0].clone())
+        "server CPU time of Encrypt with TLS and SigV4, {IN_FLIGHT} in flight; median and 96 % interval of {ROUNDS} pairs"
     );
-    let baselines = [("axum echo", ECHO_RATIO_MAX), ("OpenBao", OPENBAO_RATIO_MAX)];
+    figure("CPU time of Encrypt", &format!("{:.1} µs", median(costs[0].clone())));
+    let baselines = [("an axum echo", ECHO_RATIO_MAX), ("OpenBao", OPENBAO_RATIO_MAX)];
     for ((name, limit), baseline) in baselines.into_iter().zip(&costs[1..]) {
-        let name = format!("{name} at {:.1} us", median(baseline.clone()));
-        print_ratio("Encrypt, 32 bytes", &name, ratio(&costs[0], baseline), Some(limit));
+        println!("{name} takes {:.1} µs", median(baseline.clone()));
+        report_ratio(&format!("compared with {name}"), ratio(&costs[0], baseline), Some(limit));
     }
     drop(servers);
-    print_memory_at_rest(&region, "after the load").await;
+    let after_mb = measure_memory_at_rest(&region).await;
+    println!("resident memory: {before_mb} MB before the load, {after_mb} MB after it");
+    let (low_mb, high_mb) = (before_mb.min(after_mb), before_mb.max(after_mb));
+    figure_with_limit(
+        "memory of a node at rest",
+        &format!("{low_mb} to {high_mb} MB"),
+        &format!("{RESIDENT_MB_MAX} MB"),
+        Verdict::of(high_mb < RESIDENT_MB_MAX),
+    );
 }
 
-async fn print_memory_at_rest(region: &Region, when: &str) {
+async fn measure_memory_at_rest(region: &Region) -> u64 {
     RealEnv.sleep(REST).await;
-    let resident = resident_mb(region.pid(1));
-    let verdict = if resident < RESIDENT_MB_MAX { "holds" } else { "EXCEEDED" };
-    println!(
-        "resident memory of a node at rest, {when}: {resident} MB (limit {RESIDENT_MB_MAX} MB: {verdict})"
-    );
+    resident_mb(region.pid(1))
 }
 
 /// Enables TLS for AWS's protocols, which a development Region serves without TLS. Returns the

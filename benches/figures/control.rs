@@ -9,7 +9,8 @@ use keyward_env::{AsyncRuntime, Env, RealEnv};
 use keyward_load::percentile;
 
 use crate::loads::{closed_loop, count_calls, load_target, measure, open_loop};
-use crate::servers::{median, process_cpu_time, ratio, verdict};
+use crate::report::{Verdict, figure, figure_with_limit};
+use crate::servers::{format_ratio, median, process_cpu_time, ratio, report_ratio_interval};
 use crate::support::{Region, create_key};
 
 const ROUNDS: usize = 12;
@@ -56,24 +57,18 @@ pub async fn compare_changes_with_disk() {
             rates.push(succeeded as f64 / measurement.duration.as_secs_f64());
         }
     }
-    let (middle, low, high) = ratio(&one_client, &syncs);
-    println!(
-        "CreateKey, 1 client: {:.0} per second; the disk syncs {:.0} times per second: {middle:.2} changes per sync ({low:.2} to {high:.2}), limit at least {CHANGES_PER_SYNC_MIN}: {}",
-        median(one_client),
-        median(syncs.clone()),
-        if low >= CHANGES_PER_SYNC_MIN {
-            "holds"
-        } else if high < CHANGES_PER_SYNC_MIN {
-            "MISSED"
-        } else {
-            "undecided"
-        }
+    let (one_per_sync, many_per_sync) = (ratio(&one_client, &syncs), ratio(&many_clients, &syncs));
+    figure("syncs of the disk", &format!("{:.0}/s", median(syncs)));
+    figure("CreateKey, 1 client", &format!("{:.0}/s", median(one_client)));
+    let (_, low, high) = one_per_sync;
+    figure_with_limit(
+        "1 client, compared with the syncs",
+        &format_ratio(one_per_sync),
+        &format!("at least {CHANGES_PER_SYNC_MIN}"),
+        Verdict::at_least(low, high, CHANGES_PER_SYNC_MIN),
     );
-    let (middle, low, high) = ratio(&many_clients, &syncs);
-    println!(
-        "CreateKey, 64 clients: {:.0} per second: {middle:.1} changes per sync ({low:.1} to {high:.1})",
-        median(many_clients)
-    );
+    figure("CreateKey, 64 clients", &format!("{:.0}/s", median(many_clients)));
+    figure("64 clients, compared with the syncs", &format_ratio(many_per_sync));
 }
 
 /// Measures the latency of calls with one key, with and without changes of other keys.
@@ -109,12 +104,12 @@ pub async fn measure_interference() {
             p99_with.push(percentile(&with, 0.99).expect("successful calls"));
         }
     }
-    let (middle, low, high) = ratio(&p99_with, &p99_without);
+    let p99_ratio = ratio(&p99_with, &p99_without);
     println!(
-        "p99 of Encrypt: {:.2} ms with {CHANGE_RATE} changes of other keys per second, {:.2} ms without: ratio {middle:.2} ({low:.2} to {high:.2}), limit {INTERFERENCE_MAX}: {}; the node used {:.2} cores",
+        "p99 of Encrypt: {:.2} ms with {CHANGE_RATE} changes of other keys per second, {:.2} ms without; the node used {:.2} cores",
         median(p99_with),
         median(p99_without),
-        verdict(low, high, INTERFERENCE_MAX),
         median(cores)
     );
+    report_ratio_interval("p99, compared with no changes", p99_ratio, INTERFERENCE_MAX);
 }

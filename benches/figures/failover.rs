@@ -14,7 +14,8 @@ use tokio::sync::RwLock;
 
 use crate::loads::{IN_FLIGHT, closed_loop, count_calls, load_target, measure, open_loop};
 use crate::openbao::{OpenBao, find_program};
-use crate::servers::{median, process_cpu_time, ratio};
+use crate::report::{Verdict, figure, figure_with_limit};
+use crate::servers::{format_ratio, median, process_cpu_time, ratio};
 use crate::support::{Region, create_key, encrypt};
 
 /// The number of windows for each system.
@@ -117,7 +118,7 @@ pub async fn compare_with_openbao() {
     println!("isolating a node of each");
     isolate_keyward_node(&region, &key, &mut keyward).await;
     isolate_openbao_node(&bao, &mut openbao).await;
-    print_results(&keyward, &openbao);
+    report_results(&keyward, &openbao);
     save_charts(&keyward, &openbao);
 }
 
@@ -222,40 +223,47 @@ async fn isolate_openbao_node(bao: &Arc<RwLock<OpenBao>>, results: &mut SystemRe
     others.iter().for_each(|pid| send_signal(*pid, rustix::process::Signal::CONT));
 }
 
-fn print_results(keyward: &SystemResults, openbao: &SystemResults) {
+fn report_results(keyward: &SystemResults, openbao: &SystemResults) {
     println!(
         "Keyward and OpenBao: three nodes each, TLS, audit log; Encrypt of 32 bytes; {ROUNDS} pairs of windows"
     );
-    let row = |name: &str, keyward: &[f64], openbao: &[f64], unit: &str| {
-        let (middle, low, high) = ratio(openbao, keyward);
-        println!(
-            "{name:<36} {:.2} {unit} and {:.2} {unit}: ratio {middle:.1} ({low:.1} to {high:.1})",
+    println!("each figure: Keyward's value; OpenBao's value; OpenBao's divided by Keyward's");
+    let compare = |keyward: &[f64], openbao: &[f64], unit: &str| {
+        format!(
+            "{:.2} {unit}; {:.2} {unit}; {}",
             median(keyward.to_vec()),
-            median(openbao.to_vec())
-        );
+            median(openbao.to_vec()),
+            format_ratio(ratio(openbao, keyward))
+        )
     };
-    row("server CPU time per call, 64 in flight", &keyward.cpu_us, &openbao.cpu_us, "us");
-    row("p50, 64 in flight", &keyward.p50_ms, &openbao.p50_ms, "ms");
-    row("p99, 64 in flight", &keyward.p99_ms, &openbao.p99_ms, "ms");
-    row("p50, one in flight", &keyward.single_p50_ms, &openbao.single_p50_ms, "ms");
     let (_, low, _) = ratio(&openbao.cpu_us, &keyward.cpu_us);
-    println!(
-        "limit: ratio of CPU time at least {CPU_RATIO_MIN}: {}",
-        if low >= CPU_RATIO_MIN { "holds" } else { "MISSED" }
+    figure_with_limit(
+        "CPU time of all nodes",
+        &compare(&keyward.cpu_us, &openbao.cpu_us, "µs"),
+        &format!("at least {CPU_RATIO_MIN}"),
+        Verdict::of(low >= CPU_RATIO_MIN),
     );
+    figure("p50", &compare(&keyward.p50_ms, &openbao.p50_ms, "ms"));
+    figure("p99", &compare(&keyward.p99_ms, &openbao.p99_ms, "ms"));
+    figure("p50, one in flight", &compare(&keyward.single_p50_ms, &openbao.single_p50_ms, "ms"));
+    let outages = [keyward, openbao]
+        .map(|results| format!("{:.1} s", results.time_without_changes.as_secs_f64()));
+    figure("no changes after the leader is killed", &outages.join("; "));
+    let isolations = [keyward, openbao].map(|results| {
+        let duration = results.serves_isolated.unwrap_or_default();
+        if duration + Duration::from_secs(1) > ISOLATION {
+            format!("all {} s of the test", ISOLATION.as_secs())
+        } else {
+            format!("{:.1} s", duration.as_secs_f64())
+        }
+    });
+    figure("an isolated node serves for", &isolations.join("; "));
     for results in [keyward, openbao] {
         let (succeeded, failed) = results.leader_failure.as_ref().map_or((0, 0), count_calls);
         println!(
-            "{}: leader killed under {RATE} calls per second: {succeeded} succeeded, {failed} failed (about {:.0} were sent to the killed node); no changes for {} ms; an isolated node serves for {:.1} s{}",
+            "{}: leader killed under {RATE} calls per second: {succeeded} succeeded, {failed} failed (about {:.0} were sent to the killed node)",
             results.name,
-            RATE * (LOAD_DURATION - KILL_AFTER).as_secs_f64() / 3.0,
-            results.time_without_changes.as_millis(),
-            results.serves_isolated.unwrap_or_default().as_secs_f64(),
-            if results.serves_isolated.is_some_and(|d| d + Duration::from_secs(1) > ISOLATION) {
-                " (until the end of the measurement)"
-            } else {
-                ""
-            }
+            RATE * (LOAD_DURATION - KILL_AFTER).as_secs_f64() / 3.0
         );
     }
 }

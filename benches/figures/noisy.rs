@@ -12,7 +12,8 @@ use std::time::Duration;
 use keyward_client::{Client, ClientConfig};
 use keyward_env::{AsyncRuntime, Env, RealEnv};
 
-use crate::servers::{BenchServer, median, verdict};
+use crate::report::figure;
+use crate::servers::{BenchServer, median, report_ratio_interval};
 use crate::support::{Region, create_key, encrypt};
 
 const NOISY_PRINCIPAL: &str = "arn:aws:iam::111122223333:user/noisy";
@@ -199,9 +200,7 @@ pub async fn measure_noisy_neighbour() {
         median(on_nodes),
         median(on_echo)
     );
-    println!(
-        "  ratio {:.2}, 99 % interval {low:.2} to {high:.2} (limit {RATIO_MAX}: {}); with noise on an echo server: {echo_ratio:.2}",
-        median(node_ratios),
-        verdict(low, high, RATIO_MAX)
-    );
+    println!("  ratios to the p99 without noise, with a 99 % interval:");
+    report_ratio_interval("load on the nodes", (median(node_ratios), low, high), RATIO_MAX);
+    figure("the same load on an echo", &format!("{echo_ratio:.2} x"));
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use keyward_proto::v1;
 
+use crate::report::figure;
 use crate::servers::{
-    BenchCall, BenchServer, IN_FLIGHT, ServerKind, encrypt_request, median, print_ratio, ratio,
+    BenchCall, BenchServer, IN_FLIGHT, ServerKind, encrypt_request, median, ratio, report_ratio,
 };
 use crate::support::{Region, create_key};
 
@@ -94,20 +95,18 @@ pub async fn measure_ratios() -> bool {
         }
     }
     println!(
-        "server CPU time per call, {IN_FLIGHT} in flight, compared with an echo ({:.1} us); median and 96 % interval of {ROUNDS} pairs",
-        median(costs[0].clone())
+        "server CPU time per call, {IN_FLIGHT} in flight, compared with an echo of the same size; median and 96 % interval of {ROUNDS} pairs"
     );
+    figure("CPU time of the echo", &format!("{:.1} µs", median(costs[0].clone())));
     let mut all_hold = true;
     for (at, baseline, limit) in limits {
-        let (name, baseline_name) = (windows[at].0, windows[baseline].0);
-        let ratio = ratio(&costs[at], &costs[baseline]);
-        all_hold &= print_ratio(name, baseline_name, ratio, limit);
+        all_hold &= report_ratio(windows[at].0, ratio(&costs[at], &costs[baseline]), limit);
     }
     println!(
-        "median latency of a call, one in flight, compared with an echo ({:.0} us)",
+        "median latency of a call, one in flight, compared with an echo ({:.0} µs)",
         median(echo_latency.clone())
     );
     let ratio = ratio(&node_latency, &echo_latency);
-    all_hold &= print_ratio("Encrypt, one in flight", "echo", ratio, Some(1.25));
+    all_hold &= report_ratio("latency of Encrypt, one in flight", ratio, Some(1.25));
     all_hold
 }

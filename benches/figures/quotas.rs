@@ -3,7 +3,10 @@
 //! responses of the same size. None has an audit trail, whose cost is the same for every call
 //! (`recording`).
 
-use crate::servers::{BenchServer, IN_FLIGHT, ServerKind, WINDOWS, difference, median, verdict};
+use crate::report::{Verdict, figure, figure_with_limit};
+use crate::servers::{
+    BenchServer, IN_FLIGHT, ServerKind, WINDOWS, difference, format_difference, median,
+};
 use crate::support::{Region, create_key, encrypt};
 
 const PRINCIPAL: &str = "arn:aws:iam::111122223333:user/dev";
@@ -52,21 +55,23 @@ pub async fn measure_quota_cost() {
         fractions[0] == 0.0 && fractions[1] == 0.0 && fractions[2] > 0.99,
         "unexpected fractions of throttled calls: {fractions:?}"
     );
-    let (extra, low, high) = difference(&with_quotas, &without_quotas);
+    let extra = difference(&with_quotas, &without_quotas);
     println!(
-        "CPU time of Encrypt, {IN_FLIGHT} in flight, no audit trail: {:.1} us without quotas, {:.1} us with two quotas",
+        "CPU time of Encrypt, {IN_FLIGHT} in flight, no audit trail: {:.1} µs without quotas, {:.1} µs with two quotas",
         median(without_quotas),
         median(with_quotas)
     );
-    println!("  two quotas cost {extra:.2} us, 96 % interval {low:.2} to {high:.2}");
+    figure("two quotas, minus no quotas", &format_difference(extra));
     let (extra, low, high) = difference(&throttling, &echo);
     let (throttling, echo) = (median(throttling), median(echo));
     let limit = echo * THROTTLED_EXTRA_MAX;
     println!(
-        "CPU time of a throttled call, no audit trail: {throttling:.1} us; an echo: {echo:.1} us"
+        "CPU time of a throttled call, no audit trail: {throttling:.1} µs; an echo: {echo:.1} µs"
     );
-    println!(
-        "  difference {extra:.1} us, 96 % interval {low:.1} to {high:.1} (limit {limit:.1} us: {})",
-        verdict(low, high, limit)
+    figure_with_limit(
+        "a throttled call, minus an echo",
+        &format_difference((extra, low, high)),
+        &format!("{limit:.2} µs"),
+        Verdict::at_most(low, high, limit),
     );
 }

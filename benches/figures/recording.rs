@@ -1,7 +1,10 @@
 //! The cost of the audit trail. Two servers have the same data, one with an audit trail and one
 //! without. They get the same load in turn: 64 calls in flight, then one call at a time.
 
-use crate::servers::{BenchServer, IN_FLIGHT, ServerKind, WINDOWS, difference, median, verdict};
+use crate::report::{Verdict, figure, figure_with_limit};
+use crate::servers::{
+    BenchServer, IN_FLIGHT, ServerKind, WINDOWS, difference, format_difference, median,
+};
 use crate::support::{Region, create_key};
 
 /// The highest CPU time of an audit record, in microseconds.
@@ -29,19 +32,17 @@ pub async fn measure_audit_cost() {
     }
     let [without, with] = costs;
     let (record, low, high) = difference(&with, &without);
+    let (with, without) = (median(with), median(without));
     println!(
-        "CPU time of Encrypt, {IN_FLIGHT} in flight: {:.1} us with an audit trail, {:.1} us without (medians of {WINDOWS} windows each)",
-        median(with),
-        median(without)
+        "CPU time of Encrypt, {IN_FLIGHT} in flight: {with:.1} µs with an audit trail, {without:.1} µs without (medians of {WINDOWS} windows each)"
     );
-    println!(
-        "  a record costs {record:.1} us, 96 % interval {low:.1} to {high:.1} (limit {RECORD_US_MAX} us: {})",
-        verdict(low, high, RECORD_US_MAX)
+    figure_with_limit(
+        "CPU time of a record",
+        &format_difference((record, low, high)),
+        &format!("{RECORD_US_MAX} µs"),
+        Verdict::at_most(low, high, RECORD_US_MAX),
     );
-    let [without, with] = latencies;
-    println!(
-        "  median latency, one in flight: {:.0} us with an audit trail, {:.0} us without",
-        median(with),
-        median(without)
-    );
+    figure("the record's share of an Encrypt", &format!("{:.0} %", 100.0 * record / with));
+    let [without, with] = latencies.map(median);
+    figure("latency, one in flight", &format!("{with:.0} µs; without a trail {without:.0} µs"));
 }

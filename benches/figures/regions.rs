@@ -8,8 +8,10 @@ use keyward_client::{CallError, Client, Retry};
 use keyward_env::{AsyncRuntime, Env, RealEnv};
 use keyward_proto::v1;
 
+use crate::report::{Verdict, figure_with_limit};
 use crate::support::regions::{NAMES, Regions};
 use crate::support::{Load, encrypt, wait_until};
+use crate::{report_duration, report_failed_calls};
 
 const IRELAND: &str = NAMES[1];
 const VIRGINIA: &str = NAMES[2];
@@ -22,6 +24,12 @@ const PROBES: usize = 200;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of clients that create keys concurrently.
 const CREATORS: usize = 64;
+/// The most memory of all processes together.
+const MEMORY_MB_MAX: u64 = 600;
+/// The longest time until a new replica can be used.
+const REPLICA_MS_MAX: u128 = 1000;
+/// The highest 99th percentile of the replication lag.
+const LAG_MS_MAX: u128 = 500;
 
 async fn set_rotation_period(client: &Client, key: &str, days: i32) -> Result<(), CallError> {
     let request = v1::EnableKeyRotationRequest {
@@ -76,7 +84,7 @@ pub async fn measure_lag_and_failover(keys: usize) {
     measure_failover(&regions, keys).await;
 }
 
-/// Prints the memory of all processes. Pages that several processes share, such as those of the
+/// Reports the memory of all processes. Pages that several processes share, such as those of the
 /// program, count once (proportional set size, proc_pid_smaps_rollup(5)).
 fn measure_memory(regions: &Regions) {
     let kib = |process: u32| {
@@ -86,10 +94,11 @@ fn measure_memory(regions: &Regions) {
     };
     let nodes = regions.processes();
     let sum: u64 = nodes.iter().filter_map(|process| kib(*process)).sum();
-    println!(
-        "memory of {} processes in three Regions: {} MiB (limit 600 MB)",
-        nodes.len(),
-        sum >> 10
+    figure_with_limit(
+        &format!("memory of {} idle nodes", nodes.len()),
+        &format!("{} MiB", sum >> 10),
+        &format!("{MEMORY_MB_MAX} MB"),
+        Verdict::of(sum * 1024 < MEMORY_MB_MAX * 1_000_000),
     );
 }
 
@@ -105,8 +114,11 @@ async fn measure_replication(virginia: &Client, ireland: &Client) {
         delays.push(RealEnv.boot_now() - began);
     }
     let (median, max) = crate::median_and_max_ms(delays);
-    println!(
-        "time from ReplicateKey until the replica can be used: median {median} ms, maximum {max} ms of 20 (limit 1000 ms)"
+    figure_with_limit(
+        "a new replica is usable",
+        &format!("median {median} ms, maximum {max} ms"),
+        &format!("{REPLICA_MS_MAX} ms"),
+        Verdict::of(max < REPLICA_MS_MAX),
     );
 }
 
@@ -155,10 +167,12 @@ async fn measure_lag(regions: &Regions, virginia: &Arc<Client>, ireland: &Arc<Cl
     }
     lags.sort_unstable();
     let percentile = |percent: usize| lags[lags.len() * percent / 100].as_millis();
-    println!(
-        "replication lag with {rate:.0} other changes per second: p50 {} ms, p99 {} ms (limit 500 ms)",
-        percentile(50),
-        percentile(99)
+    println!("{rate:.0} other changes per second");
+    figure_with_limit(
+        "replication lag",
+        &format!("p50 {} ms, p99 {} ms", percentile(50), percentile(99)),
+        &format!("{LAG_MS_MAX} ms"),
+        Verdict::of(percentile(99) < LAG_MS_MAX),
     );
 }
 
@@ -198,13 +212,13 @@ async fn measure_failover(regions: &Regions, keys: usize) {
     let duration = RealEnv.boot_now() - began;
     let calls = load.stop().await;
     println!(
-        "planned failover of {} keys: {} ms, {} keys not moved; {} calls in all Regions meanwhile, {} failed (limit: 10 s for 1,000 keys, no failed call)",
-        moved["Offered"],
-        duration.as_millis(),
-        moved["Left"],
-        calls.succeeded,
-        calls.failures.len()
+        "planned failover of {} keys: {} keys not moved; {} calls succeeded in all Regions meanwhile",
+        moved["Offered"], moved["Left"], calls.succeeded
     );
+    // The limit is 10 s for each 1,000 keys.
+    let limit = Duration::from_secs(10 * keys.div_ceil(1000) as u64);
+    report_duration("planned failover", duration, limit);
+    report_failed_calls("failed calls during the failover", calls.failures.len());
     regions.fault(&["down", IRELAND]);
     let mut duration = Duration::ZERO;
     wait_until("the promotion succeeds", Duration::from_secs(20), async || {
@@ -214,8 +228,6 @@ async fn measure_failover(regions: &Regions, keys: usize) {
         output.status.success()
     })
     .await;
-    println!(
-        "promotion after the loss of a Region: {} ms (limit 5 s); possible 5 s after the last contact with the lost Region",
-        duration.as_millis()
-    );
+    // This is the command that succeeds: 5 s after the last contact with the lost Region.
+    report_duration("promotion after the loss of a Region", duration, Duration::from_secs(5));
 }

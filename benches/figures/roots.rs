@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 
-use crate::print_with_limit;
 use crate::scale::create_keys;
 use crate::support::{
     Load, Region, create_key, find_file_containing, roots_of, schedule_deletion, sealed_token,
     wait_until,
 };
+use crate::{report_duration, report_failed_calls};
 
 /// The number of domain keys, which every new root must seal: as after three yearly rotations.
 const DOMAIN_KEYS: usize = 4;
@@ -41,17 +41,13 @@ pub async fn measure_root_rotation(keys: usize) {
     })
     .await;
     let calls = load.stop().await;
-    print_with_limit(
-        &format!("root rotation on three nodes with {keys} keys and {DOMAIN_KEYS} domain keys"),
-        duration,
-        Duration::from_secs(30),
-    );
     println!(
-        "  calls on all nodes meanwhile: {} succeeded, {} failed (limit 0) {:?}",
+        "three nodes with {keys} keys and {DOMAIN_KEYS} domain keys: {} calls succeeded; first failure: {:?}",
         calls.succeeded,
-        calls.failures.len(),
         calls.failures.first()
     );
+    report_duration("rotation of all roots", duration, Duration::from_secs(30));
+    report_failed_calls("failed calls during the rotation", calls.failures.len());
     measure_key_deletion(&mut region, &key).await;
 }
 
@@ -79,7 +75,7 @@ async fn measure_key_deletion(region: &mut Region, key: &str) {
     .await;
     let duration = RealEnv.boot_now() - began;
     let limit = Duration::from_secs(60);
-    print_with_limit("a deleted key is purged from all files of all nodes", duration, limit);
+    report_duration("purge of a deleted key from all files", duration, limit);
     let status = region.run_ok(&["key", "deletion", "status", key]);
     assert!(status.contains("Deleted"), "{status}");
 }

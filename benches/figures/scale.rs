@@ -12,7 +12,8 @@ use crate::loads::{
     closed_loop, load_target, load_target_per_node, measure, measure_window,
     measure_window_per_node,
 };
-use crate::servers::{median, ratio, verdict};
+use crate::report::figure;
+use crate::servers::{format_ratio, median, ratio, report_ratio_interval};
 use crate::support::{Region, create_key, encrypt, resident_mb, wait_until};
 
 /// The number of clients that create keys concurrently.
@@ -53,7 +54,8 @@ pub async fn measure_many_keys(count: usize) {
     let began = RealEnv.boot_now();
     let keys = create_keys(&region, count).await;
     let seconds = (RealEnv.boot_now() - began).as_secs_f64();
-    println!("{CREATORS} clients create {count} keys: {:.0} per second", count as f64 / seconds);
+    println!("one node with {count} keys");
+    figure(&format!("CreateKey, {CREATORS} clients"), &format!("{:.0}/s", count as f64 / seconds));
 
     for signal in ["kill -9", "SIGTERM"] {
         match signal {
@@ -63,14 +65,12 @@ pub async fn measure_many_keys(count: usize) {
         let began = RealEnv.boot_now();
         region.start_node(1);
         region.wait_serving(1).await;
-        let duration = (RealEnv.boot_now() - began).as_millis();
-        println!("restart with {count} keys after {signal}: {duration} ms");
+        let seconds = (RealEnv.boot_now() - began).as_secs_f64();
+        figure(&format!("restart after {signal}"), &format!("{seconds:.1} s"));
     }
     let idle_mb = resident_mb(region.pid(1));
     let bytes_per_key = (idle_mb.saturating_sub(empty_mb) << 20) as f64 / count as f64;
-    println!(
-        "memory with {count} keys after a restart: {idle_mb} MB, {bytes_per_key:.0} bytes per key"
-    );
+    figure("memory after a restart", &format!("{idle_mb} MB, {bytes_per_key:.0} bytes a key"));
 
     // Compare calls with one key and calls with all keys, in turn.
     let first_key = keys[0].clone();
@@ -89,25 +89,22 @@ pub async fn measure_many_keys(count: usize) {
         cpu_samples.push(cpu);
         p99_samples.push(p99);
     }
-    let (middle, low, high) = ratio(&cpu_all, &cpu_one);
+    let (cpu_ratio, p99_ratio) = (ratio(&cpu_all, &cpu_one), ratio(&p99_all, &p99_one));
     println!(
-        "CPU time of Encrypt: {:.1} us with {count} keys in turn, {:.1} us with one key: ratio {middle:.2} ({low:.2} to {high:.2})",
+        "Encrypt with all keys in turn: CPU time {:.1} µs, p99 {:.2} ms; with one key: {:.1} µs, {:.2} ms",
         median(cpu_all),
-        median(cpu_one)
-    );
-    let (middle, low, high) = ratio(&p99_all, &p99_one);
-    println!(
-        "p99 of Encrypt: {:.2} ms with {count} keys in turn, {:.2} ms with one key: ratio {middle:.2} ({low:.2} to {high:.2}), limit {P99_RATIO_MAX}: {}",
         median(p99_all),
-        median(p99_one),
-        verdict(low, high, P99_RATIO_MAX)
+        median(cpu_one),
+        median(p99_one)
     );
-    println!("memory with {count} keys in use: {} MB", resident_mb(region.pid(1)));
-    measure_joins(&mut region, &first_key, count).await;
+    figure("CPU time, compared with one key", &format_ratio(cpu_ratio));
+    report_ratio_interval("p99, compared with one key", p99_ratio, P99_RATIO_MAX);
+    figure("memory under load", &format!("{} MB", resident_mb(region.pid(1))));
+    measure_joins(&mut region, &first_key).await;
 }
 
 /// Measures how long new nodes take to join. They receive the state as a snapshot.
-async fn measure_joins(region: &mut Region, key: &str, count: usize) {
+async fn measure_joins(region: &mut Region, key: &str) {
     for _ in 0..2 {
         let began = RealEnv.boot_now();
         let node = region.join();
@@ -115,11 +112,8 @@ async fn measure_joins(region: &mut Region, key: &str, count: usize) {
         let timeout = Duration::from_secs(120);
         wait_until("the new node serves", timeout, async || encrypt(&client, key).await.is_ok())
             .await;
-        let duration = RealEnv.boot_now() - began;
-        println!(
-            "node {node} joins a Region with {count} keys: {} ms from the invitation to the first Encrypt",
-            duration.as_millis()
-        );
+        let seconds = (RealEnv.boot_now() - began).as_secs_f64();
+        figure(&format!("node {node} joins and serves"), &format!("{seconds:.1} s"));
         region.wait_serving(usize::from(node)).await;
     }
 }
@@ -160,14 +154,9 @@ pub async fn compare_three_nodes_with_one() {
             all_rates.push(all_rate);
         }
     }
-    for (name, cpu) in [("three nodes", all_cpu), ("one of three nodes", one_cpu)] {
-        let (middle, low, high) = ratio(&cpu, &single_cpu);
-        println!(
-            "CPU time of Encrypt on {name}: {:.1} us, on a single node: {:.1} us: ratio {middle:.2} ({low:.2} to {high:.2}); goodput per core: ratio {:.2}",
-            median(cpu),
-            median(single_cpu.clone()),
-            1.0 / middle
-        );
+    println!("CPU time of Encrypt on a single node: {:.1} µs", median(single_cpu.clone()));
+    for (name, cpu) in [("calls to one node", one_cpu), ("calls to all three", all_cpu)] {
+        figure(name, &format_ratio(ratio(&cpu, &single_cpu)));
     }
     let (middle, ..) = ratio(&all_rates, &single_rates);
     println!(

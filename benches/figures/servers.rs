@@ -31,6 +31,7 @@ use prost::Message;
 
 use crate::echo;
 use crate::fixed_roots::FixedRootStore;
+use crate::report::{Verdict, figure, figure_with_limit};
 use crate::support::{Region, encrypt, wait_until};
 
 /// The number of calls in flight.
@@ -365,30 +366,32 @@ fn median_with_interval(mut samples: Vec<f64>) -> (f64, f64, f64) {
     (median(samples), low, high)
 }
 
-/// Returns whether a limit holds, given an interval.
-pub fn verdict(low: f64, high: f64, limit: f64) -> &'static str {
-    match (high <= limit, low > limit) {
-        (true, _) => "holds",
-        (_, true) => "EXCEEDED",
-        _ => "undecided, because the limit is within the interval",
-    }
+/// Formats a result of [`ratio`].
+pub fn format_ratio((middle, low, high): (f64, f64, f64)) -> String {
+    format!("{middle:.2} x ({low:.2} to {high:.2})")
 }
 
-/// Prints a ratio with its limit. Returns whether the limit holds.
-pub fn print_ratio(
-    name: &str,
-    baseline: &str,
-    (middle, low, high): (f64, f64, f64),
-    limit: Option<f64>,
-) -> bool {
-    let holds = limit.is_none_or(|limit| middle <= limit);
-    let verdict = match limit {
-        None => "no limit".to_owned(),
-        Some(limit) if holds => format!("limit {limit:.2}: holds"),
-        Some(limit) => format!("limit {limit:.2}: EXCEEDED"),
+/// Formats a result of [`difference`], in microseconds.
+pub fn format_difference((middle, low, high): (f64, f64, f64)) -> String {
+    format!("{middle:.1} µs ({low:.1} to {high:.1})")
+}
+
+/// Reports a ratio whose median must not exceed `limit`. Returns whether the limit is met.
+pub fn report_ratio(name: &str, ratio: (f64, f64, f64), limit: Option<f64>) -> bool {
+    let Some(limit) = limit else {
+        figure(name, &format_ratio(ratio));
+        return true;
     };
-    println!("{name:<26} {middle:.2} x {baseline} ({low:.2} to {high:.2}), {verdict}");
-    holds
+    let is_met = ratio.0 <= limit;
+    figure_with_limit(name, &format_ratio(ratio), &limit.to_string(), Verdict::of(is_met));
+    is_met
+}
+
+/// Reports a ratio whose whole interval must not exceed `limit`.
+pub fn report_ratio_interval(name: &str, ratio: (f64, f64, f64), limit: f64) {
+    let (_, low, high) = ratio;
+    let verdict = Verdict::at_most(low, high, limit);
+    figure_with_limit(name, &format_ratio(ratio), &limit.to_string(), verdict);
 }
 
 pub fn encrypt_request(key: &str, plaintext: &[u8]) -> v1::EncryptRequest {

@@ -18,7 +18,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::loads::{count_calls, load_target, measure, measure_window, open_loop};
 use crate::servers::{
-    BenchCall, BenchServer, IN_FLIGHT, ServerKind, encrypt_request, median, print_ratio, ratio,
+    BenchCall, BenchServer, IN_FLIGHT, ServerKind, encrypt_request, median, ratio, report_ratio,
 };
 use crate::support::{Region, create_key};
 
@@ -136,15 +136,16 @@ async fn measure_sign(case: &SignCase<'_>) {
     }
     let net: Vec<f64> = whole.iter().zip(&transport).map(|(whole, echo)| whole - echo).collect();
     println!(
-        "{}, {}: Sign {:.1} us, echo {:.1} us, aws-lc-rs {:.1} us",
+        "{}, {}: Sign {:.1} µs, echo {:.1} µs, aws-lc-rs {:.1} µs",
         case.spec,
         case.algorithm,
         median(whole.clone()),
         median(transport),
         median(library.clone())
     );
-    for (name, costs) in [("  whole call", whole), ("  call minus echo", net)] {
-        print_ratio(name, "aws-lc-rs", ratio(&costs, &library), Some(case.ratio_max));
+    for (part, costs) in [("whole call", whole), ("minus an echo", net)] {
+        let name = format!("{}, {part}", case.spec);
+        report_ratio(&name, ratio(&costs, &library), Some(case.ratio_max));
     }
 }
 
@@ -210,5 +211,6 @@ async fn measure_latency_during_key_generation() {
         median(without.clone()),
         median(with.clone())
     );
-    print_ratio("  during key generation", "alone", ratio(&with, &without), Some(P99_RATIO_MAX));
+    let name = "p99 of Encrypt during RSA_4096 generation, compared with none";
+    report_ratio(name, ratio(&with, &without), Some(P99_RATIO_MAX));
 }

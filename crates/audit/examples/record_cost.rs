@@ -2,6 +2,9 @@
 //! takes more than 10 s. Needs 1.5 GB in the directory of its argument (default: `target`). Run with
 //! `cargo run --release -p keyward-audit --example record_cost`.
 
+#[path = "../../../benches/figures/report.rs"]
+mod report;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -17,11 +20,13 @@ use keyward_audit::{
 };
 use keyward_env::{Env, RealEnv};
 use keyward_model::{PrincipalArn, Region, Timestamp};
+use report::Verdict;
 use rustix::time::{ClockId, clock_gettime};
 
 /// As many records as fit into the ring, so that no call waits for the disk.
 const RECORDS: u64 = 20_000;
 const ROUNDS: usize = 8;
+const VERIFICATION_MAX: Duration = Duration::from_secs(10);
 const KEY: &str = "arn:aws:kms:eu-west-1:111122223333:key/1234abcd-12ab-34cd-56ef-1234567890ab";
 
 fn cpu() -> Duration {
@@ -92,7 +97,8 @@ async fn in_flight(trail: &Arc<Trail>, sample: &Arc<SampleCall>, tasks: u64) {
     let _ = all_done.recv().await;
 }
 
-fn best(what: &str, per: u64, mut round: impl FnMut()) {
+/// Prints the times of the best round. Returns its CPU time for one record, in microseconds.
+fn best(what: &str, per: u64, mut round: impl FnMut()) -> f64 {
     let best = (0..ROUNDS).map(|_| {
         std::thread::park_timeout(Duration::from_millis(500));
         let (cpu_began, began) = (cpu(), RealEnv.boot_now());
@@ -102,6 +108,7 @@ fn best(what: &str, per: u64, mut round: impl FnMut()) {
     let (cpu, wall) = best.min().unwrap_or_default();
     let us = |time: Duration| time.as_secs_f64() * 1e6 / per as f64;
     println!("{what:60} {:6.2} us CPU  {:6.2} us wall", us(cpu), us(wall));
+    us(cpu)
 }
 
 fn inline_writes(dir: &Path, line: &[u8]) {
@@ -124,13 +131,19 @@ fn main() {
     let head = runtime.block_on(async {
         let opened = Trail::open(&RealEnv, Arc::new(RealFiles), config);
         let trail = Arc::new(opened.unwrap_or_else(|error| panic!("{error}")).0);
+        let (mut low, mut high) = (f64::MAX, 0.0_f64);
         for tasks in [1, 8, 64, 512] {
-            best(&format!("append and wait, {tasks} in flight"), RECORDS, || {
+            let cost = best(&format!("append and wait, {tasks} in flight"), RECORDS, || {
                 tokio::task::block_in_place(|| {
                     tokio::runtime::Handle::current().block_on(in_flight(&trail, &sample, tasks));
                 });
             });
+            (low, high) = (low.min(cost), high.max(cost));
         }
+        report::figure(
+            "CPU time of a record, 1 to 512 in flight",
+            &format!("{low:.1} to {high:.1} µs"),
+        );
         while trail.next_sequence() <= 1_000_000 {
             in_flight(&trail, &sample, 1).await;
             trail.flush();
@@ -146,8 +159,16 @@ fn main() {
     assert!(
         verified.is_ok_and(|found| found.findings.is_empty() && found.covered == head.sequence)
     );
-    assert!(took < Duration::from_secs(10));
+    let is_fast = took < VERIFICATION_MAX;
+    report::figure_with_limit(
+        "verification of a million records",
+        &format!("{:.1} s", took.as_secs_f64()),
+        &format!("{} s", VERIFICATION_MAX.as_secs()),
+        Verdict::of(is_fast),
+    );
     best("for comparison: one write(2) of 900 bytes a record", RECORDS, || {
         inline_writes(dir, &[b'x'; 900]);
     });
+    report::finish();
+    assert!(is_fast, "the verification took {took:.2?}, more than {VERIFICATION_MAX:?}");
 }

@@ -1,6 +1,9 @@
 //! Measures the cost of one call inside the cryptographic boundary in nanoseconds. Run with
 //! `cargo run --release -p keyward-hsm --example call_cost`.
 
+#[path = "../../../benches/figures/report.rs"]
+mod report;
+
 use std::hint::black_box;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -13,7 +16,7 @@ use keyward_hsm::{
 };
 use keyward_model::KeyId;
 
-/// Prints the best of nine rounds, to reduce the influence of other processes.
+/// Reports the best of nine rounds, to reduce the influence of other processes.
 fn measure<T>(what: &str, mut work: impl FnMut() -> T) {
     const ROUNDS: usize = 9;
     const CALLS: u32 = 20_000;
@@ -26,7 +29,7 @@ fn measure<T>(what: &str, mut work: impl FnMut() -> T) {
         }
         best = best.min(start.elapsed().as_secs_f64() * 1e9 / f64::from(CALLS));
     }
-    println!("{what:<58} {best:>8.0} ns");
+    report::figure(what, &format!("{best:.0} ns"));
 }
 
 fn main() {
@@ -66,6 +69,7 @@ fn main() {
         nonce
     });
     primitives();
+    report::finish();
 }
 
 /// Measures the parts of a call, to show what it costs to create `ring`'s key objects for each call
