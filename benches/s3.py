@@ -15,6 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 import boto3
 from botocore.config import Config
 
+import figures
+
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests/clients"))
 from support import REGION, Regions, ignore_aws_configuration, run
 
@@ -22,7 +24,8 @@ OBJECT_MIB = 64
 RATIO_MIN, MEMORY_MB_MAX, SAVING_MIN = 0.8, 100, 0.99
 
 
-def report(text, target, is_met):
+def report(name, text, target, is_met):
+    figures.append(name, text, f"{target}: {'met' if is_met else 'NOT MET'}")
     print(f"  {text} (target: {target}): {'ok' if is_met else 'MISSED'}", flush=True)
     return is_met
 
@@ -63,7 +66,8 @@ def throughput(regions, s3, key, rounds):
             print(f"  {bucket:12}{statistics.median(rates[bucket]):6.0f} MiB/s, "
                   f"{cpu[bucket] / rounds * 1000:4.0f} ms of the server's CPU on average")
         ratio = statistics.median(ours / base for ours, base in zip(rates["sse-kms"], rates["unencrypted"]))
-        yield report(f"ratio {ratio:.2f}", f"at least {RATIO_MIN}", ratio >= RATIO_MIN)
+        yield report(f"{operation} of {OBJECT_MIB} MiB, throughput", f"{ratio:.2f} x",
+                     f"at least {RATIO_MIN}", ratio >= RATIO_MIN)
     for bucket, expected in zip(buckets, [None, key]):
         response = s3.get_object(Bucket=bucket, Key="large")
         assert response.get("SSEKMSKeyId") == expected and response["Body"].read() == content
@@ -89,7 +93,8 @@ def kms_requests(regions, s3, key, objects):
 
     without = count("sse-kms")
     saving = 1 - count("bucket-keys") / without
-    return report(f"{saving:.2%} fewer", f"at least {SAVING_MIN:.0%}", saving >= SAVING_MIN)
+    return report("KMS requests with Bucket Keys", f"{saving:.2%} fewer",
+                  f"at least {SAVING_MIN:.0%}", saving >= SAVING_MIN)
 
 
 def main():
@@ -112,7 +117,9 @@ def main():
         results = [*throughput(regions, s3, key, arguments.rounds), kms_requests(regions, s3, key, arguments.objects)]
         print("peak resident memory of keyward-s3")
         memory = regions.s3_peak_memory() / 1e6
-        results.append(report(f"{memory:.0f} MB", f"below {MEMORY_MB_MAX} MB", memory < MEMORY_MB_MAX))
+        results.append(report("peak memory of keyward-s3", f"{memory:.0f} MB",
+                              f"below {MEMORY_MB_MAX} MB", memory < MEMORY_MB_MAX))
+    figures.finish()
     if not all(results):
         sys.exit(f"error: {results.count(False)} target(s) missed")
 

@@ -1,0 +1,192 @@
+"""Runs benchmarks, and rewrites their sections of docs/figures.md.
+
+A benchmark appends its figures to the file that the variable BENCH_FIGURES names: one line for each, with the name,
+the value and the limit, separated by tabs. Its last line is "end". Without that line, its section stays as it is.
+Benchmarks in Rust use benches/figures/report.rs for this, and those in Python use `append` and `finish`.
+"""
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+ROOT = Path(__file__).resolve().parents[1]
+PAGE = ROOT / "docs/figures.md"
+VARIABLE = "BENCH_FIGURES"
+END = "end"
+HEADER = """# Figures
+
+`make bench` writes this page, and `make bench ONLY=NAME` one section. Unless stated otherwise, calls use gRPC,
+with 64 in flight. Parentheses hold the 96 % interval. [Performance](performance.md) explains the method.
+"""
+
+
+class Benchmark(NamedTuple):
+    name: str
+    title: str
+    description: str
+    command: Sequence[str]
+
+
+class Figure(NamedTuple):
+    name: str
+    value: str
+    limit: str
+
+
+class Run(NamedTuple):
+    hardware: str
+    build: str
+    figures: list[Figure]
+
+
+def region(name: str, title: str, description: str, *options: str) -> Benchmark:
+    """Returns a benchmark of benches/region.rs."""
+    cargo = ["cargo", "bench", "--locked", "-p", "keyward", "--bench", "region"]
+    return Benchmark(name, title, description, [*cargo, "--", "--only", name, *options])
+
+
+def example(package: str, name: str) -> list[str]:
+    return ["cargo", "run", "--release", "--locked", "-p", package, "--example", name]
+
+
+BENCHMARKS = [
+    region("quick", "Calls", "Server CPU time, compared with an echo. `make bench-quick` only prints these."),
+    region("aws", "AWS's protocol", "HTTP/1.1 with TLS and SigV4."),
+    region("signatures", "Signatures", "CPU time of Sign, compared with aws-lc-rs."),
+    region(
+        "failover", "Compared with OpenBao", "Encrypt on three nodes each. Values: Keyward; OpenBao 2.7.2; their ratio."
+    ),
+    region("keys", "A million keys", "Encrypt uses all keys in turn.", "--keys", "1000000"),
+    region("nodes", "Three nodes", "CPU time of all nodes for a call, compared with a single node."),
+    region("control", "Changes", "One node, compared with its disk."),
+    region("interference", "Calls during changes", "Other keys change 100 times a second."),
+    region("access", "Policies and grants", "Encrypt compared with default policies, then a node with 100,000 grants."),
+    Benchmark(
+        "policy",
+        "Policy decisions",
+        "The time of one decision.",
+        ["cargo", "test", "--release", "--locked", "-p", "keyward-policy", "--", "--ignored", "--nocapture"],
+    ),
+    region("quotas", "Quotas", "CPU time without an audit trail."),
+    region(
+        "noisy",
+        "Noisy neighbour",
+        "One principal sends 100 times its quota. The others' p99, compared with no such load (99 % interval).",
+    ),
+    region("recording", "Audit trail", "A node with a trail, compared with one without."),
+    Benchmark("audit", "Audit records", "The trail without a server.", example("keyward-audit", "record_cost")),
+    Benchmark("hsm", "Cryptography", "The software HSM without a server.", example("keyward-hsm", "call_cost")),
+    region("roots", "Roots and deletion", "Three nodes with 10,000 keys."),
+    region("regions", "Regions", "Three Regions on one machine. The failover moves about 1,000 keys."),
+    Benchmark("s3", "S3 with SSE-KMS", "Throughput is compared with no encryption.", ["make", "bench-s3"]),
+    region("start", "Start", "The time until `keyward dev up` is ready."),
+    region("kills", "Node failures", "Three nodes, of which one stops."),
+]
+
+
+def append(*fields: str) -> None:
+    """Reports a figure of a benchmark in Python, if figures are collected."""
+    if path := os.environ.get(VARIABLE):
+        with open(path, "a", encoding="utf-8") as file:
+            file.write("\t".join(fields) + "\n")
+
+
+def finish() -> None:
+    """Marks the figures of a benchmark in Python as complete."""
+    append(END)
+
+
+def render(benchmarks: Sequence[Benchmark], runs: dict[str, Run]) -> str:
+    """Returns the page. `runs` has the last run of each benchmark, by name."""
+    lines = [HEADER]
+    for benchmark in benchmarks:
+        lines += [f"## {benchmark.title}", "", benchmark.description, ""]
+        command = f"`make bench ONLY={benchmark.name}`."
+        if run := runs.get(benchmark.name):
+            lines += [f"{command} Hardware: {run.hardware}. Build: {run.build}.", ""]
+            columns = 3 if any(figure.limit for figure in run.figures) else 2
+            rows = [("figure", "measured", "limit"), ("---", "---", "---"), *run.figures]
+            lines += ["| " + " | ".join(row[:columns]) + " |" for row in rows]
+        else:
+            lines.append(f"{command} No run is recorded.")
+        lines.append("")
+    return "\n".join(lines)
+
+
+def parse(page: str) -> dict[str, Run]:
+    """Returns the runs on a page that `render` has written."""
+    runs = {}
+    section = r"^`make bench ONLY=(\S+)`\. Hardware: (.+)\. Build: (.+)\.\n\n\|.*\n\|.*\n((?:\|.*\n)+)"
+    for name, hardware, build, table in re.findall(section, page, re.MULTILINE):
+        rows = [line[2:-2].split(" | ") + [""] for line in table.splitlines()]
+        runs[name] = Run(hardware, build, [Figure(*row[:3]) for row in rows])
+    return runs
+
+
+def describe_hardware(cpuinfo: str, cores: int) -> str:
+    model = re.search(r"^model name\s*: (.+)$", cpuinfo, re.MULTILINE)
+    # The flag is sha_ni on x86, and sha2 on ARM.
+    has_sha = re.search(r"\b(sha_ni|sha2)\b", cpuinfo)
+    name = " ".join(model[1].split()) if model else "unknown CPU"
+    return f"{name}, {cores} {'core' if cores == 1 else 'cores'}, {'with' if has_sha else 'no'} SHA instructions"
+
+
+def describe_build() -> str:
+    git = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False)
+    return f"release, commit {git.stdout.strip()}" if git.returncode == 0 else "release"
+
+
+def measure(benchmark: Benchmark) -> tuple[list[Figure], bool]:
+    """Runs a benchmark. Returns its figures, or none if they are incomplete, and whether it succeeded."""
+    with tempfile.TemporaryDirectory() as directory:
+        report = Path(directory, "figures")
+        report.touch()
+        process = subprocess.run(benchmark.command, cwd=ROOT, env={**os.environ, VARIABLE: str(report)}, check=False)
+        lines = report.read_text(encoding="utf-8").splitlines()
+    if lines[-1:] != [END]:
+        return [], False
+    return [Figure(*line.split("\t")) for line in lines[:-1]], process.returncode == 0
+
+
+def update(page: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], hardware: str, build: str) -> list[str]:
+    """Runs the named benchmarks, and rewrites the page after each one. Returns the names of those that failed."""
+    failed = []
+    for benchmark in benchmarks:
+        if benchmark.name not in names:
+            continue
+        print(f"== {benchmark.name}: {' '.join(benchmark.command)}", flush=True)
+        figures, succeeded = measure(benchmark)
+        if not succeeded:
+            failed.append(benchmark.name)
+        if not figures:
+            print(f"{benchmark.name} has no complete figures, so its section stays as it is", flush=True)
+            continue
+        runs = parse(page.read_text(encoding="utf-8"))
+        runs[benchmark.name] = Run(hardware, build, figures)
+        # A rename is atomic, so an interruption cannot leave half a page.
+        draft = page.with_suffix(".tmp")
+        draft.write_text(render(benchmarks, runs), encoding="utf-8")
+        draft.replace(page)
+    return failed
+
+
+def main() -> None:
+    known = [benchmark.name for benchmark in BENCHMARKS]
+    parser = argparse.ArgumentParser(description="Runs benchmarks, and rewrites their sections of docs/figures.md.")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(known)} (default: all)")
+    names = parser.parse_args().names or known
+    if unknown := [name for name in names if name not in known]:
+        parser.error(f"no benchmark is named {', '.join(unknown)}: choose from {', '.join(known)}")
+    hardware = describe_hardware(Path("/proc/cpuinfo").read_text(), len(os.sched_getaffinity(0)))
+    if failed := update(PAGE, BENCHMARKS, names, hardware, describe_build()):
+        sys.exit(f"error: these benchmarks failed, or did not meet a limit: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()

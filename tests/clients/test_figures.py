@@ -1,0 +1,79 @@
+"""The writer of docs/figures.md, with small programs in place of benchmarks."""
+
+import importlib.util
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+SPEC = importlib.util.spec_from_file_location("figures", ROOT / "benches/figures.py")
+assert SPEC and SPEC.loader
+figures = importlib.util.module_from_spec(SPEC)
+SPEC.loader.exec_module(figures)
+
+REPORT = "figures.append('Encrypt', '1.6 x', '1.5: NOT MET'); figures.append('echo', '36 µs', '')"
+OLD_RUN = figures.Run("old CPU", "old build", [figures.Figure("old row", "1 s", "")])
+
+
+def benchmarks(program: str) -> list[object]:
+    """Returns the benchmarks `first`, which runs `program`, and `second`, which succeeds."""
+
+    def benchmark(name: str, program: str) -> object:
+        command = [sys.executable, "-B", "-c", f"import os, sys; sys.path[0] = 'benches'; import figures; {program}"]
+        return figures.Benchmark(name, name.title(), "What it measures.", command)
+
+    return [benchmark("first", program), benchmark("second", f"{REPORT}; figures.finish()")]
+
+
+@pytest.fixture
+def page(tmp_path: Path) -> Path:
+    path = tmp_path / "figures.md"
+    path.write_text(figures.render(benchmarks(""), {"first": OLD_RUN, "second": OLD_RUN}), encoding="utf-8")
+    return path
+
+
+def test_the_committed_page_is_in_the_format_of_the_writer() -> None:
+    committed = figures.PAGE.read_text(encoding="utf-8")
+    assert figures.render(figures.BENCHMARKS, figures.parse(committed)) == committed
+
+
+@pytest.mark.parametrize(("exit_code", "failed"), [(0, []), (1, ["first"])])
+def test_a_complete_run_replaces_its_own_section_only(page: Path, exit_code: int, failed: list[str]) -> None:
+    before = page.read_text(encoding="utf-8")
+    program = f"{REPORT}; figures.finish(); sys.exit({exit_code})"
+    assert figures.update(page, benchmarks(program), ["first"], "new CPU", "release") == failed
+    section = (
+        "## First\n\nWhat it measures.\n\n`make bench ONLY=first`. Hardware: new CPU. Build: release.\n\n"
+        "| figure | measured | limit |\n| --- | --- | --- |\n| Encrypt | 1.6 x | 1.5: NOT MET |\n| echo | 36 µs |  |\n"
+    )
+    assert page.read_text(encoding="utf-8") == f"{figures.HEADER}\n{section}\n{before[before.index('## Second') :]}"
+    assert list(page.parent.iterdir()) == [page]
+
+
+@pytest.mark.parametrize(
+    ("program", "failed"),
+    [
+        pytest.param(f"{REPORT}; sys.exit(101)", ["first"], id="crashed"),
+        pytest.param(f"{REPORT}; os.kill(os.getpid(), 9)", ["first"], id="killed"),
+        pytest.param(REPORT, ["first"], id="unfinished"),
+        pytest.param("figures.finish()", [], id="skipped"),
+    ],
+)
+def test_a_run_without_complete_figures_keeps_its_section(page: Path, program: str, failed: list[str]) -> None:
+    assert figures.update(page, benchmarks(program), ["first", "second"], "new CPU", "release") == failed
+    runs = figures.parse(page.read_text(encoding="utf-8"))
+    assert runs["first"] == OLD_RUN
+    assert runs["second"].hardware == "new CPU"
+
+
+@pytest.mark.parametrize(
+    ("cpuinfo", "expected"),
+    [
+        ("model name\t: AMD  EPYC\nflags\t: aes sha_ni\n", "AMD EPYC, 2 cores, with SHA instructions"),
+        ("model name\t: Xeon\nflags\t: aes avx2\n", "Xeon, 2 cores, no SHA instructions"),
+        ("Features\t: aes sha1 sha2\n", "unknown CPU, 2 cores, with SHA instructions"),
+    ],
+)
+def test_the_hardware_says_whether_the_cpu_has_sha_instructions(cpuinfo: str, expected: str) -> None:
+    assert figures.describe_hardware(cpuinfo, 2) == expected
