@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use keyward_model::{DomainKeyId, KeyMaterialId};
+use keyward_sealed::{RootIdError, TokenFormatError};
 use rustix::io::Errno;
 use thiserror::Error;
 
@@ -391,11 +392,14 @@ pub enum RootError {
         source: std::io::Error,
     },
     /// The text is not a root id.
-    #[error(
-        "invalid root id: a provider's name, a colon and 32 lower-case hexadecimal digits are \
-         expected"
-    )]
+    #[error("{}", RootIdError)]
     Id,
+}
+
+impl From<TokenFormatError> for HsmError {
+    fn from(error: TokenFormatError) -> Self {
+        Self::TokenFormat(error.0)
+    }
 }
 
 /// The bytes are not a ciphertext in Keyward's format.

@@ -20,13 +20,14 @@ use std::sync::Arc;
 
 use keyward_model::{DomainKeyId, KeyId, KeyMaterialId};
 
+use crate::SealedToken;
 use crate::arena::Secret;
 use crate::error::HsmError;
 use crate::hsm::Hsm;
 use crate::provider::{
     AES_256_KEY_BYTES, CryptoProvider, GCM_NONCE_BYTES, GCM_TAG_BYTES, scrub_stack,
 };
-use crate::token::{SealedToken, TokenBinding};
+use crate::token::TokenBinding;
 use crate::transfer;
 
 /// The label that binds a sealed file key to its purpose.

@@ -13,7 +13,7 @@ use crate::arena::{ARENA_BYTES_MIN, Arena, ArenaConfig, ReadableSecret, SLOT_BYT
 use crate::cache::{Cache, CacheStats};
 use crate::ciphertext::{self, ParsedCiphertext};
 use crate::context::CanonicalContext;
-use crate::domain::{DOMAIN_KEY_BYTES, RootCopy, SealedDomainKey, domain_key_id, wrap_aad};
+use crate::domain::{DOMAIN_KEY_BYTES, domain_key_id, wrap_aad};
 use crate::error::{ArenaError, HsmError, RootError};
 use crate::material::{BACKING_KEY_BYTES, BackingKey, PlainMaterial, material_id};
 use crate::provider::{CryptoProvider, RingProvider};
@@ -21,9 +21,10 @@ use crate::reseal::{self, ResealRequest, ResealSecret};
 use crate::root::{RootFuture, RootId, RootProvider};
 use crate::sealing::SALT_BYTES;
 use crate::secret_vec::SecretVec;
-use crate::token::{self, SealedToken, TokenBinding};
+use crate::token::{self, TokenBinding};
 use crate::transfer;
 use crate::watch::{RootClock, RootHealth, RootStatus, RootWatchConfig, WatchedRoot, with_timeout};
+use crate::{ROOTS_MAX, RootCopy, SealedDomainKey, SealedToken};
 
 /// Default number of backing keys that stay unsealed: 64 MiB of slots. A key takes memory only once
 /// it is used: about 230 bytes, including its slot.
@@ -55,10 +56,6 @@ impl Default for HsmConfig {
         Self { cache_max_entries: CACHE_ENTRIES_DEFAULT, arena: ArenaConfig::default() }
     }
 }
-
-/// Maximum number of roots of a node. A node has one root, and additional ones while it migrates
-/// from one root to another.
-pub const ROOTS_MAX: usize = 8;
 
 /// The cryptographic boundary of one node. It holds all plaintext key material on the node.
 pub struct Hsm {
@@ -775,12 +772,12 @@ impl Hsm {
         label: &str,
         bytes: &[u8],
     ) -> Result<SealedToken, HsmError> {
-        if !(1..=token::SEALED_SECRET_BYTES_MAX).contains(&bytes.len()) {
+        if !(1..=crate::SEALED_SECRET_BYTES_MAX).contains(&bytes.len()) {
             return Err(HsmError::Length {
                 what: "the small secret",
                 bytes: bytes.len(),
                 bytes_min: 1,
-                bytes_max: token::SEALED_SECRET_BYTES_MAX,
+                bytes_max: crate::SEALED_SECRET_BYTES_MAX,
             });
         }
         let sealer = self.domain_key(domain)?;

@@ -12,11 +12,11 @@
 use keyward_crypto::CryptoError;
 use keyward_model::{DomainKeyId, KeyId, KeyMaterialId, KeySpec, Timestamp, WrappingAlgorithm};
 
+use crate::SealedToken;
 use crate::error::HsmError;
 use crate::hsm::Hsm;
 use crate::material::{BACKING_KEY_BYTES, PlainMaterial};
 use crate::secret_vec::SecretVec;
-use crate::token::SealedToken;
 
 /// What an administrator needs to import key material.
 #[derive(Debug)]

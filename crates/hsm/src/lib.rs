@@ -18,7 +18,7 @@
 //!
 //! # Files
 //! * `hsm.rs`: the entry point. `cache.rs` holds the unsealed backing keys.
-//! * `ciphertext.rs` and `token.rs`: the formats of ciphertexts and of sealed keys. Both use
+//! * `ciphertext.rs` and `token.rs`: encrypt data, and seal keys. Both use
 //!   `sealing.rs`.
 //! * `root/`: one file or directory for each root provider. `watch.rs` stops the use of keys if no
 //!   root responds for too long.
@@ -72,12 +72,15 @@ pub use arena::{
 pub use cache::CacheStats;
 pub use ciphertext::{CIPHERTEXT_OVERHEAD_BYTES, ParsedCiphertext};
 pub use context::CanonicalContext;
-pub use domain::{DOMAIN_KEY_BYTES, RootCopy, SealedDomainKey};
+pub use domain::DOMAIN_KEY_BYTES;
 pub use error::{ArenaError, CiphertextError, ContextError, HsmError, RootError};
 pub use file_key::{FileOpener, FileSealer};
-pub use hsm::{CACHE_ENTRIES_DEFAULT, CACHE_ENTRIES_MAX, Hsm, HsmConfig, ROOTS_MAX};
+pub use hsm::{CACHE_ENTRIES_DEFAULT, CACHE_ENTRIES_MAX, Hsm, HsmConfig};
 pub use import::ImportParameters;
 pub use kdf::counter_hmac_sha256;
+pub use keyward_sealed::{
+    ROOTS_MAX, RootCopy, SEALED_SECRET_BYTES_MAX, SealedDomainKey, SealedToken, TOKEN_BYTES_MAX,
+};
 pub use material::{BACKING_KEY_BYTES, BackingKey, PlainMaterial};
 pub use process::harden_process;
 pub use provider::{
@@ -92,5 +95,4 @@ pub use root::{
     TokenName, finalize_pkcs11_modules, read_credential,
 };
 pub use secret_vec::SecretVec;
-pub use token::{SEALED_SECRET_BYTES_MAX, SealedToken, TOKEN_BYTES_MAX};
 pub use watch::{EnvClock, RootClock, RootHealth, RootStatus, RootWatchConfig};

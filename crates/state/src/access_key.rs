@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyward_hsm::SealedToken;
 use keyward_model::{PrincipalArn, Region, Timestamp};
+use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
 
 use crate::access::Session;

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyward_hsm::{RootCopy, RootId, SealedDomainKey, SealedToken};
 use keyward_model::{
     AccountId, AliasName, DomainKeyId, KeyId, KeyMaterialId, KeyType, KmsError, NodeId,
     PrincipalArn, Region, Timestamp,
 };
 use keyward_quota::{BucketId, Quota, QuotaName, WindowUse};
+use keyward_sealed::{RootCopy, RootId, SealedDomainKey, SealedToken};
 use serde::{Deserialize, Serialize};
 
 use crate::access::{

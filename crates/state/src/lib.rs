@@ -42,7 +42,7 @@ pub use apply::{RestorePlan, apply, restore};
 pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
 pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
-pub use keyward_hsm::SealedToken;
+pub use keyward_sealed::SealedToken;
 pub use mem_store::{MemStore, StoreFaults};
 pub use multi_region::{
     ChangeToken, Cursor, Epoch, HistoryId, InitialProperties, KeyUpdate, KeyView, Lineage,

@@ -392,7 +392,7 @@ pub struct RegionKey {
     /// The public key, an uncompressed P-256 point.
     pub public_key: Vec<u8>,
     /// The private key, sealed.
-    pub private_key: keyward_hsm::SealedToken,
+    pub private_key: keyward_sealed::SealedToken,
 }
 
 /// Changes of a primary key that its Region had acknowledged, and that were lost when another
@@ -420,7 +420,7 @@ pub struct KeyUpdate {
     /// The other Region's view of the key.
     pub view: KeyView,
     /// The missing materials, sealed for this Region.
-    pub tokens: Vec<(KeyMaterialId, keyward_hsm::SealedToken)>,
+    pub tokens: Vec<(KeyMaterialId, keyward_sealed::SealedToken)>,
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use keyward_hsm::SealedDomainKey;
 use keyward_model::Timestamp;
+use keyward_sealed::SealedDomainKey;
 
 use crate::codec;
 use crate::multi_region::HistoryId;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_api::Operation;
-use keyward_hsm::{RootId, SealedDomainKey, SealedToken};
 use keyward_model::{
     AccountId, AliasName, DomainKeyId, KeyId, KeyMaterialId, KeyState, KeyType, NodeId,
     PrincipalArn, Region, Timestamp,
 };
+use keyward_sealed::{RootId, SealedDomainKey, SealedToken};
 use serde::{Deserialize, Serialize};
 
 use crate::access::{BoundPolicy, Session};

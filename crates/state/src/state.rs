@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use keyward_hsm::RootId;
 use keyward_model::{
     AccountId, AliasName, DomainKeyId, KeyId, KeyMaterialId, NodeId, PrincipalArn, Region,
     Timestamp,
 };
 use keyward_quota::{BucketId, Quota, QuotaName, WindowUse};
+use keyward_sealed::RootId;
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 
 use crate::access::{
@@ -506,7 +506,7 @@ impl State {
 
     /// Returns a node that has no copy of the domain key for any of its roots.
     #[must_use]
-    pub fn node_without(&self, key: &keyward_hsm::SealedDomainKey) -> Option<NodeId> {
+    pub fn node_without(&self, key: &keyward_sealed::SealedDomainKey) -> Option<NodeId> {
         let has_copy = |node| {
             self.roots_of(node).any(|root| key.copies.iter().any(|copy| copy.root == root.id))
         };

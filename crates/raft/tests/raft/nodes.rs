@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_env::{AsyncRuntime, Env, RealEnv};
-use keyward_hsm::{RootId, SealedDomainKey, SealedToken};
 use keyward_model::{DomainKeyId, KeyId, Timestamp};
 use keyward_raft::{
     BasicNode, BoxFuture, Node, NodeConfig, SnapshotConfig, Transport, TransportError,
 };
+use keyward_sealed::{RootId, SealedDomainKey, SealedToken};
 use keyward_state::{AuditCommit, Command, Envelope, Initialization, MemStore, Purpose, Timers};
 use parking_lot::Mutex;
 

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use keyward_hsm::SealedToken;
 use keyward_model::limits::{SESSIONS_MAX, SESSIONS_PER_ACCOUNT_MAX, SESSIONS_PER_PRINCIPAL_MAX};
 use keyward_model::{PrincipalArn, Timestamp};
+use keyward_sealed::SealedToken;
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 

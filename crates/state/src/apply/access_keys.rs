@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyward_hsm::SealedToken;
 use keyward_model::limits::ACCESS_KEYS_PER_PRINCIPAL_MAX;
 use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn, Timestamp};
+use keyward_sealed::SealedToken;
 
 use super::principals::disable;
 use super::{DONE, Tx};

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use keyward_hsm::SealedToken;
 use keyward_model::limits::AUTHORITY_BYTES_MAX;
 use keyward_model::{KmsError, NodeId, Region, Timestamp};
+use keyward_sealed::SealedToken;
 
 use super::{DONE, Tx};
 use crate::command::Outcome;

@@ -2,8 +2,8 @@
 //! key material for AWS KMS keys").
 
 use keyward_api::Operation;
-use keyward_hsm::SealedToken;
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, Region, Timestamp};
+use keyward_sealed::SealedToken;
 
 use super::keys::{check_on_demand_limit, check_symmetric};
 use super::{DONE, Tx};

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_api::{Operation, check_state};
-use keyward_hsm::SealedToken;
 use keyward_model::limits::{
     ALIASES_PER_KEY_MAX, KEYS_PER_ACCOUNT_MAX, ON_DEMAND_ROTATIONS_MAX,
     ROTATION_CONFLICT_WINDOW_MS, ROTATION_PERIOD_DAYS_DEFAULT, TAGS_PER_KEY_MAX,
@@ -13,6 +12,7 @@ use keyward_model::{
     AccountId, AliasName, ErrorCode, KeyId, KeyMaterialId, KeyState, KeyType, KmsError, Timestamp,
     alias_arn, key_arn,
 };
+use keyward_sealed::SealedToken;
 
 use super::{DONE, Tx};
 use crate::access::BoundPolicy;

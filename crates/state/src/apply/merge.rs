@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyward_hsm::SealedToken;
 use keyward_model::limits::KEYS_PER_ACCOUNT_MAX;
 use keyward_model::{AccountId, ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, Region};
+use keyward_sealed::SealedToken;
 
 use super::multi_region::order_materials;
 use super::{DONE, Tx};

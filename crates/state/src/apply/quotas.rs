@@ -127,7 +127,7 @@ mod tests {
             timers: Timers::DEFAULT,
             purpose: Purpose::Dev,
             ca_certificate: Vec::new(),
-            ca_private_key: keyward_hsm::SealedToken::from_bytes(Vec::new()),
+            ca_private_key: keyward_sealed::SealedToken::from_bytes(Vec::new()),
             active_domain_key: keyward_model::DomainKeyId::new([1; 16]),
         };
         State { region: Some(Arc::new(facts)), ..State::default() }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use keyward_hsm::{RootCopy, RootId, SealedDomainKey};
 use keyward_model::{DomainKeyId, ErrorCode, KmsError, NodeId, PrincipalArn, Timestamp};
+use keyward_sealed::{RootCopy, RootId, SealedDomainKey};
 
 use super::{DONE, Tx};
 use crate::command::{Initialization, Outcome, Reply};
@@ -12,7 +12,7 @@ use crate::rows::{
 };
 
 /// The most roots of one node.
-const ROOTS_PER_NODE_MAX: usize = keyward_hsm::ROOTS_MAX;
+const ROOTS_PER_NODE_MAX: usize = keyward_sealed::ROOTS_MAX;
 /// The most invitations, including used and expired ones.
 const INVITATIONS_MAX: usize = 1000;
 /// How long an expired invitation is kept, so that a late node learns why it is rejected.

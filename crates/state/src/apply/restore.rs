@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use keyward_hsm::{RootCopy, RootId};
 use keyward_model::{DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KmsError, NodeId, Timestamp};
+use keyward_sealed::{RootCopy, RootId};
 
 use super::Tx;
 use crate::multi_region::HistoryId;

@@ -1,7 +1,7 @@
 //! Access keys.
 
-use keyward_hsm::SealedToken;
 use keyward_model::{ErrorCode, Timestamp};
+use keyward_sealed::SealedToken;
 use keyward_state::{
     AccessKey, AccessKeyUpdate, AccessKeyView, Command, Cursor, DisableCount, FeedEntry, Outcome,
     State, codec,

@@ -12,10 +12,10 @@ mod random;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyward_hsm::{RootCopy, SealedDomainKey, SealedToken};
 use keyward_model::{
     DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KeyState, PrincipalArn, Region, Timestamp,
 };
+use keyward_sealed::{RootCopy, SealedDomainKey, SealedToken};
 use keyward_state::{
     Batch, Command, Cursor, DeletionSecret, Envelope, FeedEntry, ForeignPrincipal,
     InitialProperties, Initialization, KeyUpdate, Material, MemStore, Outcome, OutsideAuthority,
@@ -68,7 +68,7 @@ impl TestRegion {
             commands: 0,
             now: 1_000_000,
         };
-        let root: keyward_hsm::RootId =
+        let root: keyward_sealed::RootId =
             "memory:00112233445566778899aabbccddeeff".parse().expect("a root id");
         region
             .run(Command::InitializeRegion(Box::new(Initialization {

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyward_hsm::{RootCopy, SealedDomainKey, SealedToken};
 use keyward_model::{
     AccountId, AliasName, DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KeyState, PrincipalArn,
     Timestamp,
 };
+use keyward_sealed::{RootCopy, SealedDomainKey, SealedToken};
 use keyward_state::{
     Batch, Command, Envelope, Initialization, MemStore, Outcome, PrincipalKinds, Purpose, Reply,
     RotationKind, State, Store, Table, Timers, apply,
@@ -44,7 +44,7 @@ fn token() -> SealedToken {
 }
 
 fn initialization() -> Command {
-    let root: keyward_hsm::RootId =
+    let root: keyward_sealed::RootId =
         "memory:00112233445566778899aabbccddeeff".parse().expect("a root id");
     Command::InitializeRegion(Box::new(Initialization {
         purpose: Purpose::Dev,

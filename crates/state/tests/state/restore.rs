@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use keyward_hsm::{RootCopy, RootId, SealedDomainKey, SealedToken};
 use keyward_model::{DomainKeyId, KeyId, KeyMaterialId, Timestamp};
+use keyward_sealed::{RootCopy, RootId, SealedDomainKey, SealedToken};
 use keyward_state::{
     Batch, Command, Envelope, Initialization, MemStore, Purpose, RegionSummary, RestorePlan, State,
     Store, Table, Timers, Tombstone, apply, restore,
