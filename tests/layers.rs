@@ -55,6 +55,7 @@ const FORBIDDEN: &[(&str, &str, &str)] = &[
     ("keyward-service", "keyward-proto", "the operations know no protocol"),
     ("keyward-connection", "tonic", "every protocol uses it"),
     ("keyward-client", "keyward-service", "clients do not depend on the server"),
+    ("keyward-console", "keyward-hsm", "printing needs no cryptography"),
     ("keyward-load", "keyward-service", "a load generator is an ordinary client"),
     ("keyward-s3", "keyward-service", "the S3 server is an ordinary client"),
     ("keyward", "keyward-s3", "the S3 server is a binary of its own"),

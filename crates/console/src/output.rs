@@ -21,6 +21,14 @@ pub fn print_errors_as(format: Format) {
     let _ = ERRORS.set(format);
 }
 
+/// What must run before a write error ends the program.
+static CLEANUP: OnceLock<fn()> = OnceLock::new();
+
+/// Sets what must run before a write error ends the program. Only the first call has an effect.
+pub fn clean_up_before_exit(cleanup: fn()) {
+    let _ = CLEANUP.set(cleanup);
+}
+
 /// Writes bytes to standard output unchanged, and flushes.
 pub fn write(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
@@ -47,7 +55,9 @@ pub fn write_error(error: &io::Error) -> Failure {
 pub fn print_line(line: &str) {
     if let Err(error) = write(format!("{}\n", escape_control(line, &['\n'])).as_bytes()) {
         let status = report(&write_error(&error));
-        keyward_hsm::finalize_pkcs11_modules();
+        if let Some(cleanup) = CLEANUP.get() {
+            cleanup();
+        }
         std::process::exit(status.into());
     }
 }

@@ -63,6 +63,7 @@ fn start(cli: Cli) -> ExitCode {
         }
         Err(why) => return output::report(&Failure::new(why)).into(),
     }
+    output::clean_up_before_exit(keyward_hsm::finalize_pkcs11_modules);
     // rustls needs a process-wide crypto provider. A second call fails, which is harmless.
     drop(rustls::crypto::ring::default_provider().install_default());
     let workers = std::thread::available_parallelism().map_or(2, usize::from);
