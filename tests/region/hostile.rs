@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_authority::{Authority, signing_request};
 use keyward_client::{Client, ClientConfig};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{ArenaConfig, FileRoot, Hsm, HsmConfig};
@@ -13,7 +14,7 @@ use keyward_model::{PrincipalArn, Timestamp};
 use keyward_proto::v1;
 use keyward_proto::v1::peer_service_client::PeerServiceClient;
 use keyward_raft::RocksStore;
-use keyward_service::{Authority, open_authority, signing_request};
+use keyward_service::open_authority;
 use keyward_state::{State, Table};
 use tokio::net::TcpSocket;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use keyward_authority::Authority;
 use keyward_client::Retry;
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_proto::v1;
-use keyward_service::Authority;
 use prost::Message;
 
 use crate::clocks::{FAKETIME_LIBRARY, faketime_environment};

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use base64::Engine;
+use keyward_authority::{Authority, signing_request};
 use keyward_client::{Client, FailoverConfig, RegionalClient, Retry};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_proto::v1;
-use keyward_service::{Authority, signing_request};
 
 use crate::support::regions::{NAMES, Regions, describe_key, key_state, primary_region};
 use crate::support::{Load, code, decrypt, encrypt, wait_until};

@@ -4,11 +4,11 @@
 use std::fs;
 use std::time::Duration;
 
+use keyward_authority::{Authority, signing_request};
 use keyward_client::{CallError, Client, Retry};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_proto::v1;
-use keyward_service::{Authority, signing_request};
 
 use crate::support::{Region, code, create_key, decrypt, encrypt, set_enabled};
 

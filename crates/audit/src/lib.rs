@@ -54,7 +54,7 @@ mod writer;
 
 pub use chain::{ChainHash, ChainHead};
 pub use config::{Retention, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MIN, SyncMode, TrailConfig};
-pub use connection::{Actor, ClientDetails, Tls};
+pub use connection::{Actor, ClientDetails, ConnectionInfo, Tls};
 pub use error::{AuditError, Damage, ReadError};
 pub use files::{FileVersion, Files, MappedFile, RealFiles, SegmentFile};
 pub use json::{Pair, Value};

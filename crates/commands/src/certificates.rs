@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use clap::Subcommand;
+use keyward_authority::CERTIFICATE_BACKDATED_MS;
 use keyward_client::{Client, ClientConfig, Retry};
 use keyward_connection::{PrivateKeyPem, TlsFiles};
 use keyward_console::output::{Format, date, print_list};
@@ -10,7 +11,6 @@ use keyward_console::{AtomicFile, ConnectArgs, Failure, pem, replace_file};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_proto::v1;
-use keyward_service::CERTIFICATE_BACKDATED_MS;
 use serde_json::{Value, json};
 
 /// The commands of `keyward certificate`.
@@ -79,7 +79,7 @@ async fn renew(
         authority: config.authority.clone(),
     };
     let key = files.private_key_der().map_err(Failure::from_error)?;
-    let request = keyward_service::signing_request_for(&key).map_err(Failure::from_error)?;
+    let request = keyward_authority::signing_request_for(&key).map_err(Failure::from_error)?;
     let seconds = u32::try_from(life / 1000).unwrap_or(u32::MAX);
     let request = v1::RenewCertificateRequest {
         certificate_signing_request: request,

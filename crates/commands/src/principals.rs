@@ -178,7 +178,7 @@ pub async fn principal(
                 Some(prefix) => {
                     let files = CertificateFiles::open(prefix)?;
                     let request =
-                        keyward_service::signing_request().map_err(Failure::from_error)?;
+                        keyward_authority::signing_request().map_err(Failure::from_error)?;
                     Some((files, request))
                 }
                 None => None,
@@ -205,7 +205,7 @@ pub async fn principal(
         PrincipalCommand::Renew { arn, out, days } => {
             let files = CertificateFiles::open(&out)?;
             let (private_key, csr) =
-                keyward_service::signing_request().map_err(Failure::from_error)?;
+                keyward_authority::signing_request().map_err(Failure::from_error)?;
             let request = v1::IssueCertificateRequest {
                 arn,
                 certificate_signing_request: csr,

@@ -1,7 +1,7 @@
 //! A node's certificate and private key, as read from PEM files.
 
+use keyward_authority::{Subject, subject_of};
 use keyward_model::{NodeId, Timestamp};
-use keyward_service::{Subject, subject_of};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, X509Certificate};

@@ -4,8 +4,9 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use keyward_model::{NodeId, Region, Timestamp};
-use keyward_service::{Caller, ConnectionInfo, Issuer, Subject, has_bound_serial, subject_of};
+use keyward_audit::ConnectionInfo;
+use keyward_authority::{Issuer, Subject, has_bound_serial, subject_of};
+use keyward_model::{NodeId, PrincipalArn, Region, Timestamp};
 use keyward_state::{Fingerprint, InvitationId};
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::CertificateDer;
@@ -18,7 +19,7 @@ use super::trust::{IssuedBy, OutsideVerifier, TrustedRegion};
 #[derive(Clone, Debug)]
 pub enum PeerIdentity {
     /// A principal.
-    Principal(Arc<Caller>),
+    Principal(CertifiedPrincipal),
     /// A node of this Region.
     Node(NodeId),
     /// A node that was removed from this Region. It may only ask whether it is still a member.
@@ -31,6 +32,19 @@ pub enum PeerIdentity {
     Region(Region, [u8; 16]),
     /// A certificate that is valid but identifies nobody, with the reason.
     Unrecognized(String),
+}
+
+/// A principal, and the certificate that it has presented.
+#[derive(Clone, Debug)]
+pub struct CertifiedPrincipal {
+    /// The principal.
+    pub principal: PrincipalArn,
+    /// The certificate's serial number.
+    pub serial: Vec<u8>,
+    /// When the certificate or its outside authority expires, whichever is first.
+    pub not_after: Timestamp,
+    /// The certificate's issuer.
+    pub issuer: Issuer,
 }
 
 impl fmt::Display for PeerIdentity {
@@ -164,7 +178,7 @@ impl Terminator {
                     );
                 };
                 let serial = certificate.raw_serial().to_vec();
-                PeerIdentity::Principal(Arc::new(Caller::new(principal, serial, not_after, issuer)))
+                PeerIdentity::Principal(CertifiedPrincipal { principal, serial, not_after, issuer })
             }
             None => unrecognized("the certificate names no principal: its URI name must be an ARN"),
         }

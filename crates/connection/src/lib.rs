@@ -29,7 +29,7 @@ mod verifier;
 pub use connection::Connection;
 pub use connector::{connect, region_connector};
 pub use files::{PrivateKeyPem, TlsError, TlsFiles, is_renewal, node_of, validity_of};
-pub use identity::{PeerIdentity, PeerInfo};
+pub use identity::{CertifiedPrincipal, PeerIdentity, PeerInfo};
 pub use limits::{ConnectionLimits, IdentityLimits, PendingHandshake, Reservation, Resource};
 pub use rejections::REJECTION_REASONS;
 pub use terminator::{Terminator, TlsMode};

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use keyward_audit::ConnectionInfo;
 use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
-use keyward_service::ConnectionInfo;
 use keyward_state::State;
 use parking_lot::Mutex;
 use rustls::server::WebPkiClientVerifier;

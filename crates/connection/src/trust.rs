@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use keyward_authority::fingerprint;
 use keyward_model::{Region, Timestamp};
-use keyward_service::fingerprint;
 use keyward_state::{Fingerprint, State};
 use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;

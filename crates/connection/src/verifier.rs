@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use keyward_authority::{Subject, subject_of};
 use keyward_env::{Env, RealEnv};
 use keyward_raft::Node;
-use keyward_service::{Subject, subject_of};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Subcommand;
+use keyward_authority::Authority;
 use keyward_client::Retry;
 use keyward_console::output::{self, print_done, print_line};
 use keyward_console::{ConnectArgs, Failure};
@@ -30,7 +31,6 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, Region};
 use keyward_node::{Config, Overrides, RunMode, shutdown_signal};
 use keyward_proto::v1;
-use keyward_service::Authority;
 use tokio::signal::unix::{SignalKind, signal};
 
 use fleet::Fleet;

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keyward_authority::{Authority, signing_request};
 use keyward_client::{Client, ClientConfig, Retry};
 use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
@@ -13,7 +14,6 @@ use keyward_node::{
     ObserveSection, RegionsSection, RootSpec, TimerProfile, TlsSection, certificate_seconds,
 };
 use keyward_proto::v1;
-use keyward_service::{Authority, signing_request};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -278,7 +278,7 @@ impl Supervisor {
 
     async fn start(
         &mut self,
-        authorities: Vec<Option<keyward_service::Authority>>,
+        authorities: Vec<Option<keyward_authority::Authority>>,
     ) -> Result<(), Failure> {
         let end = RealEnv.boot_now() + READY_TIMEOUT;
         for fleet in &mut self.fleets {

@@ -175,7 +175,7 @@ pub struct TlsSection {
 /// Returns the default lifetime of a node's certificate in seconds: 30 days.
 #[must_use]
 pub const fn certificate_seconds() -> u32 {
-    (keyward_service::NODE_CERTIFICATE_MS / 1000) as u32
+    (keyward_authority::NODE_CERTIFICATE_MS / 1000) as u32
 }
 
 /// The HSM boundary: cached keys, and probes of the roots.

@@ -8,9 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keyward_authority::signing_request_for;
 use keyward_connection::{Terminator, TlsFiles, is_renewal};
 use keyward_console::{Failure, pem, replace_file};
-use keyward_service::{NodeCredentials, QueuedOperator, signing_request_for};
+use keyward_service::{NodeCredentials, QueuedOperator};
 
 use crate::config::Config;
 

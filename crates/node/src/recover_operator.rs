@@ -9,12 +9,13 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
+use keyward_authority::signing_request;
 use keyward_console::output::{Format, outln, print_fields};
 use keyward_console::{Failure, NewFile, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, PrincipalArn, Timestamp};
 use keyward_raft::RocksStore;
-use keyward_service::{QueuedOperator, open_authority, signing_request};
+use keyward_service::{QueuedOperator, open_authority};
 use keyward_state::{State, Table};
 use serde_json::json;
 

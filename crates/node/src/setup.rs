@@ -11,6 +11,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Args;
+use keyward_authority::{Authority, signing_request};
 use keyward_client::{CallError, Client, ClientConfig, Retry, host_and_port};
 use keyward_console::output::{
     Format, check_secret_output, date, errln, format_fields, outln, print_fields, print_secret,
@@ -19,7 +20,6 @@ use keyward_console::{Failure, NewFile, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, ErrorCode, PrincipalArn, Region, Timestamp};
 use keyward_proto::v1;
-use keyward_service::{Authority, signing_request};
 use prost::Message;
 use serde_json::json;
 

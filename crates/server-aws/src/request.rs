@@ -17,13 +17,13 @@ use http::{HeaderMap, Method, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use keyward_api::{decode_json, encode_json};
+use keyward_audit::ConnectionInfo;
 use keyward_connection::{ConnectionLimits, IdentityLimits, Reservation, Resource};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CALL_TIMEOUT_DEFAULT;
 use keyward_model::{ErrorCode, KmsError, Region};
 use keyward_service::{
-    Call, Caller, ConnectionInfo, EventSource, Handler, Kms, SecretBody, SigningKey, Stack, Trace,
-    uuid,
+    Call, Caller, EventSource, Handler, Kms, SecretBody, SigningKey, Stack, Trace, uuid,
 };
 use tokio::sync::Notify;
 

@@ -20,11 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
+use keyward_authority::{Authority, Issuer, signing_request};
 use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles};
 use keyward_env::{Env, OsEntropy, RealEnv};
 use keyward_model::Timestamp;
 use keyward_server_aws::{AwsServer, AwsServerConfig};
-use keyward_service::{AccessKeyScope, Authority, Caller, Issuer, Kms, signing_request};
+use keyward_service::{AccessKeyScope, Caller, Kms};
 use tokio::net::{TcpSocket, TcpStream};
 
 use aws::{RequestSigner, send};

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use crate::connection::ConnectionContext;
 use crate::errors::status;
-use keyward_connection::{PeerIdentity, PeerInfo};
+use keyward_connection::{CertifiedPrincipal, PeerIdentity, PeerInfo};
 
 /// The response header with the request id, under which the audit trail records the call.
 const REQUEST_ID: &str = "keyward-request-id";
@@ -27,10 +27,44 @@ const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// The result of an RPC.
 pub(crate) type RpcResult<T> = Result<Response<T>, Status>;
 
+/// The other end of a connection. All calls of a principal on it share one [`Caller`].
+pub(crate) struct Peer {
+    info: PeerInfo,
+    caller: Option<Arc<Caller>>,
+}
+
+impl Peer {
+    pub(crate) fn new(info: PeerInfo) -> Self {
+        let caller = match info.identity.clone() {
+            PeerIdentity::Principal(CertifiedPrincipal {
+                principal,
+                serial,
+                not_after,
+                issuer,
+            }) => Some(Arc::new(Caller::new(principal, serial, not_after, issuer))),
+            _ => None,
+        };
+        Self { info, caller }
+    }
+
+    /// Returns the caller, if the other end is a principal.
+    pub(crate) fn caller(&self) -> Option<&Arc<Caller>> {
+        self.caller.as_ref()
+    }
+}
+
+impl std::ops::Deref for Peer {
+    type Target = PeerInfo;
+
+    fn deref(&self) -> &PeerInfo {
+        &self.info
+    }
+}
+
 /// The head of a request, as tonic or as the `http` crate represents it.
 pub(crate) trait RequestHead {
     /// Returns the other end of the connection.
-    fn peer(&self) -> Option<&PeerInfo>;
+    fn peer(&self) -> Option<&Peer>;
 
     /// Returns the headers.
     fn headers(&self) -> &HeaderMap;
@@ -42,7 +76,7 @@ pub(crate) trait RequestHead {
 }
 
 impl<T> RequestHead for Request<T> {
-    fn peer(&self) -> Option<&PeerInfo> {
+    fn peer(&self) -> Option<&Peer> {
         connection(self).map(|connection| &connection.peer)
     }
 
@@ -54,11 +88,11 @@ impl<T> RequestHead for Request<T> {
 /// The head of an HTTP request.
 pub(crate) struct HttpRequestHead<'a> {
     pub(crate) headers: &'a HeaderMap,
-    pub(crate) peer: &'a PeerInfo,
+    pub(crate) peer: &'a Peer,
 }
 
 impl RequestHead for HttpRequestHead<'_> {
-    fn peer(&self) -> Option<&PeerInfo> {
+    fn peer(&self) -> Option<&Peer> {
         Some(self.peer)
     }
 
@@ -82,10 +116,10 @@ pub(crate) fn caller(request: &impl RequestHead) -> Result<Arc<Caller>, KmsError
 }
 
 /// Returns the principal at the other end of a connection. Rejects everyone else.
-pub(crate) fn principal(peer: &PeerInfo) -> Result<&Arc<Caller>, KmsError> {
+pub(crate) fn principal(peer: &Peer) -> Result<&Arc<Caller>, KmsError> {
     let reject = |why: String| Err(KmsError::new(ErrorCode::UnrecognizedClientException, why));
     match &peer.identity {
-        PeerIdentity::Principal(caller) => Ok(caller),
+        PeerIdentity::Principal(_) => Ok(peer.caller().expect("`Peer::new` has created it")),
         PeerIdentity::Node(_) | PeerIdentity::RemovedNode(_) | PeerIdentity::JoiningNode(_) => {
             reject("a node's certificate is not accepted here: use a principal's".to_owned())
         }

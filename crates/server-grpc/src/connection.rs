@@ -24,7 +24,7 @@ use tonic::service::Routes;
 use tower::Service;
 
 use crate::common::{
-    HttpRequestHead, principal, record_rejection, request_id_header, timeout, trace,
+    HttpRequestHead, Peer, principal, record_rejection, request_id_header, timeout, trace,
 };
 use crate::errors::{GRPC_STATUS, trailers_only};
 use crate::join::not_invited;
@@ -125,7 +125,7 @@ impl Services {
 
 /// What the requests on one connection share.
 pub(crate) struct ConnectionContext {
-    pub(crate) peer: PeerInfo,
+    pub(crate) peer: Peer,
     /// The limits of the other end's identity, for all of its connections.
     pub(crate) limits: Arc<IdentityLimits>,
     /// The number of calls on this connection that were rejected because of their caller.
@@ -184,7 +184,7 @@ pub(crate) async fn serve(
     let (stopping, stopped) = watch::channel(());
     let serve = |connection: Connection| {
         let context = Arc::new(ConnectionContext {
-            peer: connection.peer().clone(),
+            peer: Peer::new(connection.peer().clone()),
             limits: Arc::clone(connection.limits()),
             rejected: AtomicU32::new(0),
             close: Notify::new(),
@@ -410,7 +410,7 @@ async fn dispatch(
     let kms = &services.key_service.kms;
     let head = HttpRequestHead { headers: request.headers(), peer: &connection.peer };
     // The router has already decided about callers that are not principals.
-    if let (Some(rpc), PeerIdentity::Principal(caller)) = (rpc, &connection.peer.identity) {
+    if let (Some(rpc), Some(caller)) = (rpc, connection.peer.caller()) {
         let authorized = match kms.audit().check() {
             Ok(()) => kms.authorize(rpc, caller, timeout(&head)).await,
             Err(error) => return Ok(error_response(error)),

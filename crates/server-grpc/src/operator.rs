@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_api::date;
+use keyward_authority::fingerprint;
 use keyward_env::RealEnv;
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{EntityKind, ErrorCode, KmsError, Region};
@@ -11,7 +12,7 @@ use keyward_proto::v1;
 use keyward_proto::v1::operator_service_server::OperatorService;
 use keyward_service::{
     AccessKeyScope, AuthorityInfo, Caller, InitializationRequest, Kms, RootCommand, RootResponse,
-    RootShare, fingerprint,
+    RootShare,
 };
 use keyward_state::{AccessKey, Principal, Purpose, Timers};
 use tonic::{Request, Status};

@@ -92,7 +92,7 @@ impl RegionService for RegionServiceHandler {
         let bundle = request.get_ref().peer_bundle.clone().unwrap_or_default();
         let parameters = vec![
             ("endpoints", bundle.endpoints.join(",")),
-            ("authority", hex::encode(keyward_service::fingerprint(&bundle.ca_certificate))),
+            ("authority", hex::encode(keyward_authority::fingerprint(&bundle.ca_certificate))),
         ];
         let call = self.0.begin(&request, parameters).await?;
         let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);

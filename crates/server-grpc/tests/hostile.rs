@@ -21,6 +21,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use hyper_util::rt::TokioIo;
 use keyward_audit::{RealFiles, Trail, TrailConfig};
+use keyward_authority::{Authority, Issuer, signing_request};
 use keyward_connection::{PrivateKeyPem, TlsFiles};
 use keyward_env::{AsyncRuntime, Env, OsEntropy, RealEnv};
 use keyward_hsm::{ARENA_BYTES_MIN, ArenaConfig, Hsm, HsmConfig, MemoryRoot, RootProvider};
@@ -35,9 +36,7 @@ use keyward_proto::v1::stream_request::Call;
 use keyward_proto::v1::stream_response::Outcome;
 use keyward_raft::{Node, NodeConfig};
 use keyward_server_grpc::{GrpcServer, ServerConfig};
-use keyward_service::{
-    Audit, Authority, Caller, InitializationRequest, Issuer, Kms, NodeCredentials, signing_request,
-};
+use keyward_service::{Audit, Caller, InitializationRequest, Kms, NodeCredentials};
 use keyward_state::{MemStore, Purpose, Timers};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};

@@ -11,13 +11,12 @@ mod layer;
 mod operator;
 mod parameters;
 
-use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keyward_audit::{
-    AuditError, ClientDetails, EventSource, Health, Pair, Record, Tls, Trail, UserIdentity, Value,
+    AuditError, ClientDetails, EventSource, Health, Pair, Record, Trail, UserIdentity, Value,
 };
 use keyward_env::{Env, LogLimit};
 use keyward_model::{ErrorCode, KmsError, Region, Timestamp};
@@ -32,44 +31,6 @@ pub(crate) use operator::{TrailRequest, TrailResponse};
 
 /// Maximum time to close the audit trail when the node stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The TLS connection that calls arrive on, as audit records describe it.
-#[derive(Debug)]
-pub struct ConnectionInfo {
-    ip: IpAddr,
-    tls_version: &'static str,
-    cipher_suite: String,
-    /// The user agent of the first call, and the client as records describe it.
-    first: OnceLock<(Option<String>, Arc<ClientDetails>)>,
-}
-
-impl ConnectionInfo {
-    /// Creates the description from the peer's address, the TLS version as CloudTrail writes it,
-    /// and the IANA name of the cipher suite.
-    #[must_use]
-    pub fn new(ip: IpAddr, tls_version: &'static str, cipher_suite: String) -> Self {
-        Self { ip, tls_version, cipher_suite, first: OnceLock::new() }
-    }
-
-    /// Returns the peer's address.
-    #[must_use]
-    pub const fn ip(&self) -> IpAddr {
-        self.ip
-    }
-
-    /// Returns the client with its user agent. Calls with the same user agent as the connection's
-    /// first call share one value.
-    #[must_use]
-    pub fn client(&self, user_agent: Option<&str>) -> Arc<ClientDetails> {
-        let describe = || {
-            let cipher_suite = &self.cipher_suite;
-            let tls = Tls { version: self.tls_version, cipher_suite, host: None };
-            Arc::new(ClientDetails::new(Some(self.ip), user_agent, Some(tls)))
-        };
-        let first = self.first.get_or_init(|| (user_agent.map(str::to_owned), describe()));
-        if first.0.as_deref() == user_agent { Arc::clone(&first.1) } else { describe() }
-    }
-}
 
 /// The origin and the id of a call.
 #[derive(Clone, Debug, Default)]

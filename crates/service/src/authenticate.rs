@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use keyward_authority::Issuer;
 use keyward_env::LogLimit;
 use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn, Timestamp};
 use keyward_state::{
     AccessKey, Entity, Fingerprint, HomeId, Principal, PrincipalRef, Session, SessionKind, State,
 };
 
-use crate::call::{Caller, Issuer};
+use crate::call::Caller;
 
 /// An authenticated caller.
 #[derive(Clone, Copy)]

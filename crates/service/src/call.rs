@@ -7,27 +7,13 @@ use std::time::Duration;
 use keyward_api::actions::Handler;
 use keyward_api::{ActionRequest, Request};
 use keyward_audit::Actor;
+use keyward_authority::Issuer;
 use keyward_model::{EntityKind, PrincipalArn, SERVICE_ARN_PREFIX, Timestamp};
-use keyward_state::{AccessKey, Fingerprint, SessionKind};
+use keyward_state::{AccessKey, SessionKind};
 
 use crate::audit::Trace;
 use crate::authorize::Decisions;
 use crate::quota::PlanSlot;
-
-/// What proves the identity of a caller: a certificate, by the authority that issued it, or an
-/// access key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Issuer {
-    /// This Region's own. The serial number must be registered.
-    Own,
-    /// The authority of the Region with this id. That Region must have registered the serial
-    /// number.
-    Region([u8; 16]),
-    /// The outside authority whose certificate has this fingerprint. A Region must trust it.
-    Outside(Fingerprint),
-    /// No authority: the caller signs its requests with an access key.
-    AccessKey,
-}
 
 /// The caller that a certificate or an access key identifies.
 #[derive(Debug)]

@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_authority::signing_request;
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
 use keyward_state::{Command, InvitationId, Reply, State};
 
-use crate::authority::signing_request;
 use crate::call::Caller;
 use crate::kms::{Kms, internal_error, not_initialized};
 use crate::operator::node_hosts;

@@ -3,7 +3,8 @@
 //!
 //! **Invariant:** no wire formats. A data-plane call writes no Raft entry, and waits for no disk
 //! once its key is unsealed. The only lock that all calls share is that of the audit trail. A
-//! control-plane call is exactly one Raft command (two for a rotation).
+//! control-plane call is exactly one Raft command (two for a rotation), and one more to use an
+//! approval.
 //!
 //! # Files
 //! * Calls take one of three paths: `stack.rs` and `kms.rs` for KMS, `actions.rs` for IAM and STS,
@@ -16,14 +17,13 @@
 //!   operations. `managed_keys.rs` creates AWS managed keys.
 //! * `actions/` has the handlers of IAM and STS, and `regions/` those of multi-Region keys and
 //!   links.
-//! * `authority.rs` and `renewal.rs` issue and renew certificates.
+//! * `renewal.rs` renews certificates, and replaces the authority.
 //! * `housekeeping.rs` has the periodic work, such as rotations and deletions (`deletion.rs`).
 
 mod access_keys;
 mod actions;
 mod audit;
 mod authenticate;
-mod authority;
 mod authorize;
 mod call;
 mod compute;
@@ -53,13 +53,8 @@ mod stack;
 mod usage;
 
 pub use access_keys::{AccessKeyScope, AccessKeyUse, SecretKey, SigningKey};
-pub use audit::{Audit, AuditService, ConnectionInfo, Trace, uuid};
-pub use authority::{
-    Authority, AuthorityError, CERTIFICATE_BACKDATED_MS, IssuedCertificate, NODE_CERTIFICATE_MS,
-    NODE_URN, REGION_URN, Subject, has_bound_serial, signing_request, signing_request_for,
-    subject_of,
-};
-pub use call::{Call, CallRequest, Caller, Issuer};
+pub use audit::{Audit, AuditService, Trace, uuid};
+pub use call::{Call, CallRequest, Caller};
 pub use joining::{InvitationBundle, JoinedNode};
 pub use keyward_audit::{ClientDetails, EventSource};
 pub use keyward_regions::{ForwardedRequest, ForwardedResponse, SecretBody};
@@ -68,7 +63,7 @@ pub use multiplex::{Multiplex, STREAM_CALLS_MAX, StreamCall};
 pub use operator::{
     ClusterStatus, InitializationRequest, MemberStatus, node_hosts, open_authority,
 };
-pub use outside_authorities::{AuthorityInfo, fingerprint};
+pub use outside_authorities::AuthorityInfo;
 pub use quota::{BucketStats, BucketUsage, NodeBucketUsage, NodeLossImpact, QuotaUsage, Quotas};
 pub use regions::{Decision, ForwardedHandler, LinkInfo, PeerBundle, RegionDelays, RegionsStatus};
 pub use renewal::{NodeCredentials, QueuedOperator, operators_expire};

@@ -141,7 +141,8 @@ mod tests {
     use keyward_model::Timestamp;
 
     use super::*;
-    use crate::call::{Caller, Issuer};
+    use crate::call::Caller;
+    use keyward_authority::Issuer;
 
     /// Serves this number of calls, and rejects the caller of all others.
     struct ServeFirst(usize);

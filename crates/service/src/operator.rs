@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_api::{Access, Rpc};
+use keyward_authority::{Authority, IssuedCertificate};
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::limits::PAGE_PRINCIPALS;
@@ -15,7 +16,6 @@ use keyward_state::{
 };
 
 use crate::authenticate::{authenticate, log_rejection};
-use crate::authority::{self, Authority, IssuedCertificate};
 use crate::call::Caller;
 use crate::joining::was_invited;
 use crate::kms::{Kms, hsm_error, internal_error, not_initialized};
@@ -645,7 +645,7 @@ impl<E: Env> Kms<E> {
         let deadline = self.node.env().boot_now() + timeout;
         let arn = principal_arn(arn)?;
         let kinds = parse_kinds(&arn, kinds)?;
-        let days = authority::validity_days(validity_days)?;
+        let days = keyward_authority::validity_days(validity_days)?;
         let state = self.operator(caller, timeout).await?;
         let issued = match signing_request {
             Some(request) => Some(self.issue(&state, request, &arn, days).await?),
@@ -669,7 +669,7 @@ impl<E: Env> Kms<E> {
     ) -> Result<IssuedCertificate, KmsError> {
         let deadline = self.node.env().boot_now() + timeout;
         let arn = principal_arn(arn)?;
-        let days = authority::validity_days(validity_days)?;
+        let days = keyward_authority::validity_days(validity_days)?;
         let state = self.operator(caller, timeout).await?;
         let issued = self.issue(&state, signing_request, &arn, days).await?;
         let command = Command::AddCertificate {

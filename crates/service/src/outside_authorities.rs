@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_authority::fingerprint;
 use keyward_env::Env;
 use keyward_model::limits::{AUTHORITIES_MAX, AUTHORITY_BYTES_MAX};
 use keyward_model::{KmsError, Region, Timestamp};
@@ -26,15 +27,6 @@ pub struct AuthorityInfo {
     pub home: Option<Region>,
     /// True if this Region trusts the authority.
     pub trusted: bool,
-}
-
-/// Returns the SHA-256 fingerprint of a certificate in DER (FIPS 180-4).
-#[must_use]
-pub fn fingerprint(certificate: &[u8]) -> Fingerprint {
-    let digest = ring::digest::digest(&ring::digest::SHA256, certificate);
-    let mut fingerprint = [0; 32];
-    fingerprint.copy_from_slice(digest.as_ref());
-    fingerprint
 }
 
 /// Returns the subject and the expiry of an authority's certificate. Rejects certificates that
@@ -164,7 +156,7 @@ mod tests {
     use keyward_env::{Env, RealEnv};
 
     use super::*;
-    use crate::authority::Authority;
+    use keyward_authority::Authority;
 
     #[test]
     fn an_initialization_request_may_name_an_authority_twice_but_not_too_many() {

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use keyward_authority::Issuer;
+use keyward_authority::{Authority, IssuedCertificate, Subject, subject_of};
 use keyward_env::Env;
 use keyward_model::limits::CERTIFICATE_DAYS;
 use keyward_model::{ErrorCode, KmsError, PrincipalArn, Timestamp};
@@ -17,8 +19,7 @@ use keyward_state::{Command, FormerAuthority, NodeCertificate, Principal, Princi
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::authenticate::authenticate;
-use crate::authority::{Authority, IssuedCertificate, Subject, subject_of};
-use crate::call::{Caller, Issuer};
+use crate::call::Caller;
 use crate::kms::{Kms, hsm_error, internal_error, not_initialized};
 use crate::operator::{CA_LABEL, node_hosts};
 

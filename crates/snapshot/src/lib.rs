@@ -41,7 +41,7 @@ pub use error::SnapshotError;
 pub use header::{AuditPosition, Header, NodeRoot, SealedCopy};
 pub use reader::{ReadOutcome, Reader};
 pub use rows::{RowControl, VisitRows, is_excluded, table_order};
-pub use signature::{SNAPSHOT_URN, Trailer, signed_message};
+pub use signature::{Trailer, signed_message};
 pub use writer::{SignFn, WriteSummary, Writer};
 
 /// The first bytes of every snapshot file.

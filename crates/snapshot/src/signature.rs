@@ -1,6 +1,7 @@
 //! The signature of a snapshot. It is made with a key that signs this one file and is then
 //! discarded. The Region's authority certifies the key, as it does for nodes and callers.
 
+use keyward_authority::SNAPSHOT_URN;
 use ring::digest::Context;
 use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use x509_parser::certificate::X509Certificate;
@@ -8,10 +9,6 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
 use crate::error::SnapshotError;
-
-/// Prefix of the URI that names the Region in a snapshot's certificate:
-/// `urn:keyward:snapshot:<name>:<id>`. Such a certificate does not authenticate any connection.
-pub const SNAPSHOT_URN: &str = "urn:keyward:snapshot:";
 
 /// Prefix of every signed message.
 const LABEL: &[u8] = b"keyward snapshot signature v1\0";

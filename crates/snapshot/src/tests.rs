@@ -5,6 +5,7 @@ mod fuzz;
 
 use std::sync::Arc;
 
+use keyward_authority::SNAPSHOT_URN;
 use keyward_env::OsEntropy;
 use keyward_hsm::{ARENA_BYTES_MIN, ArenaConfig, Hsm, HsmConfig, MemoryRoot, SealedDomainKey};
 use keyward_state::Table;

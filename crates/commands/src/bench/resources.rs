@@ -122,7 +122,7 @@ pub async fn create_principals(
     let mut configs = Vec::with_capacity(count);
     for number in 1..=count {
         let arn = format!("arn:aws:iam::{account}:user/keyward-bench-{number}");
-        let (key, request) = keyward_service::signing_request().map_err(Failure::from_error)?;
+        let (key, request) = keyward_authority::signing_request().map_err(Failure::from_error)?;
         // Recorded first, so that a principal is disabled even if its creation fails halfway.
         created.push(arn.clone());
         let certificate = issue_certificate(operator, &arn, request, changes).await?;

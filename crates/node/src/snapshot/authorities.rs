@@ -85,7 +85,7 @@ fn has_issued(authority: &[u8], certificates: &[Vec<u8>]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use keyward_service::{Authority, signing_request};
+    use keyward_authority::{Authority, signing_request};
 
     use super::*;
 

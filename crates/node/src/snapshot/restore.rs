@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
 use keyward_audit::{RealFiles, Record, Trail, TrailConfig, Value as Recorded, node_of};
+use keyward_authority::signing_request;
 use keyward_connection::{PrivateKeyPem, TlsFiles};
 use keyward_console::output::{Format, outln, print_fields};
 use keyward_console::{Failure, pem};
@@ -14,7 +15,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RootCopy, RootId};
 use keyward_model::{DomainKeyId, KeyId, NodeId, Timestamp};
 use keyward_raft::{RocksStore, initialize_restored};
-use keyward_service::{open_authority, signing_request};
+use keyward_service::open_authority;
 use keyward_snapshot::{Header, SnapshotError};
 use keyward_state::{Batch, RestorePlan, State, Store, Table, Timers, restore as restore_state};
 use serde_json::{Value, json};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_api::Operation;
+use keyward_authority::signing_request;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, Region};
@@ -17,7 +18,6 @@ use keyward_state::{
 };
 
 use super::{AUTHORITY_REPLACED_AFTER, STEP_TIMEOUT};
-use crate::authority::signing_request;
 use crate::kms::{Kms, hsm_error, internal_error, not_initialized};
 use crate::operator::invalid_state;
 

@@ -16,7 +16,6 @@ use super::{
     OFFERS_IN_FLIGHT_MAX, POLL_INTERVAL, PROMOTIONS_PER_COMMAND, PeerBundle, RegionsStatus,
     region_name,
 };
-use crate::authority;
 use crate::call::Caller;
 use crate::kms::{Kms, hsm_error, internal_error, not_initialized};
 use crate::operator::{host_of, invalid_state};
@@ -84,7 +83,7 @@ impl<E: Env> Kms<E> {
             )));
         }
         endpoints.iter().try_for_each(|endpoint| host_of(endpoint).map(drop))?;
-        let attested = authority::verify_attestation(attestation, &ca_certificate)?;
+        let attested = keyward_authority::verify_attestation(attestation, &ca_certificate)?;
         // An invalid key is rejected now, and not when material must be sealed to it.
         if attested.public_key.len() != 65 {
             return Err(KmsError::validation(

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use keyward_api::CreateKeyRequest;
+use keyward_authority::{Issuer, fingerprint};
 use keyward_env::RealEnv;
 use keyward_model::ErrorCode;
-use keyward_service::{AccessKeyScope, Call, Caller, Handler, Issuer, Kms, fingerprint, stack};
+use keyward_service::{AccessKeyScope, Call, Caller, Handler, Kms, stack};
 
 use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_one};
 

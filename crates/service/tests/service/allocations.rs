@@ -13,11 +13,11 @@ use keyward_api::{
     CreateAliasRequest, CreateGrantRequest, CreateKeyRequest, CreateKeyResponse, DecryptRequest,
     EncryptRequest, EncryptResponse, GenerateDataKeyRequest, Request, Response,
 };
+use keyward_audit::ConnectionInfo;
+use keyward_authority::{Issuer, fingerprint};
 use keyward_env::RealEnv;
 use keyward_model::{ErrorCode, KmsError};
-use keyward_service::{
-    Call, Caller, ConnectionInfo, Handler, Issuer, Kms, Stack, Trace, fingerprint, stack,
-};
+use keyward_service::{Call, Caller, Handler, Kms, Stack, Trace, stack};
 
 use crate::authorization::act;
 use crate::common::{BUSY, OPERATOR, TIMEOUT, USER, caller, region_of_one};

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use keyward_api::actions::{ACTIONS, Action};
 use keyward_api::{Access, ActionRequest, Operation, decode_json, encode_json};
+use keyward_authority::{Issuer, fingerprint};
 use keyward_env::RealEnv;
 use keyward_model::{ErrorCode, KmsError};
-use keyward_service::{Call, Caller, Issuer, Kms, Trace, fingerprint};
+use keyward_service::{Call, Caller, Kms, Trace};
 use serde_json::{Value as Json, json};
 
 use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_one};

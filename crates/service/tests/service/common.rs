@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_audit::{RealFiles, Trail, TrailConfig};
+use keyward_authority::{Authority, Issuer};
 use keyward_env::{Env, OsEntropy, RealEnv};
 use keyward_hsm::{ARENA_BYTES_MIN, ArenaConfig, Hsm, HsmConfig, MemoryRoot, RootProvider};
 use keyward_model::{Region, Timestamp};
 use keyward_quota::{Covers, Limit, Quota, QuotaName, Scope, Window};
 use keyward_raft::{Node, NodeConfig};
-use keyward_service::{Audit, Authority, Caller, InitializationRequest, Issuer, Kms};
+use keyward_service::{Audit, Caller, InitializationRequest, Kms};
 use keyward_state::{MemStore, Purpose, Timers};
 
 use fixed_roots::FixedRootStore;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use keyward_api::{CreateKeyRequest, ReplicateKeyRequest, Response};
 use keyward_audit::{Filter, RealFiles};
+use keyward_authority::Issuer;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError};
 use keyward_raft::BoxFuture;
@@ -12,7 +13,7 @@ use keyward_regions::{
     LocalRegion, PullRequest, RegionRequest, RegionResponse, RegionTransport, decode, encode, pull,
     serve_pull,
 };
-use keyward_service::{Call, Handler, Issuer, Kms, stack};
+use keyward_service::{Call, Handler, Kms, stack};
 use keyward_state::{Command, Cursor, ImportOptions, PeerRegion};
 
 use crate::access_keys::user;

@@ -4,8 +4,9 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_authority::{Issuer, fingerprint};
 use keyward_model::{KmsError, Timestamp};
-use keyward_service::{Caller, InitializationRequest, Issuer, Kms, fingerprint};
+use keyward_service::{Caller, InitializationRequest, Kms};
 
 use super::{Cluster, address_of};
 use crate::env::SimEnv;

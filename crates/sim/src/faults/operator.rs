@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_authority::signing_request;
 use keyward_model::{KmsError, NodeId};
-use keyward_service::{Kms, signing_request};
+use keyward_service::Kms;
 use keyward_state::InvitationId;
 
 use crate::cluster::operator;

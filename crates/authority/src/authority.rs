@@ -1,12 +1,8 @@
-//! The Region's built-in certificate authority. Its private key is sealed and part of the
-//! replicated state. A node opens it for one signature at a time. Callers send a signing request
-//! (PKCS #10, RFC 2986), so their private keys never reach a server.
+//! Creates an authority, and issues its certificates.
 
 use keyward_env::Entropy;
 use keyward_model::limits::{CERTIFICATE_DAYS, CERTIFICATE_DAYS_DEFAULT};
 use keyward_model::{KmsError, NodeId, PrincipalArn, Region, Timestamp};
-use keyward_snapshot::SNAPSHOT_URN;
-use keyward_state::InvitationId;
 use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
@@ -15,22 +11,10 @@ use rcgen::{
 };
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs8KeyDer};
 use time::OffsetDateTime;
-use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Prefix of the URI that identifies a node in its certificate: `urn:keyward:node:<id>`.
-pub const NODE_URN: &str = "urn:keyward:node:";
+use crate::{Subject, subject_of};
 
-/// Prefix of the URI that identifies an invited machine until it is a member:
-/// `urn:keyward:joining-node:<id>`.
-pub const JOINING_NODE_URN: &str = "urn:keyward:joining-node:";
-
-/// Prefix of the URI that identifies an invitation: `urn:keyward:invitation:<id>`.
-pub const INVITATION_URN: &str = "urn:keyward:invitation:";
-
-/// Prefix of the URI that identifies a Region in the certificate that its nodes present to other
-/// Regions: `urn:keyward:region:<name>:<id>`.
-pub const REGION_URN: &str = "urn:keyward:region:";
 /// Lifetime of a Region's certificate, in days. It is renewed long before it expires.
 const LINK_DAYS: u32 = 2;
 /// The beginning of the SubjectPublicKeyInfo of an uncompressed P-256 point (RFC 5480, section 2).
@@ -79,64 +63,6 @@ pub struct IssuedCertificate {
     pub not_after: Timestamp,
 }
 
-/// The subject that a certificate identifies.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Subject {
-    /// A principal.
-    Principal(PrincipalArn),
-    /// A node of the Region.
-    Node(NodeId),
-    /// An invited machine that is not a member yet.
-    JoiningNode(NodeId),
-    /// An invitation.
-    Invitation(InvitationId),
-    /// A Region, for connections to other Regions.
-    Region(Region, [u8; 16]),
-    /// A snapshot of a Region. No API accepts this certificate.
-    Snapshot(Region, [u8; 16]),
-}
-
-impl Subject {
-    fn uri(&self) -> String {
-        match self {
-            Self::Principal(arn) => arn.to_string(),
-            Self::Node(node) => format!("{NODE_URN}{node}"),
-            Self::JoiningNode(node) => format!("{JOINING_NODE_URN}{node}"),
-            Self::Invitation(id) => format!("{INVITATION_URN}{}", hex::encode(id)),
-            Self::Region(name, id) => format!("{REGION_URN}{name}:{}", hex::encode(id)),
-            Self::Snapshot(name, id) => format!("{SNAPSHOT_URN}{name}:{}", hex::encode(id)),
-        }
-    }
-
-    /// Parses the URI in a certificate's subject alternative name.
-    #[must_use]
-    pub fn from_uri(uri: &str) -> Option<Self> {
-        if let Some(node) = uri.strip_prefix(NODE_URN) {
-            return node.parse().ok().map(Self::Node);
-        }
-        if let Some(node) = uri.strip_prefix(JOINING_NODE_URN) {
-            return node.parse().ok().map(Self::JoiningNode);
-        }
-        if let Some(id) = uri.strip_prefix(INVITATION_URN) {
-            let mut bytes = [0; 16];
-            return hex::decode_to_slice(id, &mut bytes).ok().map(|()| Self::Invitation(bytes));
-        }
-        let name_and_id = |region: &str| {
-            let (name, id) = region.split_once(':')?;
-            let mut bytes = [0; 16];
-            hex::decode_to_slice(id, &mut bytes).ok()?;
-            Some((name.parse().ok()?, bytes))
-        };
-        if let Some(region) = uri.strip_prefix(REGION_URN) {
-            return name_and_id(region).map(|(name, id)| Self::Region(name, id));
-        }
-        if let Some(region) = uri.strip_prefix(SNAPSHOT_URN) {
-            return name_and_id(region).map(|(name, id)| Self::Snapshot(name, id));
-        }
-        uri.parse().ok().map(Self::Principal)
-    }
-}
-
 fn date(time: Timestamp) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(time.0.div_euclid(1000))
         .unwrap_or(OffsetDateTime::UNIX_EPOCH)
@@ -176,16 +102,6 @@ pub fn has_bound_serial(certificate: &X509Certificate<'_>) -> bool {
     let serial = certificate.raw_serial();
     let random = serial.first_chunk().copied();
     random.is_some_and(|random| serial == bound_serial(random, &subject.uri(), spki, not_after))
-}
-
-/// Returns the subject that a certificate identifies.
-#[must_use]
-pub fn subject_of(certificate: &X509Certificate<'_>) -> Option<Subject> {
-    let names = certificate.subject_alternative_name().ok().flatten()?;
-    names.value.general_names.iter().find_map(|name| match name {
-        GeneralName::URI(uri) => Subject::from_uri(uri),
-        _ => None,
-    })
 }
 
 fn distinguished_name(name: &str) -> DistinguishedName {
@@ -308,7 +224,7 @@ impl Authority {
     pub fn issue_invitation(
         &self,
         request: &[u8],
-        id: InvitationId,
+        id: [u8; 16],
         not_after: Timestamp,
         entropy: &dyn Entropy,
         now: Timestamp,
@@ -484,7 +400,7 @@ pub struct AttestedRegion {
 
 /// Reads an attestation ([`Authority::attest_region_key`]), and verifies that `authority` issued
 /// it.
-pub(crate) fn verify_attestation(
+pub fn verify_attestation(
     certificate: &[u8],
     authority: &[u8],
 ) -> Result<AttestedRegion, KmsError> {
@@ -506,25 +422,8 @@ pub(crate) fn verify_attestation(
     Ok(AttestedRegion { region, region_id, public_key })
 }
 
-/// Generates a private key (PKCS #8 DER) and a signing request (DER) for it.
-pub fn signing_request() -> Result<(zeroize::Zeroizing<Vec<u8>>, Vec<u8>), AuthorityError> {
-    let key = KeyPair::generate().map_err(AuthorityError::Internal)?;
-    let request =
-        CertificateParams::default().serialize_request(&key).map_err(AuthorityError::Internal)?;
-    Ok((zeroize::Zeroizing::new(key.serialize_der()), request.der().to_vec()))
-}
-
-/// Creates a signing request (DER) for a private key (PKCS #8 DER).
-pub fn signing_request_for(private_key: &[u8]) -> Result<Vec<u8>, AuthorityError> {
-    let key = PrivatePkcs8KeyDer::from(private_key);
-    let key = KeyPair::try_from(&key).map_err(AuthorityError::Internal)?;
-    let request =
-        CertificateParams::default().serialize_request(&key).map_err(AuthorityError::Internal)?;
-    Ok(request.der().to_vec())
-}
-
 /// Validates the requested validity of a certificate, in days.
-pub(crate) fn validity_days(days: Option<u32>) -> Result<u32, KmsError> {
+pub fn validity_days(days: Option<u32>) -> Result<u32, KmsError> {
     let days = days.unwrap_or(CERTIFICATE_DAYS_DEFAULT);
     if CERTIFICATE_DAYS.contains(&days) {
         return Ok(days);
@@ -541,6 +440,7 @@ mod tests {
     use keyward_env::OsEntropy;
 
     use super::*;
+    use crate::signing_request;
 
     #[test]
     fn certificates_name_their_subject_and_only_that() {

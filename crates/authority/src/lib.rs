@@ -1,0 +1,21 @@
+//! The Region's built-in certificate authority. Its private key is sealed and part of the
+//! replicated state. A node opens it for one signature at a time. Callers send a signing request,
+//! so their private keys never reach a server.
+//!
+//! **Invariant:** no I/O and no stored state. Which certificates are registered or revoked is
+//! decided in `crates/service`.
+//!
+//! # Files
+//! * `authority.rs` issues certificates, for the keys of signing requests (`request.rs`).
+//! * `identity.rs` reads what a certificate identifies.
+
+mod authority;
+mod identity;
+mod request;
+
+pub use authority::{
+    AttestedRegion, Authority, AuthorityError, CERTIFICATE_BACKDATED_MS, IssuedCertificate,
+    NODE_CERTIFICATE_MS, has_bound_serial, validity_days, verify_attestation,
+};
+pub use identity::{Issuer, NODE_URN, REGION_URN, SNAPSHOT_URN, Subject, fingerprint, subject_of};
+pub use request::{signing_request, signing_request_for};
