@@ -2,8 +2,11 @@
 
 use std::process::Command;
 
+use serde_json::Value;
+
 /// Every crate of the workspace and its layer, as in ARCHITECTURE.md.
 const LAYERS: &[(&str, u32)] = &[
+    ("keyward-features", 0),
     ("keyward-model", 1),
     ("keyward-env", 1),
     ("keyward-api", 2),
@@ -64,23 +67,31 @@ const FORBIDDEN: &[(&str, &str, &str)] = &[
     ("vault-of-files", "keyward-service", "an application is an ordinary client"),
 ];
 
-#[test]
-fn crates_depend_on_lower_layers_only() {
+fn packages() -> Vec<Value> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--format-version", "1", "--offline"])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .expect("cargo metadata");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let packages = metadata["packages"].as_array().expect("packages");
+    let metadata: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    list(&metadata["packages"]).to_vec()
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().expect("a list")
+}
+
+#[test]
+fn crates_depend_on_lower_layers_only() {
+    let packages = packages();
     assert_eq!(packages.len(), LAYERS.len(), "a crate is missing in LAYERS");
     let layer = |name: &str| LAYERS.iter().find(|(n, _)| *n == name).map(|(_, layer)| *layer);
     let mut checked = 0;
-    for package in packages {
+    for package in &packages {
         let name = package["name"].as_str().expect("a name");
         let own = layer(name).unwrap_or_else(|| panic!("{name} has no layer"));
-        for dependency in package["dependencies"].as_array().expect("dependencies") {
+        for dependency in list(&package["dependencies"]) {
             let target = dependency["name"].as_str().expect("a name");
             let built = dependency["kind"].as_str() != Some("dev");
             for (from, to, why) in FORBIDDEN {
@@ -95,4 +106,33 @@ fn crates_depend_on_lower_layers_only() {
         }
     }
     assert!(checked > 10, "the dependencies were not read");
+}
+
+#[test]
+fn the_tests_of_every_crate_give_libraries_the_same_features() {
+    let packages = packages();
+    let (features, others): (Vec<_>, Vec<_>) =
+        packages.iter().partition(|package| package["name"] == "keyward-features");
+    let listed = list(&features[0]["dependencies"]);
+    for package in others {
+        let (name, dependencies) = (&package["name"], list(&package["dependencies"]));
+        let own = dependencies.iter().find(|it| it["name"] == "keyward-features");
+        let own = own.unwrap_or_else(|| panic!("{name} needs the dev-dependency keyward-features"));
+        // The simulator is not shipped, and `cargo run` should reuse the build of its tests.
+        assert!(own["kind"] == "dev" || name == "keyward-sim", "{name} would ship every library");
+        for library in dependencies.iter().filter(|it| it["path"].is_null()) {
+            let covers = |entry: &Value| {
+                entry["name"] == library["name"]
+                    && (entry["kind"] == "build") == (library["kind"] == "build")
+                    && list(&library["features"])
+                        .iter()
+                        .all(|it| list(&entry["features"]).contains(it))
+            };
+            assert!(
+                listed.iter().any(covers),
+                "add {} with the features that {name} uses to crates/features/Cargo.toml",
+                library["name"]
+            );
+        }
+    }
 }
