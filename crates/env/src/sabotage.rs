@@ -1,10 +1,12 @@
 //! Known bugs. Each one breaks a rule on purpose, to show that the simulator detects it
 //! (`docs/simulation.md`).
 //!
-//! Without the feature `sabotage`, [`on`] is a constant `false`. Then no bug can be selected, and
-//! the program contains no code of any bug. A build with the feature contains all bugs, and a
-//! process selects at most one. Such a build is unsafe: use it only for the simulator and the chaos
-//! test.
+//! In a release build, [`on`] is a constant `false`, and the program contains no code of any bug.
+//! Builds with debug assertions contain all bugs, so that the simulator shares the build of the
+//! other tests. So do builds with the feature `sabotage`.
+//!
+//! A process selects at most one bug. Only the simulator does that, and a `keyward` binary with the
+//! feature, which is unsafe: use it only for the chaos test.
 
 macro_rules! bugs {
     ($($(#[doc = $what:literal])+ $bug:ident $name:literal)+) => {
@@ -204,17 +206,27 @@ impl Bug {
 }
 
 /// Returns whether this process has the bug.
-#[cfg(not(feature = "sabotage"))]
+#[cfg(not(any(debug_assertions, feature = "sabotage")))]
 #[inline(always)]
 #[must_use]
 pub const fn on(_: Bug) -> bool {
     false
 }
 
-#[cfg(feature = "sabotage")]
+// Every release build checks this, and fails to compile if a bug is on or can be selected.
+#[cfg(not(any(debug_assertions, feature = "sabotage")))]
+const _: () = {
+    let mut index = 0;
+    while index < Bug::ALL.len() {
+        assert!(!on(Bug::ALL[index]));
+        index += 1;
+    }
+};
+
+#[cfg(any(debug_assertions, feature = "sabotage"))]
 pub use selection::{on, select, select_by_environment};
 
-#[cfg(feature = "sabotage")]
+#[cfg(any(debug_assertions, feature = "sabotage"))]
 mod selection {
     use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -264,10 +276,8 @@ mod tests {
         assert_eq!(Bug::by_name("none"), None);
     }
 
-    #[cfg(not(feature = "sabotage"))]
     #[test]
-    fn build_without_the_feature_has_no_bug() {
-        const NONE: bool = on(Bug::NoFence);
-        assert!(!NONE && Bug::ALL.iter().all(|bug| !on(*bug)));
+    fn no_bug_is_on_unless_it_is_selected() {
+        assert!(Bug::ALL.iter().all(|bug| !on(*bug)));
     }
 }

@@ -171,18 +171,18 @@ fn parse_bug(name: &str) -> Result<Bug, String> {
 }
 
 /// Selects the known bug of this process.
-#[cfg(feature = "sabotage")]
+#[cfg(any(debug_assertions, feature = "sabotage"))]
 fn select(bug: Option<Bug>) -> Result<(), String> {
     keyward_env::sabotage::select(bug);
     Ok(())
 }
 
-#[cfg(not(feature = "sabotage"))]
+#[cfg(not(any(debug_assertions, feature = "sabotage")))]
 fn select(bug: Option<Bug>) -> Result<(), String> {
     match bug {
         None => Ok(()),
         Some(bug) => Err(format!(
-            "this build has no known bugs: run cargo run -p keyward-sim --features sabotage -- --bug {}",
+            "this build has no known bugs: run cargo run -p keyward-sim -- --bug {}",
             bug.name()
         )),
     }
@@ -277,10 +277,7 @@ pub fn main() -> ExitCode {
 fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
     let mut command = match bug {
         None => format!("cargo run -p keyward-sim -- --seed {seed}"),
-        Some(bug) => format!(
-            "cargo run -p keyward-sim --features sabotage -- --bug {} --seed {seed}",
-            bug.name()
-        ),
+        Some(bug) => format!("cargo run -p keyward-sim -- --bug {} --seed {seed}", bug.name()),
     };
     if options.regions {
         command += " --regions";

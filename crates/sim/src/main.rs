@@ -72,7 +72,7 @@ where
 #[cfg(test)]
 mod tests {
     mod between_regions;
-    #[cfg(feature = "sabotage")]
+    #[cfg(any(debug_assertions, feature = "sabotage"))]
     mod known_bugs;
     mod seeded;
 }
