@@ -144,7 +144,7 @@ impl ServerProcess {
         let kms =
             Kms::new(node, hsm, Arc::new(FixedRootStore { root: id, adding: None }), audit, true);
         kms.start();
-        server.serve(kms, std::future::pending()).await.expect("the server runs");
+        server.serve(kms, Box::pin(std::future::pending())).await.expect("the server runs");
     }
 }
 

@@ -31,6 +31,7 @@ mod usage;
 
 use clap::Subcommand;
 use keyward_console::{ConnectArgs, Failure};
+use keyward_env::LocalBoxFuture;
 use keyward_node::SnapshotCommand;
 
 pub use access::AccessCommand;
@@ -121,9 +122,11 @@ impl Command {
     }
 
     /// Runs the command.
-    pub async fn run(self, connect: &ConnectArgs) -> Result<(), Failure> {
+    pub fn run(self, connect: &ConnectArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
         let list_commands = self.list_commands();
-        self.dispatch(connect).await.map_err(|failure| failure.with_list_hint(list_commands))
+        Box::pin(async move {
+            self.dispatch(connect).await.map_err(|failure| failure.with_list_hint(list_commands))
+        })
     }
 
     async fn dispatch(self, connect: &ConnectArgs) -> Result<(), Failure> {

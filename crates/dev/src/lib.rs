@@ -27,7 +27,7 @@ use keyward_authority::Authority;
 use keyward_client::Retry;
 use keyward_console::output::{self, print_done, print_line};
 use keyward_console::{ConnectArgs, Failure};
-use keyward_env::{Env, RealEnv};
+use keyward_env::{Env, LocalBoxFuture, RealEnv};
 use keyward_model::{AccountId, Region};
 use keyward_node::{Config, Overrides, RunMode, shutdown_signal};
 use keyward_proto::v1;
@@ -188,7 +188,11 @@ fn print_status(line: &str) {
 }
 
 /// Runs a command.
-pub async fn run(command: DevCommand, connect: &ConnectArgs) -> Result<(), Failure> {
+pub fn run(command: DevCommand, connect: &ConnectArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Box::pin(dispatch(command, connect))
+}
+
+async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Failure> {
     match command {
         DevCommand::Clock(ClockCommand::Advance { by }) => {
             let request = v1::AdvanceClockRequest { milliseconds: by };

@@ -51,7 +51,7 @@ pub(super) async fn run(args: NodeArgs) -> Result<(), Failure> {
     follow_clock_offset(args.clock_offset);
     let wrap = |node, transport| isolating_transport(node, transport, args.isolated_nodes);
     let stop = keyward_node::shutdown_signal();
-    keyward_node::run_with_transport(config, RunMode::Serve, wrap, stop).await
+    keyward_node::run_with_transport(config, RunMode::Serve, Box::new(wrap), Box::pin(stop)).await
 }
 
 /// Ends this process when its parent process ends.

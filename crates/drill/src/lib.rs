@@ -36,7 +36,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use keyward_console::Failure;
 use keyward_console::output::{Format, outln, print_fields, print_list};
-use keyward_env::{Env, RealEnv};
+use keyward_env::{Env, LocalBoxFuture, RealEnv};
 use serde_json::{Value, json};
 
 use self::definition::Drill;
@@ -85,7 +85,14 @@ history.csv, which contains every call.")]
 }
 
 /// Runs a command.
-pub async fn drill(format: Format, command: DrillCommand) -> Result<(), Failure> {
+pub fn drill(
+    format: Format,
+    command: DrillCommand,
+) -> LocalBoxFuture<'static, Result<(), Failure>> {
+    Box::pin(dispatch(format, command))
+}
+
+async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> {
     match command {
         DrillCommand::Check { file } => {
             let drill = Drill::read(&file)?;

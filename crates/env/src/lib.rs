@@ -10,6 +10,7 @@ pub mod sabotage;
 
 use std::fmt::Debug;
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -21,6 +22,15 @@ use thread_priority::{
 
 pub use log_limit::LogLimit;
 pub use openraft_rt::{AsyncRuntime, Instant, OptionalSend, Select2};
+
+/// A future behind a pointer.
+///
+/// The body of an `async fn` is compiled in every crate that awaits it, with everything that it
+/// awaits in turn. So the large entry points of a crate return this type, and are not generic.
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Like [`BoxFuture`], for a future that stays on its thread, such as a command or a start.
+pub type LocalBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// A source of random bytes that are good enough for key material.
 pub trait Entropy: Send + Sync + 'static {

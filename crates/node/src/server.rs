@@ -12,7 +12,7 @@ use keyward_audit::{RealFiles, Retention, Trail, TrailConfig};
 use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles};
 use keyward_console::Failure;
 use keyward_console::output::{Format, print_line};
-use keyward_env::{Env, RealEnv};
+use keyward_env::{BoxFuture, Env, LocalBoxFuture, RealEnv};
 use keyward_hsm::{ArenaConfig, EnvClock, Hsm, HsmConfig};
 use keyward_model::{NodeId, Timestamp};
 use keyward_raft::{Node, NodeConfig, RocksStore, Transport};
@@ -143,7 +143,7 @@ pub async fn run(
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), Failure> {
     reject_development_settings(&config)?;
-    run_with_transport(config, mode, |_, transport| transport, stop).await
+    run_with_transport(config, mode, Box::new(|_, transport| transport), Box::pin(stop)).await
 }
 
 /// Rejects delays of replication. In production, they would also delay the disabling of principals.
@@ -159,11 +159,22 @@ fn reject_development_settings(config: &Config) -> Result<(), Failure> {
 /// Does the same as [`run`], but `wrap` can replace the transport to the other nodes. It gets the
 /// node's id and the usual transport. Development Regions use this to cut connections. Their
 /// configuration may also delay replication.
-pub async fn run_with_transport(
+pub fn run_with_transport(
     config: Config,
     mode: RunMode,
-    wrap: impl FnOnce(NodeId, Arc<dyn Transport>) -> Arc<dyn Transport> + Send,
-    stop: impl Future<Output = ()> + Send,
+    wrap: WrapTransport,
+    stop: BoxFuture<'_, ()>,
+) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Box::pin(run_node(config, mode, wrap, stop))
+}
+
+type WrapTransport = Box<dyn FnOnce(NodeId, Arc<dyn Transport>) -> Arc<dyn Transport> + Send>;
+
+async fn run_node(
+    config: Config,
+    mode: RunMode,
+    wrap: WrapTransport,
+    stop: BoxFuture<'_, ()>,
 ) -> Result<(), Failure> {
     keyward_hsm::harden_process().map_err(Failure::from_error)?;
     fail_writes_beyond_size_limit()?;
@@ -412,7 +423,7 @@ async fn start_node(
             )
     })?;
     let node_config = NodeConfig::new(id, config.address(), config.timers.timers());
-    let node = Node::start(node_config, RealEnv, Arc::new(log), Arc::new(state), transport)
+    let node = Node::start_on_host(node_config, Arc::new(log), Arc::new(state), transport)
         .await
         .map_err(Failure::from_error)?;
     Ok(node)
@@ -434,14 +445,14 @@ async fn serve(
     let (service, stop_grpc) = (Arc::clone(&kms), stop_server());
     let (ended, mut end) = oneshot::channel();
     RealEnv.spawn(async move {
-        let result = grpc_server.serve(service, stop_grpc).await;
+        let result = grpc_server.serve(service, Box::pin(stop_grpc)).await;
         drop(ended.send(result));
     });
     let aws_end = aws_server.map(|aws_server| {
         let (service, stop_aws) = (Arc::clone(&kms), stop_server());
         let (ended, end) = oneshot::channel::<()>();
         RealEnv.spawn(async move {
-            aws_server.serve(service, stop_aws).await;
+            aws_server.serve(service, Box::pin(stop_aws)).await;
             drop(ended);
         });
         end

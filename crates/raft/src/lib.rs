@@ -25,6 +25,7 @@ mod log_store;
 mod messages;
 mod network;
 mod node;
+mod opaque;
 mod recover;
 mod region_time;
 mod restore;

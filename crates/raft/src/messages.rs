@@ -1,9 +1,8 @@
 //! Messages between nodes. A [`Transport`] carries them and authenticates the sender.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::time::Duration;
 
+pub use keyward_env::BoxFuture;
 use keyward_env::Env;
 use keyward_model::{NodeId, PeerAction};
 use keyward_state::{DiskCounter, Envelope, Outcome};
@@ -298,9 +297,6 @@ pub enum TransportError {
         reason: String,
     },
 }
-
-/// A boxed future.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Carries messages between nodes: gRPC over mutual TLS in production, a simulated network in
 /// simulation.

@@ -20,8 +20,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::Either;
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
+use keyward_env::{Env, LocalBoxFuture, RealEnv};
 use keyward_model::{KeyId, NodeId, PeerAction, PeerRole, Timestamp};
 use keyward_state::{
     Batch, Command, DiskCounter, Envelope, Install, Outcome, State, Store, Table, Timers, codec,
@@ -45,6 +45,7 @@ use crate::messages::{
     BoxFuture, Member, NodeStatus, PeerRequest, PeerResponse, ProposeError, Transport,
 };
 use crate::network::NetworkFactory;
+use crate::opaque::Opaque;
 use crate::recover::Recovery;
 use crate::region_time::{LeaderClocks, RegionTime};
 use crate::state_machine::{self, StateMachine, StateMachineProgress, VisibleState};
@@ -93,15 +94,15 @@ pub trait AppHandler: Send + Sync + 'static {
 pub struct Node<E: Env> {
     config: NodeConfig,
     env: E,
-    raft: Raft<TypeConfig<E>, StateMachine<E>>,
+    raft: Opaque<Raft<TypeConfig<E>, StateMachine<E>>>,
     leases: Arc<LeaseManager>,
-    visible: Arc<VisibleState>,
+    visible: Opaque<VisibleState>,
     transport: Arc<RedirectingTransport>,
     /// New addresses of nodes that an operator set and that the membership does not contain yet.
     address_changes: Mutex<Vec<AddressChange>>,
     /// Whether this node is sending its new address to the other members.
     announcing_address: AtomicBool,
-    log: LogStore<E>,
+    log: Opaque<LogStore<E>>,
     state_store: Arc<dyn Store>,
     progress: Arc<StateMachineProgress>,
     disks: Arc<DiskVerifier>,
@@ -131,6 +132,19 @@ pub struct Node<E: Env> {
     stopped: AtomicBool,
     /// When a slow call to the leader was last logged, in seconds on the boot clock.
     slow_call_logged_at: AtomicU64,
+}
+
+impl Node<RealEnv> {
+    /// [`Node::start`] in production. It is not generic, so openraft is compiled in this crate, and
+    /// not in each caller.
+    pub fn start_on_host(
+        config: NodeConfig,
+        log_store: Arc<dyn Store>,
+        state_store: Arc<dyn Store>,
+        transport: Arc<dyn Transport>,
+    ) -> LocalBoxFuture<'static, Result<Arc<Self>, StartError>> {
+        Box::pin(Self::start(config, RealEnv, log_store, state_store, transport))
+    }
 }
 
 impl<E: Env> Node<E> {
@@ -216,13 +230,13 @@ impl<E: Env> Node<E> {
         let node = Arc::new(Self {
             config,
             env,
-            raft,
+            raft: Opaque::new(Box::new(raft)),
             leases,
-            visible,
+            visible: Opaque::new(visible),
             transport,
             address_changes: Mutex::new(record.address_changes),
             announcing_address: AtomicBool::new(false),
-            log,
+            log: Opaque::new(Box::new(log)),
             state_store,
             progress,
             disks,
@@ -354,27 +368,29 @@ impl<E: Env> Node<E> {
         }
     }
 
-    async fn admit_soon(&self, timeout: Duration) -> Result<Arc<State>, NotServing> {
-        let end = self.env.boot_now() + timeout;
-        loop {
-            // Subscribe before the check, so that no later change is missed.
-            let changed = self.leases.changed().notified();
-            let rejection = match self.admit_now() {
-                Ok(state) => return Ok(state),
-                Err(rejection) => rejection,
-            };
-            let now = self.env.boot_now();
-            let left = end.saturating_sub(now);
-            let wait = match rejection {
-                NotServing::NoLease => left.min(self.leases.cell().wait_left(now)),
-                NotServing::NoTime => left.min(POLL_INTERVAL),
-                NotServing::Behind => left,
-            };
-            if wait.is_zero() || self.stopped.load(Ordering::SeqCst) {
-                return Err(rejection);
+    fn admit_soon(&self, timeout: Duration) -> BoxFuture<'_, Result<Arc<State>, NotServing>> {
+        Box::pin(async move {
+            let end = self.env.boot_now() + timeout;
+            loop {
+                // Subscribe before the check, so that no later change is missed.
+                let changed = self.leases.changed().notified();
+                let rejection = match self.admit_now() {
+                    Ok(state) => return Ok(state),
+                    Err(rejection) => rejection,
+                };
+                let now = self.env.boot_now();
+                let left = end.saturating_sub(now);
+                let wait = match rejection {
+                    NotServing::NoLease => left.min(self.leases.cell().wait_left(now)),
+                    NotServing::NoTime => left.min(POLL_INTERVAL),
+                    NotServing::Behind => left,
+                };
+                if wait.is_zero() || self.stopped.load(Ordering::SeqCst) {
+                    return Err(rejection);
+                }
+                self.env.timeout(wait.min(POLL_INTERVAL_MAX), changed).await;
             }
-            self.env.timeout(wait.min(POLL_INTERVAL_MAX), changed).await;
-        }
+        })
     }
 
     /// Returns whether this node still holds a lease. The service layer checks this again before it
@@ -412,29 +428,31 @@ impl<E: Env> Node<E> {
     ///
     /// `Err(NotLeader)` means that nothing was proposed in time. `Err(Unknown)` means that the
     /// command may still take effect.
-    pub async fn propose(
+    pub fn propose(
         &self,
         envelope: Envelope,
         timeout: Duration,
-    ) -> Result<Outcome, ProposeError> {
-        let end = self.env.boot_now() + timeout;
-        let mut error = ProposeError::NotLeader;
-        let mut envelope = envelope;
-        loop {
-            let left = end.saturating_sub(self.env.boot_now());
-            if left.is_zero() || self.stopped.load(Ordering::SeqCst) {
-                return Err(error);
+    ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
+        Box::pin(async move {
+            let end = self.env.boot_now() + timeout;
+            let mut error = ProposeError::NotLeader;
+            let mut envelope = envelope;
+            loop {
+                let left = end.saturating_sub(self.env.boot_now());
+                if left.is_zero() || self.stopped.load(Ordering::SeqCst) {
+                    return Err(error);
+                }
+                match self.propose_once(&envelope, left).await {
+                    Ok(outcome) => return Ok(outcome),
+                    Err(ProposeError::Unknown) => error = ProposeError::Unknown,
+                    Err(ProposeError::NotLeader) => {}
+                }
+                if on(Bug::RetryAppliesTwice) {
+                    self.env.entropy().fill(&mut envelope.id);
+                }
+                self.env.sleep(RETRY_DELAY.min(left)).await;
             }
-            match self.propose_once(&envelope, left).await {
-                Ok(outcome) => return Ok(outcome),
-                Err(ProposeError::Unknown) => error = ProposeError::Unknown,
-                Err(ProposeError::NotLeader) => {}
-            }
-            if on(Bug::RetryAppliesTwice) {
-                self.env.entropy().fill(&mut envelope.id);
-            }
-            self.env.sleep(RETRY_DELAY.min(left)).await;
-        }
+        })
     }
 
     async fn propose_once(
@@ -619,10 +637,12 @@ impl<E: Env> Node<E> {
 
     /// Fences everything that this leader has applied. A leader calls this between the two steps of
     /// a change, so that every node that serves knows the first step before the second one begins.
-    pub async fn fence_applied(&self, timeout: Duration) -> Result<(), ProposeError> {
-        let leader = self.leases.serving_term().ok_or(ProposeError::NotLeader)?;
-        let end = self.env.boot_now() + timeout;
-        self.fence(leader, self.leases.cell().applied(), end).await
+    pub fn fence_applied(&self, timeout: Duration) -> BoxFuture<'_, Result<(), ProposeError>> {
+        Box::pin(async move {
+            let leader = self.leases.serving_term().ok_or(ProposeError::NotLeader)?;
+            let end = self.env.boot_now() + timeout;
+            self.fence(leader, self.leases.cell().applied(), end).await
+        })
     }
 
     /// Returns whether this node leads, and may serve and grant leases.
@@ -729,37 +749,41 @@ impl<E: Env> Node<E> {
     /// Releases this node's lease and informs the leader, so that changes and quotas need not wait
     /// until the lease would have ended. They do wait if no leader responds within `timeout`. The
     /// node gets no new lease, so call [`Self::stop`] next.
-    pub async fn release_lease(&self, timeout: Duration) {
-        let end = self.env.boot_now() + timeout;
-        self.leases.disable();
-        let boot = self.leases.boot();
-        while self.env.boot_now() < end {
-            let vote = {
-                use openraft::async_runtime::WatchReceiver;
-                self.raft.metrics().borrow_watched().vote
-            };
-            let leader = *vote.leader_id();
-            if let Some((to, node)) = self.leader().filter(|(to, _)| *to != self.id())
-                && to == leader.node_id
-            {
-                let request = PeerRequest::Stopping { leader, boot };
-                if let Some(PeerResponse::Ok) =
-                    self.call_peer(to, &node, &request, FENCE_CALL_TIMEOUT).await
+    pub fn release_lease(&self, timeout: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let end = self.env.boot_now() + timeout;
+            self.leases.disable();
+            let boot = self.leases.boot();
+            while self.env.boot_now() < end {
+                let vote = {
+                    use openraft::async_runtime::WatchReceiver;
+                    self.raft.metrics().borrow_watched().vote
+                };
+                let leader = *vote.leader_id();
+                if let Some((to, node)) = self.leader().filter(|(to, _)| *to != self.id())
+                    && to == leader.node_id
                 {
-                    return;
+                    let request = PeerRequest::Stopping { leader, boot };
+                    if let Some(PeerResponse::Ok) =
+                        self.call_peer(to, &node, &request, FENCE_CALL_TIMEOUT).await
+                    {
+                        return;
+                    }
                 }
+                self.env.sleep(POLL_INTERVAL).await;
             }
-            self.env.sleep(POLL_INTERVAL).await;
-        }
+        })
     }
 
     /// Stops the node. It serves no further calls.
-    pub async fn stop(&self) {
-        self.stopped.store(true, Ordering::SeqCst);
-        self.leases.changed().notify_waiters();
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "consensus did not stop cleanly");
-        }
+    pub fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.stopped.store(true, Ordering::SeqCst);
+            self.leases.changed().notify_waiters();
+            if let Err(error) = self.raft.shutdown().await {
+                tracing::warn!(%error, "consensus did not stop cleanly");
+            }
+        })
     }
 }
 

@@ -14,9 +14,9 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use keyward_connection::{Connection, PendingHandshake, Terminator, TlsMode};
-use keyward_env::{Env, RealEnv};
+use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_model::Region;
-use keyward_service::{Kms, stack};
+use keyward_service::{Kms, stack_on_host};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
@@ -88,7 +88,15 @@ impl AwsServer {
     }
 
     /// Serves until `stop` completes, then waits for the requests in progress.
-    pub async fn serve(self, kms: Arc<Kms<RealEnv>>, stop: impl Future<Output = ()>) {
+    pub fn serve(
+        self,
+        kms: Arc<Kms<RealEnv>>,
+        stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve_until(kms, stop))
+    }
+
+    async fn serve_until(self, kms: Arc<Kms<RealEnv>>, stop: BoxFuture<'static, ()>) {
         let AwsServerConfig { tls, region, terminator, .. } = self.config;
         let terminator = terminator.for_another_listener();
         let tls_mode = if tls { TlsMode::ServerOnly } else { TlsMode::Off };
@@ -96,7 +104,8 @@ impl AwsServer {
         RealEnv.spawn(terminator.clone().accept_with(tls_mode, self.listener, ready));
 
         let limits = terminator.limits().clone();
-        let services = Arc::new(Services { stack: stack(Arc::clone(&kms)), kms, region, limits });
+        let services =
+            Arc::new(Services { stack: stack_on_host(Arc::clone(&kms)), kms, region, limits });
         services.kms.set_forwarded_handler(Arc::<Services>::downgrade(&services));
         // Without TLS there is no ALPN, so the first bytes of a connection show its version.
         let default = if tls { http().http1_only() } else { http() };

@@ -82,7 +82,7 @@ impl Server {
             terminator: terminator(),
         };
         let server = AwsServer::bind(config).await.unwrap();
-        RealEnv.spawn(server.serve(Arc::clone(&kms), std::future::pending()));
+        RealEnv.spawn(server.serve(Arc::clone(&kms), Box::pin(std::future::pending())));
         let secret = secret.as_str().to_owned();
         Self { kms, operator, address, id, secret, _directory: directory }
     }

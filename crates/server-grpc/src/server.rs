@@ -1,12 +1,11 @@
 //! The gRPC server of one node: its listener and all its services.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::{Env, RealEnv};
+use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_model::Region;
 use keyward_model::limits::REQUEST_BYTES_MAX;
 use keyward_proto::DESCRIPTOR_SET;
@@ -20,7 +19,7 @@ use keyward_proto::v1::peer_service_server::PeerServiceServer;
 use keyward_proto::v1::quota_service_server::QuotaServiceServer;
 use keyward_proto::v1::region_service_server::RegionServiceServer;
 use keyward_proto::v1::snapshot_service_server::SnapshotServiceServer;
-use keyward_service::{Kms, stack};
+use keyward_service::{Kms, stack_on_host};
 use keyward_state::Timers;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -108,17 +107,25 @@ impl GrpcServer {
     }
 
     /// Serves until `stop` completes, then waits for the calls in flight.
-    pub async fn serve(
+    pub fn serve(
         self,
         kms: Arc<Kms<RealEnv>>,
-        stop: impl Future<Output = ()>,
+        stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, Result<(), ServerError>> {
+        Box::pin(self.serve_until(kms, stop))
+    }
+
+    async fn serve_until(
+        self,
+        kms: Arc<Kms<RealEnv>>,
+        stop: BoxFuture<'static, ()>,
     ) -> Result<(), ServerError> {
         let (connections, incoming) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
         self.terminator.clock().use_region_time(kms.node());
         RealEnv.spawn(update_trust(self.terminator.clone(), Arc::clone(&kms)));
         RealEnv.spawn(self.terminator.clone().accept(self.listener, connections));
 
-        let stack = stack(Arc::clone(&kms));
+        let stack = stack_on_host(Arc::clone(&kms));
         let (stop_streams, stopping) = watch::channel(false);
         let terminator = self.terminator.clone();
         let stop = async move {

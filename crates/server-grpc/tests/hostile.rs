@@ -144,7 +144,7 @@ impl Server {
         kms.set_credentials(Arc::new(FixedCertificate(own.certificate)));
         kms.start();
         let (stop, stopped) = oneshot::channel::<()>();
-        let served = server.serve(Arc::clone(&kms), async { drop(stopped.await) });
+        let served = server.serve(Arc::clone(&kms), Box::pin(async { drop(stopped.await) }));
         RealEnv.spawn(async { served.await.unwrap() });
 
         let arn: PrincipalArn = OPERATOR.parse().unwrap();

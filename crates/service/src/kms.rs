@@ -326,8 +326,7 @@ impl<E: Env> Kms<E> {
         // The leader sets the time.
         let envelope = Envelope { id, time: Timestamp(0), command };
         let left = deadline.saturating_sub(self.node.env().boot_now());
-        // Boxed: the state of this future would make every call's future four times as large.
-        let outcome = match Box::pin(self.node.propose(envelope, left)).await {
+        let outcome = match self.node.propose(envelope, left).await {
             Ok(outcome) => outcome,
             Err(ProposeError::NotLeader) => Err(KmsError::new(
                 ErrorCode::DependencyTimeoutException,

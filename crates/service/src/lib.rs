@@ -71,4 +71,4 @@ pub use roots::{
     RootCommand, RootInfo, RootResponse, RootShare, RootStore, ShareState, StoredRoot,
 };
 pub use snapshot::{SnapshotJob, snapshot_error};
-pub use stack::{Deadline, Handler, LoadShed, Measure, Serve, Stack, stack};
+pub use stack::{Deadline, Handler, LoadShed, Measure, Serve, Stack, stack, stack_on_host};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::Either;
 use keyward_api::{Operation, Plane, Response};
-use keyward_env::Env;
+use keyward_env::{Env, RealEnv};
 use keyward_model::limits::{CALL_TIMEOUT_MAX, CALLS_IN_FLIGHT_MAX, WAITS_IN_FLIGHT_MAX};
 use keyward_model::{ErrorCode, KmsError};
 use keyward_raft::BoxFuture;
@@ -33,7 +33,13 @@ pub fn stack<E: Env>(kms: Arc<Kms<E>>) -> Stack<E> {
         .layer(AuditLayer(Arc::clone(&kms)))
         .layer(LoadShedLayer)
         .layer(DeadlineLayer(env))
-        .service(Serve(kms))
+        .service(Serve { kms, serve: |kms, call| Box::pin(async move { kms.serve(call).await }) })
+}
+
+/// [`stack`] in production. It is not generic, so the operations are compiled in this crate, and
+/// not in the server of each protocol.
+pub fn stack_on_host(kms: Arc<Kms<RealEnv>>) -> Stack<RealEnv> {
+    stack(kms)
 }
 
 impl<E: Env> Kms<E> {
@@ -64,20 +70,25 @@ pub trait Handler {
 }
 
 /// The service at the bottom of the stack: it executes the operations.
-pub struct Serve<E: Env>(Arc<Kms<E>>);
+pub struct Serve<E: Env> {
+    kms: Arc<Kms<E>>,
+    /// A pointer, so that only the crate that builds the stack compiles the operations.
+    serve: fn(Arc<Kms<E>>, Call) -> ServeFuture,
+}
+
+type ServeFuture = BoxFuture<'static, Result<Response, KmsError>>;
 
 impl<E: Env> Clone for Serve<E> {
     fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
+        Self { kms: Arc::clone(&self.kms), serve: self.serve }
     }
 }
 
 impl<E: Env> Handler for Serve<E> {
-    type Future = BoxFuture<'static, Result<Response, KmsError>>;
+    type Future = ServeFuture;
 
     fn handle(&self, call: Call) -> Self::Future {
-        let kms = Arc::clone(&self.0);
-        Box::pin(async move { kms.serve(call).await })
+        (self.serve)(Arc::clone(&self.kms), call)
     }
 }
 

@@ -41,24 +41,28 @@ impl<E: Env> Node<E> {
 
     /// Returns whether `node` has been removed. If its removal is in the log but not committed,
     /// this waits: the next leader might not have that entry. Leader only.
-    pub async fn is_removal_committed(
+    pub fn is_removal_committed(
         &self,
         node: NodeId,
         timeout: Duration,
-    ) -> Result<bool, String> {
-        let end = self.env.boot_now() + timeout;
-        loop {
-            match self.leases.membership_of(node) {
-                (true, _) => return Ok(false),
-                (false, false) => return Ok(true),
-                (false, true) if on(Bug::UncommittedRemovalCounts) => return Ok(true),
-                (false, true) => {}
+    ) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move {
+            let end = self.env.boot_now() + timeout;
+            loop {
+                match self.leases.membership_of(node) {
+                    (true, _) => return Ok(false),
+                    (false, false) => return Ok(true),
+                    (false, true) if on(Bug::UncommittedRemovalCounts) => return Ok(true),
+                    (false, true) => {}
+                }
+                if self.env.boot_now() >= end || self.leases.leader_term().is_none() {
+                    return Err(format!(
+                        "the removal of node {node} is not committed yet; try again"
+                    ));
+                }
+                self.env.sleep(POLL_INTERVAL).await;
             }
-            if self.env.boot_now() >= end || self.leases.leader_term().is_none() {
-                return Err(format!("the removal of node {node} is not committed yet; try again"));
-            }
-            self.env.sleep(POLL_INTERVAL).await;
-        }
+        })
     }
 
     /// Calls `try_change`, which makes one membership change. While another change is in progress,
@@ -112,29 +116,36 @@ impl<E: Env> Node<E> {
 
     /// Completes a change of the voters that an earlier leader left in joint consensus. Leader
     /// only.
-    pub async fn leave_joint_consensus(&self) -> Result<(), String> {
-        // Adding no voter completes the change: only the new set of voters remains.
-        let change = ChangeMembers::AddVoterIds(BTreeSet::new());
-        self.raft.change_membership(change, false).await.map(drop).map_err(|e| e.to_string())
+    pub fn leave_joint_consensus(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            // Adding no voter completes the change: only the new set of voters remains.
+            let change = ChangeMembers::AddVoterIds(BTreeSet::new());
+            self.raft.change_membership(change, false).await.map(drop).map_err(|e| e.to_string())
+        })
     }
 
     /// Initializes a new Region with this node as its only voter. Fails if the node already has a
     /// log.
-    pub async fn initialize_region(&self) -> Result<(), String> {
-        self.disks.accept_by_majority(None);
-        let members = BTreeMap::from([(self.id(), BasicNode::new(self.config.address.clone()))]);
-        self.raft.initialize(members).await.map_err(|e| e.to_string())
+    pub fn initialize_region(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.disks.accept_by_majority(None);
+            let members =
+                BTreeMap::from([(self.id(), BasicNode::new(self.config.address.clone()))]);
+            self.raft.initialize(members).await.map_err(|e| e.to_string())
+        })
     }
 
     /// Adds a node as a learner, which follows and does not vote. Leader only.
-    pub async fn add_learner(
-        &self,
+    pub fn add_learner<'a>(
+        &'a self,
         node: NodeId,
-        address: &str,
+        address: &'a str,
         timeout: Duration,
-    ) -> Result<(), String> {
-        let add = || self.raft.add_learner(node, BasicNode::new(address), false);
-        self.change_membership_when_idle(timeout, || Ok(()), add).await
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let add = || self.raft.add_learner(node, BasicNode::new(address), false);
+            self.change_membership_when_idle(timeout, || Ok(()), add).await
+        })
     }
 
     /// Handles the message of `from` that `node` has a new address. The leader writes the address
@@ -218,39 +229,47 @@ impl<E: Env> Node<E> {
     }
 
     /// Promotes a learner to a voter. Leader only.
-    pub async fn promote(&self, node: NodeId, timeout: Duration) -> Result<(), String> {
-        let change = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
-        let promote = || self.raft.change_membership(change.clone(), true);
-        let add = |voters: &mut BTreeSet<NodeId>| {
-            voters.insert(node);
-        };
-        self.wait_for_new_majority(add).await?;
-        let check = || self.leases.check_new_majority(add, self.env.boot_now());
-        self.change_membership_when_idle(timeout, check, promote).await
+    pub fn promote(&self, node: NodeId, timeout: Duration) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let change = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
+            let promote = || self.raft.change_membership(change.clone(), true);
+            let add = |voters: &mut BTreeSet<NodeId>| {
+                voters.insert(node);
+            };
+            self.wait_for_new_majority(add).await?;
+            let check = || self.leases.check_new_majority(add, self.env.boot_now());
+            self.change_membership_when_idle(timeout, check, promote).await
+        })
     }
 
     /// Removes a node in two steps (rule 5). First the leader stops granting it leases and waits
     /// until its lease has ended, then the membership changes. The removal continues even if the
     /// caller stops waiting. Leader only.
-    pub async fn remove(self: &Arc<Self>, node: NodeId, timeout: Duration) -> Result<(), String> {
-        if node == self.id() {
-            return Err("the leader cannot remove itself: transfer leadership first".to_owned());
-        }
-        // Check this before the node loses its lease: without the node, the Region might have no
-        // majority.
-        self.wait_for_new_majority(without(node)).await?;
-        let this = Arc::clone(self);
-        let removed = E::Runtime::spawn(async move {
-            let Some(term) = this.leases.stop_granting(node) else {
-                return Err("this node does not lead".to_owned());
-            };
-            let result = this.remove_in_term(term, node, timeout).await;
-            if result.is_err() {
-                this.leases.resume_granting(node, term);
+    pub fn remove(
+        self: &Arc<Self>,
+        node: NodeId,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            if node == self.id() {
+                return Err("the leader cannot remove itself: transfer leadership first".to_owned());
             }
-            result
-        });
-        removed.await.map_err(|error| error.to_string())?
+            // Check this before the node loses its lease: without the node, the Region might have no
+            // majority.
+            self.wait_for_new_majority(without(node)).await?;
+            let this = Arc::clone(self);
+            let removed = E::Runtime::spawn(async move {
+                let Some(term) = this.leases.stop_granting(node) else {
+                    return Err("this node does not lead".to_owned());
+                };
+                let result = this.remove_in_term(term, node, timeout).await;
+                if result.is_err() {
+                    this.leases.resume_granting(node, term);
+                }
+                result
+            });
+            removed.await.map_err(|error| error.to_string())?
+        })
     }
 
     /// Waits until the node's lease has ended, and then removes the node from the membership. The
@@ -294,52 +313,56 @@ impl<E: Env> Node<E> {
 
     /// Transfers leadership to `to`, or to any other voter, and returns the new leader. It fails if
     /// another node than `to` became leader.
-    pub async fn transfer_leadership(
+    pub fn transfer_leadership(
         &self,
         to: Option<NodeId>,
         timeout: Duration,
-    ) -> Result<NodeId, String> {
-        let end = self.env.boot_now() + timeout;
-        let mut candidates: Vec<NodeId> = match to {
-            Some(node) => vec![node],
-            None => self
-                .members()
-                .into_iter()
-                .filter(|member| member.voter && member.node != self.id())
-                .map(|member| member.node)
-                .collect(),
-        };
-        if let Some((_, silent)) = self.leases.silent_voters(self.env.boot_now()) {
-            candidates.sort_by_key(|node| silent.contains(node));
-        }
-        if candidates.is_empty() {
-            return Err("no other voter to transfer leadership to".to_owned());
-        }
-        let step = Duration::from_millis(self.config.timers.election_ms_max);
-        let mut turn = candidates.iter().cycle();
-        while self.leases.leader_term().is_some() {
-            let Some(target) = turn.next() else { break };
-            if self.env.boot_now() >= end {
-                return Err("no voter took over leadership in time".to_owned());
+    ) -> BoxFuture<'_, Result<NodeId, String>> {
+        Box::pin(async move {
+            let end = self.env.boot_now() + timeout;
+            let mut candidates: Vec<NodeId> = match to {
+                Some(node) => vec![node],
+                None => self
+                    .members()
+                    .into_iter()
+                    .filter(|member| member.voter && member.node != self.id())
+                    .map(|member| member.node)
+                    .collect(),
+            };
+            if let Some((_, silent)) = self.leases.silent_voters(self.env.boot_now()) {
+                candidates.sort_by_key(|node| silent.contains(node));
             }
-            // The self-lease ends before any message is sent (rule 6).
-            self.leases.begin_transfer(self.env.boot_now());
-            self.raft.trigger().transfer_leader(*target).await.map_err(|e| e.to_string())?;
-            let wait_until = self.env.boot_now() + step;
-            while self.leases.leader_term().is_some() && self.env.boot_now() < wait_until {
-                self.env.sleep(POLL_INTERVAL).await;
+            if candidates.is_empty() {
+                return Err("no other voter to transfer leadership to".to_owned());
             }
-        }
-        while self.env.boot_now() < end {
-            match self.leader_id() {
-                Some(leader) if to.is_some_and(|to| to != leader && leader != self.id()) => {
-                    return Err(format!("node {leader} took over leadership instead; try again"));
+            let step = Duration::from_millis(self.config.timers.election_ms_max);
+            let mut turn = candidates.iter().cycle();
+            while self.leases.leader_term().is_some() {
+                let Some(target) = turn.next() else { break };
+                if self.env.boot_now() >= end {
+                    return Err("no voter took over leadership in time".to_owned());
                 }
-                Some(leader) if leader != self.id() => return Ok(leader),
-                _ => self.env.sleep(POLL_INTERVAL).await,
+                // The self-lease ends before any message is sent (rule 6).
+                self.leases.begin_transfer(self.env.boot_now());
+                self.raft.trigger().transfer_leader(*target).await.map_err(|e| e.to_string())?;
+                let wait_until = self.env.boot_now() + step;
+                while self.leases.leader_term().is_some() && self.env.boot_now() < wait_until {
+                    self.env.sleep(POLL_INTERVAL).await;
+                }
             }
-        }
-        Err("this node no longer leads, and no new leader is known yet".to_owned())
+            while self.env.boot_now() < end {
+                match self.leader_id() {
+                    Some(leader) if to.is_some_and(|to| to != leader && leader != self.id()) => {
+                        return Err(format!(
+                            "node {leader} took over leadership instead; try again"
+                        ));
+                    }
+                    Some(leader) if leader != self.id() => return Ok(leader),
+                    _ => self.env.sleep(POLL_INTERVAL).await,
+                }
+            }
+            Err("this node no longer leads, and no new leader is known yet".to_owned())
+        })
     }
 }
 

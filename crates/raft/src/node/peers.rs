@@ -19,16 +19,18 @@ pub enum LeaderCallError {
 
 impl<E: Env> Node<E> {
     /// Sends a request, and returns the response. Returns `None` if there was none in time.
-    pub(super) async fn call_peer(
-        &self,
+    pub(super) fn call_peer<'a>(
+        &'a self,
         target: NodeId,
-        node: &BasicNode,
-        request: &PeerRequest<E>,
+        node: &'a BasicNode,
+        request: &'a PeerRequest<E>,
         timeout: Duration,
-    ) -> Option<PeerResponse<E>> {
-        let body = codec::encode(request);
-        let response = self.transport.call(target, node, body, timeout).await.ok()?;
-        codec::decode(&response).ok()
+    ) -> BoxFuture<'a, Option<PeerResponse<E>>> {
+        Box::pin(async move {
+            let body = codec::encode(request);
+            let response = self.transport.call(target, node, body, timeout).await.ok()?;
+            codec::decode(&response).ok()
+        })
     }
 
     /// Sends a message to the service layer of another node.
