@@ -63,8 +63,8 @@ def is_free(port):
 
 def reserve_ports():
     """Returns a socket on the first port of a free range. Other test runs skip the range while it is open."""
-    # Below the ephemeral ports of Linux.
-    bases = list(range(12_000, 32_000, PORTS))
+    # Above the ports of tests/region, and below the ephemeral ports of Linux.
+    bases = list(range(22_000, 32_000, PORTS))
     random.shuffle(bases)
     base = next(base for base in bases if all(map(is_free, range(base, base + PORTS))))
     return socket.create_server(("127.0.0.1", base))

@@ -29,7 +29,7 @@ fn drills() -> PathBuf {
 /// the same time: see [`MachineShare`].
 fn port_base(slot: u16) -> u16 {
     let own = u16::try_from(std::process::id() % 4).unwrap_or(0);
-    20_000 + own * PARALLEL_DRILLS * PORTS_PER_DRILL + slot * PORTS_PER_DRILL
+    12_000 + own * PARALLEL_DRILLS * PORTS_PER_DRILL + slot * PORTS_PER_DRILL
 }
 
 /// Runs a drill.

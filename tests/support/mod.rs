@@ -88,9 +88,10 @@ impl MachineShare {
     }
 
     /// Returns the first of 20 ports that no other test uses. The 20 ports that begin 100 higher
-    /// belong to the test too: nodes serve their metrics there.
+    /// belong to the test too: nodes serve their metrics there. All are below 22,000, where the
+    /// ports of `tests/clients` begin.
     pub fn port_base(&self) -> u16 {
-        let process = u16::try_from(std::process::id() % 80).unwrap_or(0);
+        let process = u16::try_from(std::process::id() % 40).unwrap_or(0);
         12_000 + process * 240 + self.range * 20
     }
 
