@@ -5,38 +5,46 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-tests demo demo-regions demo-s3 build test test-rust test-loom test-sim test-binaries test-clients parity check fmt clippy docs deny advisories bench bench-quick bench-s3 chaos fuzz sim clean
+.PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build
+.PHONY: test test-binaries test-rust test-crates test-region test-loom test-sim
+.PHONY: test-clients test-parity test-other-clients test-integrations parity
+.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 chaos fuzz sim clean
 
-# Every cargo call below uses the RocksDB that deploy/rocksdb.sh compiled.
-ROCKS = ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR="$$(deploy/rocksdb.sh)"
-ifeq ($(KEYWARD_ROCKSDB),build)
-ROCKS =
-endif
-CARGO = $(ROCKS) cargo
 VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
+LINT_VENV ?= target/venv-lint
+NODE_MODULES = tests/clients/javascript/node_modules
+PYTHON = PYTHONDONTWRITEBYTECODE=1 $(VENV)/bin/python
+# Builds name the whole workspace, so that libraries have the same features as in tests and benchmarks.
+BUILD = cargo build --locked --workspace
+BUILT = --no-print-directory --keep-going --old-file=setup --old-file=setup-tests --old-file=test-binaries
+export AWS_EC2_METADATA_DISABLED = true
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
 
-setup:
+setup: ## Install what a build needs; afterwards plain cargo works
 	@deploy/setup.sh build
+	@deploy/link-rocksdb.sh quick
 
-setup-tests:
+setup-release:
+	@deploy/setup.sh build
+	@deploy/link-rocksdb.sh
+
+setup-tests: setup
 	@deploy/setup.sh test
 
-# The demos use a build without optimisation, which takes a quarter of the time of the tests' build.
 demo: setup ## Start a Region of three nodes, and show the main features
-	$(CARGO) build --locked --workspace --bin keyward --profile demo
-	target/demo/keyward dev demo
+	$(BUILD) --bin keyward
+	target/debug/keyward dev demo
 
 demo-regions: setup ## Start three Regions, lose one, and bring it back
-	$(CARGO) build --locked --workspace --bin keyward --profile demo
-	target/demo/keyward dev demo-regions
+	$(BUILD) --bin keyward
+	target/debug/keyward dev demo-regions
 
 demo-s3: setup $(BOTO3_VENV)/ready ## Encrypt objects in S3, and show who can read them and how often S3 calls KMS
-	$(CARGO) build --locked --workspace --bin keyward --bin keyward-s3 --profile demo
-	$(BOTO3_VENV)/bin/python -B examples/s3_demo.py target/demo/keyward
+	$(BUILD) --bin keyward --bin keyward-s3
+	$(BOTO3_VENV)/bin/python -B examples/s3_demo.py target/debug/keyward
 
 $(BOTO3_VENV)/ready: tests/clients/requirements.txt | setup
 	@deploy/setup.sh s3
@@ -44,88 +52,104 @@ $(BOTO3_VENV)/ready: tests/clients/requirements.txt | setup
 	$(BOTO3_VENV)/bin/pip install --quiet $$(grep '^boto' $<)
 	touch $@
 
-build: setup ## Build the binaries for use: target/release/keyward and keyward-s3
-	$(CARGO) build --release --locked -p keyward -p keyward-s3
+build: setup-release ## Build the binaries for use: target/release/keyward and keyward-s3
+	$(BUILD) --release --bin keyward --bin keyward-s3
 
-test: test-rust test-loom test-sim test-clients ## Run all tests
+# Tests of crates and Regions check deadlines and rates, so nothing else runs beside them. The client tests mostly wait,
+# and the simulator only computes, so these run side by side.
+test: test-binaries $(VENV)/ready $(NODE_MODULES)/ready ## Run all tests, except for test-integrations
+	@$(MAKE) $(BUILT) --jobs=1 test-crates test-region
+	@echo "running the simulator and the client tests side by side; each prints its output when it ends"
+	@$(MAKE) $(BUILT) --jobs --output-sync=target test-sim test-parity test-other-clients
 
-test-rust: setup-tests
-	$(CARGO) test --locked --workspace
+test-binaries: setup-tests
+	cargo test --locked --workspace --no-run
+	$(BUILD) --profile test --bin keyward-s3
 
-test-loom: setup ## Check every interleaving of the lock-free data structures
-	@# The whole workspace, so that cargo reuses the build of test-rust.
-	$(CARGO) test --locked --workspace --test loom
+test-rust: test-crates test-region
+
+test-crates: setup-tests ## Test each crate by itself
+	cargo test --locked --workspace --no-fail-fast --exclude keyward --exclude keyward-sim
+
+test-region: setup-tests ## Test Regions of real processes, with real faults
+	cargo test --locked -p keyward --no-fail-fast -- --test-threads 4
+
+test-loom: setup
+	cargo test --locked --workspace --test loom
 
 test-sim: setup ## Run the simulator, and check that it finds each known bug
-	@# The whole workspace, so that dependencies keep their features and are not compiled again.
-	$(CARGO) test --locked --workspace --features keyward-sim/sabotage --bin keyward-sim
-	$(CARGO) test --locked --workspace --features keyward-sim/sabotage --bin keyward-sim -- --ignored
+	chrt --idle 0 cargo test --locked -p keyward-sim
+	chrt --idle 0 cargo test --locked -p keyward-sim -- --ignored
 
 $(VENV)/ready: tests/clients/requirements.txt tests/esdk/requirements.txt | setup-tests
 	python3 -m venv $(VENV)
 	$(VENV)/bin/pip install --quiet -r tests/clients/requirements.txt
 	touch $@
 
-NODE_MODULES = tests/clients/javascript/node_modules
-PYTHON = PYTHONDONTWRITEBYTECODE=1 $(VENV)/bin/python
-
 $(NODE_MODULES)/ready: tests/clients/javascript/package-lock.json | setup-tests
 	cd tests/clients/javascript && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	touch $@
 
-test-binaries: setup-tests
-	@# The whole workspace, so that cargo reuses the build of test-rust.
-	$(CARGO) test --locked --workspace --no-run --quiet
-	@# With a test among the targets, the dependencies keep the features of the build above.
-	$(CARGO) build --locked --workspace --profile test --quiet --bin keyward-s3 --test layers
+test-clients: test-parity test-other-clients ## Test unmodified clients, and check docs/parity.md
 
-test-clients: test-binaries $(VENV)/ready $(NODE_MODULES)/ready ## Test unmodified clients, and check docs/parity.md
-	cargo build --locked --quiet --manifest-path tests/clients/rust/Cargo.toml --target-dir target/clients/rust
+test-parity: test-binaries $(VENV)/ready
+	$(PYTHON) -m pytest tests/clients/parity
+
+test-other-clients: test-binaries $(VENV)/ready $(NODE_MODULES)/ready
 	$(PYTHON) tests/esdk/local.py --rust target/debug/examples/esdk_local
-	$(PYTHON) -m pytest tests/clients
+	$(PYTHON) -m pytest tests/clients --ignore tests/clients/parity
+
+test-integrations: setup-tests $(VENV)/ready ## Run the tests that need a second large build: AWS's SDK for Rust
+	$(BUILD) --profile test --bin keyward
+	cargo build --locked --manifest-path tests/clients/rust/Cargo.toml --target-dir target/clients/rust
+	$(PYTHON) -m pytest tests/clients -m integration
 
 parity: test-binaries $(VENV)/ready ## Run the conformance suite, and rewrite docs/parity.md
 	$(PYTHON) -m pytest tests/clients/parity --write-parity
 
-check: fmt clippy docs deny ## Check formatting, lints, docs and licenses
+check: fmt scripts clippy docs deny ## Check formatting, lints, docs and licenses
 
 fmt:
 	cargo fmt --all -- --check
 
+$(LINT_VENV)/ready: .ci/requirements.txt
+	@deploy/setup.sh lint
+	python3 -m venv $(LINT_VENV)
+	$(LINT_VENV)/bin/pip install --quiet -r $<
+	touch $@
+
+scripts: $(LINT_VENV)/ready
+	PATH="$(abspath $(LINT_VENV))/bin:$$PATH" .ci/lint-scripts
+
 clippy: setup
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	cargo clippy --locked --workspace --all-targets -- -D warnings
 
 docs: setup
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps
+	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 
-# cargo-deny is a program of its own: installed once per machine.
 deny:
-	@cargo deny --version 2>/dev/null | grep -q . || cargo install --quiet --debug --locked cargo-deny
-	cargo deny --locked check licenses bans sources
+	.ci/cargo-deny --locked check licenses bans sources
 
 advisories: ## Check the dependencies for known vulnerabilities (needs the network)
-	@cargo deny --version 2>/dev/null | grep -q . || cargo install --quiet --debug --locked cargo-deny
-	cargo deny --locked check advisories
+	.ci/cargo-deny --locked check advisories
 
-bench: setup-tests bench-s3 ## Measure all figures in the docs, including those of OpenBao; takes about an hour
-	cargo test --release --locked -p keyward-policy -- --ignored --nocapture
-	cargo run --release --locked -p keyward-audit --example record_cost
-	$(CARGO) bench --locked -p keyward --bench region -- --keys 1000000
+bench: setup-release setup-tests ## Run the benchmarks, and rewrite docs/figures.md; takes an hour. ONLY=keys runs one
+	python3 -B benches/figures.py $(ONLY)
 
-bench-quick: setup ## Compare the cost of calls with an echo server, in under two minutes; fails if a limit is exceeded
-	$(CARGO) bench --locked -p keyward --bench region -- --only quick
+bench-quick: setup-release ## Compare the cost of calls with an echo server, in under two minutes; fails if a limit is exceeded
+	cargo bench --locked -p keyward --bench region -- --only quick
 
 bench-s3: build $(BOTO3_VENV)/ready ## Measure what SSE-KMS costs and what Bucket Keys save; fails if a target is missed
 	$(BOTO3_VENV)/bin/python -B benches/s3.py target/release/keyward
 
 chaos: setup-tests ## Ten minutes of random faults on three machines made of network namespaces
-	KEYWARD_CHAOS_SECONDS=600 $(CARGO) test --locked -p keyward --test region random_faults -- --nocapture
+	KEYWARD_CHAOS_SECONDS=600 cargo test --locked -p keyward --test region random_faults -- --nocapture
 
 fuzz: setup ## Test every parser of untrusted input with mutated samples until stopped; `make test` does so for a minute
-	while KEYWARD_FUZZ_SECONDS=60 $(CARGO) test --locked --workspace --quiet fuzz_; do :; done
+	while KEYWARD_FUZZ_SECONDS=60 cargo test --locked --workspace --quiet fuzz_; do :; done
 
-sim: setup ## Simulate seeds until stopped
-	$(CARGO) run --release --locked -p keyward-sim -- --seeds 0..1000000 --jobs 2
+sim: setup-release ## Simulate seeds until stopped
+	cargo run --release --locked -p keyward-sim -- --seeds 0..1000000 --jobs 2
 
 clean:
 	cargo clean

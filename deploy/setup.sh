@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs missing Debian packages. `setup.sh build` installs those that a build needs, `setup.sh test` also those that
-# the tests need. `setup.sh s3` adds only the clients of the S3 demo and benchmark.
+# the tests need. `setup.sh s3` adds only the clients of the S3 demo and benchmark, `setup.sh lint` the linters.
 set -eu
 
 missing=""
@@ -22,6 +22,10 @@ if [ "${1:-build}" != build ]; then
     # Clients in Python.
     need python3-venv python3 -c 'import venv, ensurepip'
     need curl curl --version
+fi
+if [ "${1:-build}" = lint ]; then
+    need git git --version
+    need shellcheck shellcheck --version
 fi
 if [ "${1:-build}" = test ]; then
     # Clients in JavaScript. They also run on Debian 12's Node.js 18.
