@@ -88,7 +88,7 @@ async fn a_region_recovers_after_all_certificates_expired() {
         region.stop(node);
     }
     RealEnv.sleep(Duration::from_secs(LIFETIME_SECONDS + 1)).await;
-    // As in docs/operate.md, on the host of one member.
+    // As in docs/operate/emergencies.md, on the host of one member.
     let out = region.dir.path().join("recovered");
     let recovered = Command::new(KEYWARD)
         .args(["cluster", "recover-operator", "--operator", "rescue", "--config"])

@@ -42,7 +42,7 @@ The data directory is moved to DIR/REGION/node-N/data.lost-1. The root key stays
         #[arg(value_name = "REGION[/NODE]")]
         target: String,
     },
-    /// Stop a node or a whole Region gracefully, as for an upgrade; it is started again after 3 s
+    /// Stop a node or a whole Region gracefully; it is started again after 3 s
     Restart {
         /// Node or whole Region
         #[arg(value_name = "REGION[/NODE]")]

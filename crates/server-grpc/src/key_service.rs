@@ -2,7 +2,7 @@
 //! [`stack`](keyward_service::stack), and encodes the response.
 //!
 //! The server that tonic generates would do the same. But for a small call, its routing, buffers
-//! and header maps cost more than Keyward's own part (`docs/performance.md`).
+//! and header maps cost more than Keyward's own part (`docs/decisions/0016-unary-fast-path.md`).
 //!
 //! Format: gRPC over HTTP/2 (PROTOCOL-HTTP2.md), "Length-Prefixed-Message", "Response-Headers",
 //! "Trailers-Only".

@@ -1,6 +1,9 @@
 //! Counts the memory allocations of a call on its way through the stack, with all features enabled:
-//! an audit trail on disk, two quotas, leases and authorization. `docs/performance.md` explains
-//! each allocation. This test fails if a number grows.
+//! an audit trail on disk, two quotas, leases and authorization. This test fails if a number grows.
+//!
+//! Every call allocates its request, which the audit record shares, and its future. The others are
+//! the members of the response. A throttled call has one more if its retry time differs from that
+//! of the last error.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
