@@ -10,6 +10,7 @@ use keyward_env::sabotage::Bug;
 use parking_lot::Mutex;
 
 use crate::plan::Plan;
+use crate::runtime::Limits;
 use crate::{Counters, ExcludedFaults, Options, Outcome, Scene, run, shrink};
 
 const EXAMPLES: &str = "\
@@ -22,8 +23,8 @@ Examples:
   keyward-sim --scene unreachable-holder           200 seeds of one scene
   keyward-sim --seed 31 --without stale-disks,4    without stale disks and fault 4
 
-Exit code: 0 all invariants hold, 1 a seed violates an invariant, 2 invalid arguments, or no failure
-to shrink.";
+Exit code: 0 all invariants hold, 1 a seed violates an invariant or exceeds a limit, 2 invalid
+arguments, or no failure to shrink.";
 
 /// Simulates a Region of three to five nodes with random faults, and checks its invariants.
 #[derive(Parser)]
@@ -206,12 +207,14 @@ pub fn main() -> ExitCode {
         Some(seed) => (seed, seed + 1),
         None => arguments.seeds,
     };
+    let faults = arguments.faults.map(Duration::from_secs);
     let options = Options {
-        faults: arguments.faults.map(Duration::from_secs),
+        faults,
         without: arguments.without.unwrap_or_default(),
         regions: arguments.regions,
         access: arguments.access,
         scene: arguments.scene,
+        limits: Some(Limits::new(faults, arguments.jobs)),
     };
     let single_seed = arguments.seed.is_some();
     let stops_at_failure = arguments.first || arguments.shrink;

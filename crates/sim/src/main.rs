@@ -9,7 +9,7 @@
 //!
 //! **Invariant:** the same seed gives the same run, step by step, in any process. No code here or
 //! below reads a real clock, takes randomness from the operating system or iterates in a random
-//! order.
+//! order. Only the limit on resident memory depends on the process.
 
 mod access_callers;
 mod audit_disk;
@@ -74,5 +74,6 @@ mod tests {
     mod between_regions;
     #[cfg(any(debug_assertions, feature = "sabotage"))]
     mod known_bugs;
+    mod limits;
     mod seeded;
 }

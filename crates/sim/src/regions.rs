@@ -28,7 +28,7 @@ use crate::cluster::{Cluster, client, operator};
 use crate::faults::{Fault, FaultKind, FaultSchedule};
 use crate::invariants::RegionInvariants;
 use crate::rng::{RngStream, SimRng};
-use crate::runtime::{HARNESS, JoinHandle, World};
+use crate::runtime::{HARNESS, JoinHandle, Limits, Stopped, World};
 use crate::{Options, Outcome};
 
 pub use inter_region_network::InterRegionNetwork;
@@ -70,15 +70,8 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let world = World::new(seed, plan.stall_permille);
     let regions =
         Regions::new(seed, &plan, &world, FaultSchedule::without(options.without.clone()));
-    let all = Arc::clone(&regions);
-    world.run(async move {
-        all.run_scenario(seed, &plan).await;
-        all.clusters.iter().for_each(|cluster| cluster.shut_down());
-    });
+    regions.run_within(options.limits(), regions.run_scenario(seed, &plan));
     let mut model = regions.model.lock();
-    for panic in world.take_panics() {
-        model.add_violation(format!("A PANIC: {panic}"));
-    }
     let (trace_hash, steps) = world.trace();
     let messages: u64 = regions.clusters.iter().map(|cluster| cluster.network.delivered()).sum();
     model.counters.steps = steps;
@@ -113,6 +106,20 @@ impl Regions {
             caller: client(),
             rng: Mutex::new(SimRng::new(seed, RngStream::Client(0))),
         })
+    }
+
+    /// Runs `main`, and shuts down all Regions. Records panics as violations. If the run exceeds a
+    /// limit, records that too and returns `None`.
+    fn run_within<F: Future>(&self, limits: Limits, main: F) -> Option<F::Output> {
+        let shut_down = || self.clusters.iter().for_each(|cluster| cluster.shut_down());
+        let ended = self.world.run(limits, main, shut_down);
+        let mut model = self.model.lock();
+        for panic in self.world.take_panics() {
+            model.add_violation(format!("A PANIC: {panic}"));
+        }
+        // `add_violation` would drop this one after many others.
+        model.violations.extend(ended.as_ref().err().map(Stopped::to_string));
+        ended.ok()
     }
 
     async fn run_scenario(self: &Arc<Self>, seed: u64, plan: &RegionsPlan) {

@@ -9,6 +9,7 @@
 //! * A frozen process polls no task, while its clock goes on. Killing a process drops its tasks;
 //!   after that it cannot spawn any.
 //! * Every poll and every event goes into a running hash, which makes two runs comparable.
+//! * A run that exceeds its [`Limits`] is stopped.
 //!
 //! The functions of openraft's `AsyncRuntime` are static. They find the world through a
 //! thread-local that [`World::run`] installs.
@@ -16,6 +17,7 @@
 mod clock;
 mod executor;
 mod join;
+mod limits;
 mod state;
 mod time;
 mod world;
@@ -32,6 +34,9 @@ use rand_chacha::ChaCha8Rng;
 
 pub use clock::{Clock, ClockId};
 pub use join::{JoinError, JoinHandle};
+#[cfg(test)]
+pub use limits::StopReason;
+pub use limits::{Limits, Stopped};
 pub use time::{Elapsed, SimInstant, Sleep, Timeout};
 pub use world::{HARNESS, ProcessId, World};
 
@@ -102,7 +107,10 @@ impl AsyncRuntime for SimRuntime {
     where
         F: Future<Output = T>,
     {
-        World::new(0, 0).run(future)
+        match World::new(0, 0).run(Limits::default(), future, || {}) {
+            Ok(output) => output,
+            Err(stopped) => panic!("{stopped}"),
+        }
     }
 
     /// Always fails: a node does blocking work through its `Env`.

@@ -22,7 +22,7 @@ use crate::quota_callers::QuotaCallers;
 use crate::reference_model::{Change, ObservedKeyState};
 use crate::regions;
 use crate::rng::{RngStream, SimRng};
-use crate::runtime::{HARNESS, JoinHandle, World};
+use crate::runtime::{HARNESS, JoinHandle, Limits, World};
 use crate::scenes::Scene;
 use crate::simulation::Simulation;
 use crate::sleep;
@@ -49,6 +49,16 @@ pub struct Options {
     pub access: bool,
     /// Plays one scene, in a Region without other faults.
     pub scene: Option<Scene>,
+    /// The limits of the run. The default fits `faults`, in a process with few other runs.
+    pub limits: Option<Limits>,
+}
+
+impl Options {
+    /// Returns the limits of the run.
+    #[must_use]
+    pub fn limits(&self) -> Limits {
+        self.limits.unwrap_or_else(|| Limits::new(self.faults, 1))
+    }
 }
 
 /// The result of a run.
@@ -81,16 +91,14 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let schedule = FaultSchedule::without(options.without.clone());
     let rng = SimRng::new(seed, RngStream::Client(0));
     let sim = Simulation::new(cluster, schedule, rng, ALIASES, plan.streams);
-    let this = Arc::clone(&sim);
-    let options = options.clone();
-    world.run(async move {
-        run_scenario(&this, seed, &plan, &options).await;
-        this.cluster.shut_down();
-    });
+    let scenario = run_scenario(&sim, seed, &plan, options);
+    let ended = world.run(options.limits(), scenario, || sim.cluster.shut_down());
     let mut model = sim.model.lock();
     for panic in world.take_panics() {
         model.add_violation(format!("A PANIC: {panic}"));
     }
+    // `add_violation` would drop this one after many others.
+    model.violations.extend(ended.err().map(|stopped| stopped.to_string()));
     let (trace_hash, steps) = world.trace();
     model.counters.steps = steps;
     model.counters.snapshots = sim.cluster.installed_snapshots();

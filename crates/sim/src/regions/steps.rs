@@ -13,7 +13,7 @@ use super::{Regions, RegionsPlan, faults, final_checks};
 use crate::cluster::CrashKind;
 use crate::faults::FaultSchedule;
 use crate::invariants::regions_agree;
-use crate::runtime::{HARNESS, World};
+use crate::runtime::{HARNESS, Limits, World};
 use crate::sleep;
 
 /// The Region of the primary, the other Region of the operation, and a third one.
@@ -79,19 +79,10 @@ pub fn run(
     let plan = RegionsPlan::quiet(seed);
     let world = World::new(seed, 0);
     let regions = Regions::new(seed, &plan, &world, FaultSchedule::default());
-    let ended = Arc::new(parking_lot::Mutex::new((0, false)));
-    let (all, result) = (Arc::clone(&regions), Arc::clone(&ended));
-    world.run(async move {
-        if let Some(finished) = all.run_operation(operation, leader_crash).await {
-            *result.lock() = finished;
-        }
-        all.clusters.iter().for_each(|cluster| cluster.shut_down());
-    });
+    let ended =
+        regions.run_within(Limits::default(), regions.run_operation(operation, leader_crash));
+    let (messages, acknowledged) = ended.flatten().unwrap_or((0, false));
     let mut model = regions.model.lock();
-    for panic in world.take_panics() {
-        model.add_violation(format!("A PANIC: {panic}"));
-    }
-    let (messages, acknowledged) = *ended.lock();
     OperationResult { violations: std::mem::take(&mut model.violations), messages, acknowledged }
 }
 

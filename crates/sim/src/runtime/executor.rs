@@ -8,7 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
+use keyward_env::{Env, RealEnv};
+
+use super::limits::{Limits, StopReason, Stopped};
 use super::world::{Next, World};
+
+/// The steps between two checks of resident memory. A check reads a file of the operating system.
+const MEMORY_CHECK_STEPS: u64 = 10_000;
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<World>>> = const { RefCell::new(None) };
@@ -59,25 +65,47 @@ impl Wake for MainWaker {
 }
 
 impl World {
-    /// Runs `main` as the harness until it completes, together with all tasks that were spawned.
-    /// Then drops all remaining tasks.
-    pub fn run<F: Future>(self: &Arc<Self>, main: F) -> F::Output {
+    /// Runs `main` as the harness, together with all tasks that were spawned, until it completes or
+    /// the run exceeds a limit. In both cases, calls `shut_down` and drops all remaining tasks.
+    pub fn run<F: Future>(
+        self: &Arc<Self>,
+        limits: Limits,
+        main: F,
+        shut_down: impl FnOnce(),
+    ) -> Result<F::Output, Stopped> {
         let _guard = WorldGuard::new(self);
-        let output = self.drive(main);
+        let output = self.drive(&limits, main).map_err(|reason| Stopped { reason, at: self.now() });
+        shut_down();
         self.drop_everything();
         output
     }
 
-    fn drive<F: Future>(self: &Arc<Self>, main: F) -> F::Output {
+    fn drive<F: Future>(
+        self: &Arc<Self>,
+        limits: &Limits,
+        main: F,
+    ) -> Result<F::Output, StopReason> {
         let mut main = pin!(main);
         let flag = Arc::new(MainWaker::default());
         let waker = Waker::from(Arc::clone(&flag));
         flag.0.store(true, Ordering::Relaxed);
+        let mut main_polls = 0;
+        let mut next_memory_check = MEMORY_CHECK_STEPS;
         loop {
-            if flag.0.swap(false, Ordering::Relaxed)
-                && let Poll::Ready(output) = main.as_mut().poll(&mut Context::from_waker(&waker))
-            {
-                return output;
+            let mut usage = self.usage();
+            usage.steps += main_polls;
+            limits.check(&usage)?;
+            if usage.steps >= next_memory_check {
+                next_memory_check += MEMORY_CHECK_STEPS;
+                if RealEnv.usage().resident_bytes > limits.resident_bytes {
+                    return Err(StopReason::ResidentMemory(limits.resident_bytes));
+                }
+            }
+            if flag.0.swap(false, Ordering::Relaxed) {
+                main_polls += 1;
+                if let Poll::Ready(output) = main.as_mut().poll(&mut Context::from_waker(&waker)) {
+                    return Ok(output);
+                }
             }
             match self.next() {
                 Next::Task(key, mut future, waker) => {
@@ -100,7 +128,7 @@ impl World {
                 Next::Skip => {}
                 Next::Idle => {
                     if !self.advance() && !flag.0.load(Ordering::Relaxed) {
-                        panic!("deadlock: no task is ready and no event is scheduled");
+                        return Err(StopReason::Deadlock);
                     }
                 }
             }

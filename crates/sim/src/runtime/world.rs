@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::clock::{Clock, ClockId};
 use super::join::JoinHandle;
+use super::limits::Usage;
 use super::state::{Event, Process, State, Task, TaskKey, TaskSlot};
 use crate::rng::{RngStream, SimRng};
 
@@ -22,9 +23,6 @@ pub struct ProcessId(pub(super) u32);
 
 /// The process of all tasks that belong to no node. Its clock is exact.
 pub const HARNESS: ProcessId = ProcessId(0);
-
-/// The limit of polls at one instant. A task that reaches it is spinning.
-const POLLS_AT_ONE_INSTANT_MAX: u64 = 2_000_000;
 
 /// The next step of the executor.
 pub(super) enum Next {
@@ -177,6 +175,18 @@ impl World {
         self.state.lock().step
     }
 
+    /// Returns what the world uses of its limits.
+    pub(super) fn usage(&self) -> Usage {
+        let state = self.state.lock();
+        Usage {
+            time: Duration::from_nanos(state.now_ns),
+            steps: state.step,
+            polls_at_one_instant: state.polls_at_now,
+            tasks: state.slots.len() - state.free.len(),
+            events: state.events.len(),
+        }
+    }
+
     /// Stalls the disk of the machine with `clock` for `lasts`.
     pub fn stall_disk(&self, clock: ClockId, lasts: Duration) {
         let mut state = self.state.lock();
@@ -325,10 +335,6 @@ impl World {
         }
         state.step += 1;
         state.polls_at_now += 1;
-        assert!(
-            state.polls_at_now < POLLS_AT_ONE_INSTANT_MAX,
-            "a task is spinning: {POLLS_AT_ONE_INSTANT_MAX} polls at one instant"
-        );
         let trace = u64::from(key.slot) << 40 ^ state.now_ns;
         state.mix(trace);
         let taken = state.task(key).and_then(|slot| {

@@ -66,9 +66,14 @@ fn stride() -> u64 {
 #[test]
 fn a_leader_may_crash_at_every_step_between_two_regions() {
     let (mut broken, mut runs) = (String::new(), 0);
+    let replay = format!(
+        "KEYWARD_SIM_STRIDE={} cargo test -p keyward-sim --bin keyward-sim a_leader_may_crash",
+        stride()
+    );
     for operation in CrossRegionOperation::ALL {
         let quiet = steps::run(1, operation, None);
-        assert!(quiet.violations.is_empty() && quiet.acknowledged, "{operation:?}: {quiet:?}");
+        let passed = quiet.violations.is_empty() && quiet.acknowledged;
+        assert!(passed, "replay: {replay}\n{operation:?}: {quiet:?}");
         let (mut acknowledged, mut rejected) = (0, 0);
         for in_primary in [true, false] {
             let mut after = 1;
@@ -96,5 +101,5 @@ fn a_leader_may_crash_at_every_step_between_two_regions() {
         assert!(acknowledged > 0, "{operation:?} is never acknowledged");
     }
     println!("{runs} runs");
-    assert!(broken.is_empty(), "{broken}");
+    assert!(broken.is_empty(), "replay: {replay}{broken}");
 }
