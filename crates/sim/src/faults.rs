@@ -28,12 +28,14 @@ use crate::sleep;
 
 pub use audit::break_audit_disks;
 pub use clocks::break_clocks;
+pub(crate) use deletion_dates::advance_clock;
 pub use deletion_dates::reach_dates;
 pub(crate) use disks::must_be_rejected;
 pub use disks::replace_disks;
 pub use full_disks::break_disks;
 pub use leadership_transfers::disrupt_transfers;
 pub use links::break_links;
+pub(crate) use links::must_serve;
 pub use members::change_members;
 pub(crate) use members::{MembershipStep, change_elsewhere};
 pub(crate) use operator::{Operator, replace};

@@ -1,22 +1,28 @@
 //! Scenes. Each one stages the critical moment of one rule, in a Region without other faults.
 //!
 //! The random faults of `faults/` reach most of these moments once in hundreds of seeds, or never.
-//! A scene waits for the state that it needs, injects the fault, and repeats this a few times. The
-//! seed draws clocks, network delays, and how long each step waits. All invariants are checked as
-//! in any run.
+//! A scene waits for the state that it needs, and injects the fault. If only some attempts hit the
+//! moment, it repeats this a few times. The seed draws clocks, network delays, and how long each
+//! step waits. All invariants are checked as in any run.
 
+mod availability;
 mod disks;
 mod elections;
 mod leases;
 mod members;
 mod quotas;
+mod transfers;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_raft::SnapshotConfig;
+
+use crate::cluster::{CrashKind, operator};
 use crate::faults::change_elsewhere;
-use crate::plan::{Plan, QuotaSettings};
+use crate::plan::{Deletions, Plan, QuotaSettings};
 use crate::quota_callers::QuotaCallers;
+use crate::reference_model::Change;
 use crate::rng::{RngStream, SimRng};
 use crate::simulation::Simulation;
 use crate::sleep;
@@ -29,6 +35,12 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const OBSERVED_FOR: Duration = Duration::from_millis(3000);
 /// How long it takes until every node has a lease again, and all logs are equal.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// How long calls are observed after a change that they must see.
+const AFTERMATH: Duration = Duration::from_secs(1);
+/// How long a killed process stays down: too short for others to notice.
+const DOWN: Duration = Duration::from_millis(2);
+/// How long a leadership transfer may take.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A staged moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,11 +73,33 @@ pub enum Scene {
     EarlyRequest,
     /// The leader of five voters reaches only one follower, which keeps asking it for leases.
     MinorityFollower,
+    /// Acknowledgements reach a leader after the others have replaced it.
+    LateAcknowledgement,
+    /// A node is isolated right after it has won an election.
+    BriefLeader,
+    /// A leader transfers leadership, and does not learn of the election.
+    UnansweredTransfer,
+    /// A restarted node with a wrong wall clock becomes leader before it knows Region time.
+    LeaderWithoutTime,
+    /// A leader adds a learner, and only that learner receives the entry.
+    UncommittedLearner,
+    /// A node is isolated while it has a lease, and is removed at once.
+    IsolatedRemoval,
+    /// A leader loses power when only its followers have synced a forwarded change.
+    UnsyncedLeader,
+    /// A node is down while a key is deleted, and catches up from a snapshot.
+    MissedDeletion,
+    /// The followers cannot connect to the leader.
+    UnreachableLeader,
+    /// One follower is isolated, and the removal of the other one is requested.
+    RemovalWithoutMajority,
+    /// Nodes receive a stop signal.
+    PlannedStops,
 }
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 23] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -78,6 +112,17 @@ impl Scene {
         Self::LateGrant,
         Self::EarlyRequest,
         Self::MinorityFollower,
+        Self::LateAcknowledgement,
+        Self::BriefLeader,
+        Self::UnansweredTransfer,
+        Self::LeaderWithoutTime,
+        Self::UncommittedLearner,
+        Self::IsolatedRemoval,
+        Self::UnsyncedLeader,
+        Self::MissedDeletion,
+        Self::UnreachableLeader,
+        Self::RemovalWithoutMajority,
+        Self::PlannedStops,
     ];
 
     /// Returns the name of the scene, as `keyward-sim --scene` takes it.
@@ -96,6 +141,17 @@ impl Scene {
             Self::LateGrant => "late-grant",
             Self::EarlyRequest => "early-request",
             Self::MinorityFollower => "minority-follower",
+            Self::LateAcknowledgement => "late-acknowledgement",
+            Self::BriefLeader => "brief-leader",
+            Self::UnansweredTransfer => "unanswered-transfer",
+            Self::LeaderWithoutTime => "leader-without-time",
+            Self::UncommittedLearner => "uncommitted-learner",
+            Self::IsolatedRemoval => "isolated-removal",
+            Self::UnsyncedLeader => "unsynced-leader",
+            Self::MissedDeletion => "missed-deletion",
+            Self::UnreachableLeader => "unreachable-leader",
+            Self::RemovalWithoutMajority => "removal-without-majority",
+            Self::PlannedStops => "planned-stops",
         }
     }
 
@@ -110,7 +166,7 @@ impl Scene {
     pub(crate) fn plan(self, seed: u64) -> Plan {
         let machines = match self {
             Self::EarlyFence | Self::MinorityFollower => 5,
-            Self::HalfRemoved | Self::UncommittedRemoval => 4,
+            Self::HalfRemoved | Self::UncommittedRemoval | Self::UncommittedLearner => 4,
             _ => 3,
         };
         let plan = Plan::calm(seed, machines);
@@ -118,6 +174,11 @@ impl Scene {
             Self::UnreachableHolder => {
                 Plan { quota_settings: Some(QuotaSettings::for_scene()), ..plan }
             }
+            Self::MissedDeletion => Plan {
+                deletions: Deletions::ClockAdvanced,
+                snapshots: SnapshotConfig { logs_since_last: 10, logs_to_keep: 0 },
+                ..plan
+            },
             _ => plan,
         }
     }
@@ -143,6 +204,17 @@ impl Scene {
             (Self::EarlyRequest, _) => context.an_early_request().await,
             (Self::MinorityFollower, _) => context.a_follower_with_the_old_leader().await,
             (Self::SlowDisk, _) => context.a_slow_disk().await,
+            (Self::LateAcknowledgement, _) => context.a_late_acknowledgement().await,
+            (Self::BriefLeader, _) => context.a_brief_leader().await,
+            (Self::UnansweredTransfer, _) => context.an_unanswered_transfer().await,
+            (Self::LeaderWithoutTime, _) => context.a_leader_without_time().await,
+            (Self::UncommittedLearner, _) => context.an_uncommitted_learner().await,
+            (Self::IsolatedRemoval, _) => context.an_isolated_removal().await,
+            (Self::UnsyncedLeader, _) => context.an_unsynced_leader().await,
+            (Self::MissedDeletion, _) => context.a_missed_deletion().await,
+            (Self::UnreachableLeader, _) => context.an_unreachable_leader().await,
+            (Self::RemovalWithoutMajority, _) => context.a_removal_without_a_majority().await,
+            (Self::PlannedStops, _) => context.planned_stops().await,
             (Self::UnreachableHolder, Some(quota_callers)) => {
                 context.an_unreachable_holder(quota_callers).await
             }
@@ -181,6 +253,15 @@ impl SceneContext {
         self.until(|sim| sim.cluster.leader()).await
     }
 
+    /// Waits until the node of `machine` leads, even if a former leader still believes that it does.
+    async fn until_leads(&self, machine: usize) -> Option<()> {
+        self.until(|sim| sim.cluster.running(machine)?.kms.node().leads().then_some(())).await
+    }
+
+    fn last_log(&self, machine: usize) -> Option<u64> {
+        Some(self.sim.cluster.running(machine)?.kms.node().status().last_log)
+    }
+
     /// Returns the two followers of three machines, in an order that the seed draws.
     fn others(&mut self, leader: usize) -> Option<(usize, usize)> {
         let others = self.sim.cluster.others(leader);
@@ -205,6 +286,38 @@ impl SceneContext {
         for other in self.sim.cluster.machines().filter(|other| *other != machine) {
             self.cut_both(machine, other);
         }
+    }
+
+    fn block_connections(&self, from: usize, to: usize) {
+        let cluster = &self.sim.cluster;
+        cluster.network.block_connections(cluster.id(from), cluster.id(to));
+    }
+
+    /// Kills the process of a machine, and starts it again at once.
+    async fn restart(&self, machine: usize) {
+        self.sim.cluster.kill(machine, CrashKind::Kill);
+        sleep(DOWN).await;
+        self.sim.cluster.boot(machine);
+    }
+
+    fn transfer_leadership(&self, from: usize, to: usize) {
+        let cluster = &self.sim.cluster;
+        let Some(running) = cluster.running(from) else { return };
+        let (kms, to) = (running.kms, cluster.id(to));
+        drop(cluster.world.spawn_in(running.process, async move {
+            // The result does not matter, because the scene checks who leads.
+            let _ = kms.transfer_leadership(&operator(), Some(to), TRANSFER_TIMEOUT).await;
+        }));
+    }
+
+    /// Makes a change through a machine. Returns whether it was acknowledged.
+    async fn change_through(&self, machine: usize, change: &Change) -> Option<bool> {
+        let node = (machine, self.sim.cluster.running(machine)?);
+        Some(self.sim.change_through(node, change, STEP_TIMEOUT).await)
+    }
+
+    async fn create_key_through(&self, machine: usize) -> Option<bool> {
+        self.change_through(machine, &Change::Create).await
     }
 
     /// Creates a key through the next leader as soon as there is one, and observes the

@@ -40,18 +40,22 @@ pub async fn reach_dates(
 async fn advance(sim: &Simulation, rng: &mut SimRng) {
     for _ in 0..5 {
         let index = rng.pick(&sim.cluster.members());
-        let moved =
-            sim.cluster
-                .operate(index, |kms| async move {
-                    kms.advance_clock(&operator(), STEP_MS, TIMEOUT).await
-                })
-                .await;
-        if moved.is_ok() {
-            sim.model.lock().counters.dates_reached += 1;
+        if advance_clock(sim, index).await {
             return;
         }
         sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// Moves the Region's clock past a waiting period, through the node of machine `index`. Returns true
+/// if that is acknowledged.
+pub(crate) async fn advance_clock(sim: &Simulation, index: usize) -> bool {
+    let moved = sim.cluster.operate(index, |kms| async move {
+        kms.advance_clock(&operator(), STEP_MS, TIMEOUT).await
+    });
+    let is_moved = moved.await.is_ok();
+    sim.model.lock().counters.dates_reached += u64::from(is_moved);
+    is_moved
 }
 
 /// Cuts the power of all machines for longer than a waiting period.

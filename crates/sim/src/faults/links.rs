@@ -171,7 +171,7 @@ fn request_removal(sim: &Arc<Simulation>, rng: &mut SimRng, healthy: &[usize]) {
 
 /// Checks that the nodes of at least `at_least` of these machines serve, and that a change through
 /// each of them is acknowledged. `fault` describes the fault, for the text of a violation.
-async fn must_serve(
+pub(crate) async fn must_serve(
     sim: &Arc<Simulation>,
     machines: &[usize],
     at_least: usize,

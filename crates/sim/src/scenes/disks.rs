@@ -1,12 +1,12 @@
-//! Critical moments of disks (`docs/decisions/0009-detecting-stale-disks.md`).
+//! Critical moments of disks and snapshots (`docs/decisions/0009-detecting-stale-disks.md`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::SceneContext;
+use super::{AFTERMATH, DOWN, SceneContext};
 use crate::cluster::CrashKind;
-use crate::faults::{must_be_rejected, replace};
+use crate::faults::{advance_clock, must_be_rejected, replace};
 use crate::reference_model::Change;
 use crate::runtime::HARNESS;
 use crate::sleep;
@@ -25,6 +25,11 @@ const STALL_MS: (u64, u64) = (600, 1200);
 const CHANGED_WITHIN: Duration = Duration::from_secs(5);
 /// The pause between two checks of whether the leader serves.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The key that is deleted. The final checks use the first one.
+const DELETED_KEY: usize = 1;
+/// The changes after a deletion: enough for a snapshot that covers it.
+const CHANGES_UNTIL_SNAPSHOT: usize = 12;
 
 impl SceneContext {
     /// One follower is down, and the disk of the other one stalls repeatedly. The leader must keep
@@ -110,6 +115,49 @@ impl SceneContext {
             replace(&self.sim, machine).await;
         }
         self.sim.cluster.end_maintenance(machine);
+        Some(())
+    }
+
+    /// A follower forwards a change. The leader replicates it, loses power before its own disk has
+    /// it, and restarts at once. It must not continue its term, because it would write another entry
+    /// with the same log id. And the follower's retry must not apply the change a second time.
+    pub(super) async fn an_unsynced_leader(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (through, _) = self.others(leader)?;
+        let (cluster, before) = (&self.sim.cluster, self.last_log(leader)?);
+        let power_cut = async {
+            cluster.stall_disk(leader, CHANGED_WITHIN);
+            self.until(|_| self.last_log(through).filter(|last| *last > before)).await?;
+            sleep(POLL_INTERVAL).await;
+            cluster.kill(leader, CrashKind::PowerCut);
+            cluster.stall_disk(leader, Duration::ZERO);
+            sleep(DOWN).await;
+            cluster.boot(leader);
+            let next = self.until(|sim| sim.cluster.leader()).await?;
+            self.create_key_through(next).await
+        };
+        futures_util::join!(self.create_key_through(through), power_cut).1?;
+        sleep(AFTERMATH).await;
+        Some(())
+    }
+
+    /// A follower is down while a key is deleted, and until the log no longer has the deletion. The
+    /// snapshot that it receives must tell it that the key is deleted.
+    pub(super) async fn a_missed_deletion(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (down, _) = self.others(leader)?;
+        let cluster = &self.sim.cluster;
+        self.change_through(leader, &Change::ScheduleDeletion(DELETED_KEY)).await?;
+        cluster.kill(down, CrashKind::Kill);
+        advance_clock(&self.sim, leader).await.then_some(())?;
+        self.until(|sim| sim.model.lock().keys[DELETED_KEY].deleted_since).await?;
+        for _ in 0..CHANGES_UNTIL_SNAPSHOT {
+            self.create_key_through(leader).await?;
+        }
+        let before = cluster.installed_snapshots();
+        cluster.boot(down);
+        self.until(|_| (cluster.installed_snapshots() > before).then_some(())).await?;
+        sleep(AFTERMATH).await;
         Some(())
     }
 }

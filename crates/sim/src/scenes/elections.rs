@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{OBSERVED_FOR, SceneContext};
-use crate::cluster::{CrashKind, operator};
+use super::{DOWN, OBSERVED_FOR, SceneContext};
+use crate::cluster::CrashKind;
 use crate::reference_model::Change;
 use crate::runtime::HARNESS;
 use crate::simulation::Simulation;
@@ -12,10 +12,6 @@ use crate::sleep;
 
 /// How often the scene is repeated. Only some elections happen at the right time.
 const TRIES: usize = 6;
-/// How long a killed process stays down: too short for others to notice.
-const DOWN: Duration = Duration::from_millis(2);
-/// How long a leadership transfer may take.
-const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How soon a change must be acknowledged that was forwarded to a leader before its loss. This
 /// covers an election, and the rest of the lost leader's leases. The caller would wait longer.
@@ -139,19 +135,5 @@ impl SceneContext {
             self.heal();
         }
         Some(())
-    }
-
-    pub(super) fn last_log(&self, machine: usize) -> Option<u64> {
-        Some(self.sim.cluster.running(machine)?.kms.node().status().last_log)
-    }
-
-    fn transfer_leadership(&self, from: usize, to: usize) {
-        let cluster = &self.sim.cluster;
-        let Some(running) = cluster.running(from) else { return };
-        let (kms, to) = (running.kms, cluster.id(to));
-        drop(cluster.world.spawn_in(running.process, async move {
-            // The result does not matter, because the scene checks who leads.
-            let _ = kms.transfer_leadership(&operator(), Some(to), TIMEOUT).await;
-        }));
     }
 }

@@ -1,23 +1,15 @@
-//! Critical moments of grants (rule 1 in `docs/decisions/0006-serving-leases.md`).
+//! Critical moments of leases (rules 1 and 2 in `docs/decisions/0006-serving-leases.md`).
 
 use std::time::Duration;
 
-use super::{STEP_TIMEOUT, SceneContext};
+use super::{AFTERMATH, SceneContext};
 use crate::cluster::CrashKind;
-use crate::reference_model::Change;
 use crate::sleep;
 
-/// How long calls are observed after the critical moment.
-const AFTERMATH: Duration = Duration::from_secs(1);
 /// Only some requests arrive at the right time.
 const TRIES: usize = 4;
 
 impl SceneContext {
-    async fn create_key_through(&self, machine: usize) -> Option<bool> {
-        let node = (machine, self.sim.cluster.running(machine)?);
-        Some(self.sim.change_through(node, &Change::Create, STEP_TIMEOUT).await)
-    }
-
     /// The time that a grant was in flight must not extend the lease.
     pub(super) async fn a_late_grant(&mut self) -> Option<()> {
         let leader = self.leader().await?;
@@ -78,6 +70,21 @@ impl SceneContext {
             self.cut_both(follower, other);
         }
         self.watch(leader).await;
+        self.watch(leader).await;
+        Some(())
+    }
+
+    /// The leader hears only one follower, two seconds late. Then it is isolated. The
+    /// acknowledgements in flight arrive after the next leader's first change, and must not renew
+    /// the self-lease.
+    pub(super) async fn a_late_acknowledgement(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (late, unheard) = self.others(leader)?;
+        let (cluster, delay) = (&self.sim.cluster, self.rng.between_ms(1700, 2000));
+        cluster.network.delay_responses(cluster.id(late), cluster.id(leader), delay);
+        self.cut(unheard, leader);
+        sleep(self.rng.between_ms(150, 300)).await;
+        self.isolate(leader);
         self.watch(leader).await;
         Some(())
     }

@@ -1,12 +1,13 @@
-//! Critical moments of removals (rule 5 in `docs/decisions/0006-serving-leases.md`).
+//! Critical moments of membership changes (rule 5 in `docs/decisions/0006-serving-leases.md`).
 
 use std::time::Duration;
 
 use keyward_model::NodeId;
 
-use super::SceneContext;
+use super::{AFTERMATH, SceneContext};
 use crate::cluster::{CrashKind, operator};
 use crate::faults::{MembershipStep, Operator};
+use crate::final_checks::must_complete;
 use crate::runtime::{HARNESS, JoinHandle};
 use crate::simulation::Simulation;
 use crate::sleep;
@@ -55,7 +56,7 @@ impl SceneContext {
 
     /// Requests the removal of a node through a machine. The task returns true if the removal was
     /// acknowledged.
-    fn remove(&self, through: usize, node: NodeId) -> Option<JoinHandle<bool>> {
+    pub(super) fn remove(&self, through: usize, node: NodeId) -> Option<JoinHandle<bool>> {
         let cluster = &self.sim.cluster;
         let running = cluster.running(through)?;
         let kms = running.kms;
@@ -131,6 +132,48 @@ impl SceneContext {
         // If the node was removed, it must not serve calls.
         sleep(LEASE_OVER).await;
         self.complete_removal(added).await;
+        Some(())
+    }
+
+    /// A follower is isolated while it has a lease, and is removed at once. A change after the
+    /// removal is not fenced there, so the removal must have waited for the end of that lease.
+    pub(super) async fn an_isolated_removal(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (removed, _) = self.others(leader)?;
+        self.isolate(removed);
+        self.remove(leader, self.sim.cluster.id(removed))?.await.ok()?.then_some(())?;
+        self.create_key_through(leader).await?;
+        self.sim.cluster.mark_removed(removed);
+        sleep(AFTERMATH).await;
+        Some(())
+    }
+
+    /// A leader adds a learner, and only the learner receives that entry. The other voters elect a
+    /// leader that does not know the learner, and so does not fence it. The learner must have no
+    /// lease.
+    pub(super) async fn an_uncommitted_learner(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let voters = self.sim.cluster.others(leader);
+        let cluster = &self.sim.cluster;
+        let learner = cluster.next_spare()?;
+        let invitation = Operator::of(&self.sim, learner).invite_machine().await?;
+        let (sim, node) = (std::sync::Arc::clone(&self.sim), cluster.id(learner));
+        let joins = cluster.world.spawn_in(HARNESS, async move {
+            Operator::of(&sim, learner).become_voter(invitation).await;
+        });
+        self.until(leader_at(MembershipStep::Adding, node)).await?;
+        // Fences still arrive, so the leader completes the change before the addition.
+        for voter in &voters {
+            cluster.network.block_appends(cluster.id(leader), cluster.id(*voter));
+        }
+        self.until(|_| cluster.running(leader)?.kms.node().has_member(node).then_some(())).await?;
+        for voter in voters {
+            self.cut_both(leader, voter);
+            self.cut_both(learner, voter);
+        }
+        self.watch(leader).await;
+        self.heal();
+        must_complete(&self.sim, joins).await;
         Some(())
     }
 }
