@@ -54,7 +54,7 @@ struct Arguments {
     /// Also gives and revokes access: by key policy, IAM policy, grant, session and access key.
     #[arg(long, conflicts_with_all = ["regions", "scene"])]
     access: bool,
-    /// Plays one scene, in a Region without other faults.
+    /// Plays one scene, without other faults.
     #[arg(long, value_name = "NAME", value_parser = parse_scene, conflicts_with_all = ["regions", "growing", "faults", "without", "shrink"])]
     scene: Option<Scene>,
     /// Runs only those seeds whose Region grows to five machines.

@@ -9,6 +9,7 @@ mod final_checks;
 mod inter_region_network;
 mod plan;
 mod reference_model;
+mod scenes;
 #[cfg(test)]
 pub mod steps;
 
@@ -29,12 +30,17 @@ use crate::faults::{Fault, FaultKind, FaultSchedule};
 use crate::invariants::RegionInvariants;
 use crate::rng::{RngStream, SimRng};
 use crate::runtime::{HARNESS, JoinHandle, Limits, Stopped, World};
-use crate::{Options, Outcome};
+use crate::{Options, Outcome, Scene};
 
 pub use inter_region_network::InterRegionNetwork;
 pub use plan::RegionsPlan;
 pub use reference_model::{MultiRegionModel, MultiRegionSample};
+pub use scenes::RegionsScene;
 
+/// The Regions of a staged operation: that of the primary, the other one, and a third one.
+const HERE: usize = 0;
+const THERE: usize = 1;
+const THIRD: usize = 2;
 /// Callers that change keys.
 const CHANGING_CALLERS: u32 = 2;
 /// How long a call of an operator may take while Regions are linked.
@@ -66,11 +72,14 @@ pub struct Regions {
 /// Runs one seed with several Regions.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    let plan = RegionsPlan::new(seed, options.faults);
+    let (scene, plan) = match options.scene {
+        Some(Scene::Regions(scene)) => (Some(scene), scene.plan(seed)),
+        _ => (None, RegionsPlan::new(seed, options.faults)),
+    };
     let world = World::new(seed, plan.stall_permille);
     let regions =
         Regions::new(seed, &plan, &world, FaultSchedule::without(options.without.clone()));
-    regions.run_within(options.limits(), regions.run_scenario(seed, &plan));
+    regions.run_within(options.limits(), regions.run_scenario(seed, &plan, scene));
     let mut model = regions.model.lock();
     let (trace_hash, steps) = world.trace();
     let messages: u64 = regions.clusters.iter().map(|cluster| cluster.network.delivered()).sum();
@@ -122,7 +131,12 @@ impl Regions {
         ended.ok()
     }
 
-    async fn run_scenario(self: &Arc<Self>, seed: u64, plan: &RegionsPlan) {
+    async fn run_scenario(
+        self: &Arc<Self>,
+        seed: u64,
+        plan: &RegionsPlan,
+        scene: Option<RegionsScene>,
+    ) {
         if let Err(why) = self.set_up().await {
             return self.add_violation(format!("THE REGIONS COULD NOT BE SET UP: {why}"));
         }
@@ -139,7 +153,9 @@ impl Regions {
         }
         let ended = Arc::new(AtomicBool::new(false));
         let mut callers: Vec<JoinHandle<()>> = Vec::new();
-        for number in 1..=CHANGING_CALLERS {
+        // A scene makes its own changes.
+        let changing_callers = if scene.is_some() { 0 } else { CHANGING_CALLERS };
+        for number in 1..=changing_callers {
             let rng = SimRng::new(seed, RngStream::Client(number));
             let changes = callers::change_keys(Arc::clone(self), rng, plan, Arc::clone(&ended));
             callers.push(self.world.spawn_in(HARNESS, changes));
@@ -149,14 +165,55 @@ impl Regions {
             let uses = callers::use_keys(Arc::clone(self), rng, region, Arc::clone(&ended));
             callers.push(self.world.spawn_in(HARNESS, uses));
         }
+        match scene {
+            Some(scene) => {
+                scene.play(self, seed).await;
+                // The final checks would wait for minutes, and add nothing.
+                if !self.model.lock().violations.is_empty() {
+                    return;
+                }
+            }
+            None => callers.extend(self.inject_faults(seed, plan, &ended).await),
+        }
+        ended.store(true, Ordering::Relaxed);
+        let end = self.world.now() + CALLERS_END_WITHIN;
+        for caller in callers {
+            let left = end.saturating_sub(self.world.now());
+            if crate::timeout(left, caller).await.is_none() {
+                self.add_violation("A CALL DID NOT END long after its deadline".to_owned());
+            }
+        }
+        if plan.cross_region_callers {
+            self.all_callers_are_admitted().await;
+        }
+        if scene.is_none() {
+            final_checks::promote_orphaned_replicas(self).await;
+        }
+        final_checks::must_agree(self).await;
+        self.rules.lock().check_final(self);
+        final_checks::all_decrypt(self).await;
+        final_checks::must_agree(self).await;
+        let failures = self.clusters.iter().flat_map(|cluster| cluster.failures());
+        failures.for_each(|failure| self.add_violation(format!("A NODE FAILED: {failure}")));
+    }
+
+    /// Injects all faults that the plan contains, then heals the Regions. Returns the tasks of the
+    /// operators and callers that it has started.
+    async fn inject_faults(
+        self: &Arc<Self>,
+        seed: u64,
+        plan: &RegionsPlan,
+        ended: &Arc<AtomicBool>,
+    ) -> Vec<JoinHandle<()>> {
+        let mut callers = Vec::new();
         if plan.cross_region_callers {
             let access = SimRng::new(seed, RngStream::Client(100));
             let changes =
-                cross_region_callers::change_access(Arc::clone(self), access, Arc::clone(&ended));
+                cross_region_callers::change_access(Arc::clone(self), access, Arc::clone(ended));
             callers.push(self.world.spawn_in(HARNESS, changes));
             let calls = SimRng::new(seed, RngStream::Client(101));
             let calls =
-                cross_region_callers::call_everywhere(Arc::clone(self), calls, Arc::clone(&ended));
+                cross_region_callers::call_everywhere(Arc::clone(self), calls, Arc::clone(ended));
             callers.push(self.world.spawn_in(HARNESS, calls));
         }
         let dates = faults::reach_dates(
@@ -177,24 +234,7 @@ impl Regions {
         }
         faults::inject_numbered_faults(Arc::clone(self), seed, plan).await;
         faults::heal(self);
-        ended.store(true, Ordering::Relaxed);
-        let end = self.world.now() + CALLERS_END_WITHIN;
-        for caller in callers {
-            let left = end.saturating_sub(self.world.now());
-            if crate::timeout(left, caller).await.is_none() {
-                self.add_violation("A CALL DID NOT END long after its deadline".to_owned());
-            }
-        }
-        if plan.cross_region_callers {
-            self.all_callers_are_admitted().await;
-        }
-        final_checks::promote_orphaned_replicas(self).await;
-        final_checks::must_agree(self).await;
-        self.rules.lock().check_final(self);
-        final_checks::all_decrypt(self).await;
-        final_checks::must_agree(self).await;
-        let failures = self.clusters.iter().flat_map(|cluster| cluster.failures());
-        failures.for_each(|failure| self.add_violation(format!("A NODE FAILED: {failure}")));
+        callers
     }
 
     // --- Setup.

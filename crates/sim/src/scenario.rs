@@ -47,7 +47,7 @@ pub struct Options {
     pub regions: bool,
     /// Adds callers whose access is given and revoked.
     pub access: bool,
-    /// Plays one scene, in a Region without other faults.
+    /// Plays one scene, without other faults.
     pub scene: Option<Scene>,
     /// The limits of the run. The default fits `faults`, in a process with few other runs.
     pub limits: Option<Limits>,
@@ -79,7 +79,7 @@ pub struct Outcome {
 /// Runs one seed.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    if options.regions {
+    if options.regions || matches!(options.scene, Some(Scene::Regions(_))) {
         return regions::run(seed, options);
     }
     let plan = match options.scene {

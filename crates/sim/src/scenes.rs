@@ -23,6 +23,7 @@ use crate::faults::change_elsewhere;
 use crate::plan::{Deletions, Plan, QuotaSettings};
 use crate::quota_callers::QuotaCallers;
 use crate::reference_model::Change;
+use crate::regions::RegionsScene;
 use crate::rng::{RngStream, SimRng};
 use crate::simulation::Simulation;
 use crate::sleep;
@@ -95,11 +96,13 @@ pub enum Scene {
     RemovalWithoutMajority,
     /// Nodes receive a stop signal.
     PlannedStops,
+    /// A moment between three Regions.
+    Regions(RegionsScene),
 }
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 29] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -123,6 +126,12 @@ impl Scene {
         Self::UnreachableLeader,
         Self::RemovalWithoutMajority,
         Self::PlannedStops,
+        Self::Regions(RegionsScene::ReturningPrimary),
+        Self::Regions(RegionsScene::LateEpoch),
+        Self::Regions(RegionsScene::LateEnabling),
+        Self::Regions(RegionsScene::DeclinedOffer),
+        Self::Regions(RegionsScene::FormerLeader),
+        Self::Regions(RegionsScene::RestoredRegion),
     ];
 
     /// Returns the name of the scene, as `keyward-sim --scene` takes it.
@@ -152,6 +161,12 @@ impl Scene {
             Self::UnreachableLeader => "unreachable-leader",
             Self::RemovalWithoutMajority => "removal-without-majority",
             Self::PlannedStops => "planned-stops",
+            Self::Regions(RegionsScene::ReturningPrimary) => "returning-primary",
+            Self::Regions(RegionsScene::LateEpoch) => "late-epoch",
+            Self::Regions(RegionsScene::LateEnabling) => "late-enabling",
+            Self::Regions(RegionsScene::DeclinedOffer) => "declined-offer",
+            Self::Regions(RegionsScene::FormerLeader) => "former-leader",
+            Self::Regions(RegionsScene::RestoredRegion) => "restored-region",
         }
     }
 
@@ -218,7 +233,7 @@ impl Scene {
             (Self::UnreachableHolder, Some(quota_callers)) => {
                 context.an_unreachable_holder(quota_callers).await
             }
-            (Self::UnreachableHolder, None) => None,
+            (Self::UnreachableHolder, None) | (Self::Regions(_), _) => None,
         };
         if reached.is_none() {
             let nodes = sim.cluster.describe();

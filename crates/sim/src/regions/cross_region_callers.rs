@@ -50,7 +50,12 @@ impl Regions {
 
     /// Disables or enables a caller, as an operator of a Region. Returns true if the change is
     /// acknowledged.
-    async fn set_disabled(self: &Arc<Self>, region: usize, number: usize, disabled: bool) -> bool {
+    pub(super) async fn set_disabled(
+        self: &Arc<Self>,
+        region: usize,
+        number: usize,
+        disabled: bool,
+    ) -> bool {
         let Some(node) = self.some_node(region) else { return false };
         let before = {
             let callers = &mut self.model.lock().disabled_callers;
@@ -91,7 +96,7 @@ impl Regions {
     }
 
     /// Makes a call as one of the callers in a Region. Returns true if it succeeds.
-    async fn call_as(&self, region: usize, number: usize) -> bool {
+    pub(super) async fn call_as(&self, region: usize, number: usize) -> bool {
         let was_disabled = self.model.lock().disabled_callers.disabled.contains(&(region, number));
         let request = GenerateRandomRequest { number_of_bytes: Some(8) };
         let timeout = Duration::from_millis(1000);

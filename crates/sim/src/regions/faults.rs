@@ -10,7 +10,7 @@ use keyward_raft::{force_single_member, summarize_stores};
 
 use super::callers::MultiRegionChange;
 use super::{Regions, RegionsPlan};
-use crate::cluster::{CrashKind, operator};
+use crate::cluster::{CrashKind, DiskCopy, operator};
 use crate::env::SimEnv;
 use crate::faults::FaultKind;
 use crate::network::NetworkConditions;
@@ -212,9 +212,7 @@ pub(super) async fn promote_once(regions: &Regions, at: usize, lost: usize) -> b
     promoted.is_ok()
 }
 
-/// Restores an old copy of the disks of a Region with one machine, as operators do with a backup.
-/// First the other Regions are promoted in its place. Then the Region starts with a new history id,
-/// which tells the others that it has lost changes.
+/// Copies the disks of a Region with one machine, and restores the copy later.
 pub(super) fn restore_old_disks(
     regions: Arc<Regions>,
     mut rng: SimRng,
@@ -235,31 +233,43 @@ pub(super) fn restore_old_disks(
         if regions.healed.load(Ordering::Relaxed) {
             return;
         }
-        let name = regions.name(number);
-        regions.record_fault(FaultKind::StaleDisks, format!("{name} restores old disks"));
-        kill(&regions, &mut rng, number, 0);
-        for other in (0..regions.clusters.len()).filter(|other| *other != number) {
-            if !must_promote(&regions, other, number).await {
-                return start_after(&regions, number, 0, Duration::ZERO);
-            }
-        }
-        if cluster.process(0).is_some() {
-            cluster.kill(0, CrashKind::Kill);
-        }
-        regions.check();
-        regions.expect_losses(number);
-        cluster.swap_disks(0, Some(&copy), false);
-        let (log, state) = (cluster.log_store(0), cluster.state_store(0));
-        let mut history_id = [0; 16];
-        rng.fill(&mut history_id);
-        let recovered = summarize_stores::<SimEnv>(&log, &state).and_then(|summary| {
-            force_single_member::<SimEnv>(&log, &summary, cluster.id(0), history_id)
-        });
-        if let Err(why) = recovered {
-            regions.add_violation(format!("{name} COULD NOT START on old disks: {why}"));
-        }
-        start_after(&regions, number, 0, rng.between_ms(100, 3000));
+        restore(&regions, &mut rng, number, &copy).await;
     }
+}
+
+/// Restores `copy` on the only machine of a Region, as operators do with a backup. First the other
+/// Regions are promoted in its place. Then the Region starts with a new history id, which tells the
+/// others that it has lost changes.
+pub(super) async fn restore(
+    regions: &Arc<Regions>,
+    rng: &mut SimRng,
+    number: usize,
+    copy: &DiskCopy,
+) {
+    let (cluster, name) = (&regions.clusters[number], regions.name(number));
+    regions.record_fault(FaultKind::StaleDisks, format!("{name} restores old disks"));
+    kill(regions, rng, number, 0);
+    for other in (0..regions.clusters.len()).filter(|other| *other != number) {
+        if !must_promote(regions, other, number).await {
+            return start_after(regions, number, 0, Duration::ZERO);
+        }
+    }
+    if cluster.process(0).is_some() {
+        cluster.kill(0, CrashKind::Kill);
+    }
+    regions.check();
+    regions.expect_losses(number);
+    cluster.swap_disks(0, Some(copy), false);
+    let (log, state) = (cluster.log_store(0), cluster.state_store(0));
+    let mut history_id = [0; 16];
+    rng.fill(&mut history_id);
+    let recovered = summarize_stores::<SimEnv>(&log, &state).and_then(|summary| {
+        force_single_member::<SimEnv>(&log, &summary, cluster.id(0), history_id)
+    });
+    if let Err(why) = recovered {
+        regions.add_violation(format!("{name} COULD NOT START on old disks: {why}"));
+    }
+    start_after(regions, number, 0, rng.between_ms(100, 3000));
 }
 
 /// Cuts off the Region of a primary right before it acknowledges a change. Another Region is
@@ -326,7 +336,8 @@ pub(super) fn reach_dates(
     }
 }
 
-async fn advance(regions: &Regions, number: usize) {
+/// Moves the clock of a Region past a waiting period.
+pub(super) async fn advance(regions: &Regions, number: usize) {
     for _ in 0..5 {
         if let Some(index) = regions.some_node(number) {
             let moved = regions.clusters[number].operate(index, |kms| async move {

@@ -27,7 +27,12 @@ const DECRYPTS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Checks that all Regions agree on every key.
 pub(super) async fn must_agree(regions: &Regions) {
-    let end = regions.world.now() + AGREE_WITHIN;
+    must_agree_within(regions, AGREE_WITHIN).await;
+}
+
+/// Like [`must_agree`], with another time limit.
+pub(super) async fn must_agree_within(regions: &Regions, within: Duration) {
+    let end = regions.world.now() + within;
     loop {
         let differences = regions_agree::differences(regions);
         regions.check();
@@ -36,7 +41,7 @@ pub(super) async fn must_agree(regions: &Regions) {
         }
         if regions.world.now() > end {
             let what = format!("{}; {}", differences.join("; "), failing_links(regions).await);
-            return regions.add_violation(format!("REGIONS DIFFER after {AGREE_WITHIN:?}: {what}"));
+            return regions.add_violation(format!("REGIONS DIFFER after {within:?}: {what}"));
         }
         sleep(Duration::from_millis(50)).await;
     }

@@ -55,10 +55,21 @@ impl InterRegionNetwork {
 
     /// Cuts the links from all nodes of one Region to all nodes of another.
     pub fn cut(&self, from: usize, to: usize) {
-        for (a, b) in (0..INITIAL_NODES).flat_map(|a| (0..INITIAL_NODES).map(move |b| (a, b))) {
-            let address = |number: usize, index| self.address(&self.regions[number], index);
-            self.network.cut(address(from, a), address(to, b));
-        }
+        self.links(from, to).for_each(|(from, to)| self.network.cut(from, to));
+    }
+
+    /// Prevents the nodes of one Region from connecting to those of another. They still serve the
+    /// other Region's requests.
+    pub fn block_connections(&self, from: usize, to: usize) {
+        self.links(from, to).for_each(|(from, to)| self.network.block_connections(from, to));
+    }
+
+    /// Returns the addresses at both ends of each link from one Region to another.
+    fn links(&self, from: usize, to: usize) -> impl Iterator<Item = (NodeId, NodeId)> {
+        let addresses = move |number: usize| {
+            (0..INITIAL_NODES).map(move |index| self.address(&self.regions[number], index))
+        };
+        addresses(from).flat_map(move |from| addresses(to).map(move |to| (from, to)))
     }
 
     /// Registers a node that accepts messages of other Regions.

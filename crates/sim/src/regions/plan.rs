@@ -49,8 +49,22 @@ impl RegionsPlan {
             plan.deletions = Deletions::ClockAdvanced;
             (own, plan)
         });
+        Self::without_faults(regions.collect())
+    }
+
+    /// Returns a plan without faults, for a scene. `machines` has the size of each Region.
+    #[must_use]
+    pub fn calm(seed: u64, machines: [usize; 3]) -> Self {
+        let regions = machines.into_iter().zip(0u32..).map(|(machines, number)| {
+            let own = SimRng::new(seed, RngStream::Region(number)).next_u64();
+            (own, Plan { deletions: Deletions::ClockAdvanced, ..Plan::calm(own, machines) })
+        });
+        Self::without_faults(regions.collect())
+    }
+
+    fn without_faults(regions: Vec<(u64, Plan)>) -> Self {
         Self {
-            regions: regions.collect(),
+            regions,
             conditions: NetworkConditions::FAIR,
             stall_permille: 0,
             pace_ms: (1, 2),

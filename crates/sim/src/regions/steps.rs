@@ -9,17 +9,13 @@ use std::time::Duration;
 use keyward_model::{KeyId, KeyMaterialId};
 
 use super::callers::MultiRegionChange;
-use super::{Regions, RegionsPlan, faults, final_checks};
+use super::{HERE, Regions, RegionsPlan, THERE, THIRD, faults, final_checks};
 use crate::cluster::CrashKind;
 use crate::faults::FaultSchedule;
 use crate::invariants::regions_agree;
 use crate::runtime::{HARNESS, Limits, World};
 use crate::sleep;
 
-/// The Region of the primary, the other Region of the operation, and a third one.
-const HERE: usize = 0;
-const THERE: usize = 1;
-const THIRD: usize = 2;
 /// The pause between two checks of whether a step is reached.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long the node of a crashed leader stays down.
