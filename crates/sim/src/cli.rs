@@ -277,7 +277,7 @@ pub fn main() -> ExitCode {
 }
 
 /// Returns the command that repeats a run.
-fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
+pub(crate) fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
     let mut command = match bug {
         None => format!("cargo run -p keyward-sim -- --seed {seed}"),
         Some(bug) => format!("cargo run -p keyward-sim -- --bug {} --seed {seed}", bug.name()),

@@ -1,29 +1,32 @@
-//! Proof that the simulator finds bugs. Each known bug must violate the expected invariant within a
-//! few seeds (docs/simulation.md, "Known bugs"). `make test-sim` runs this test.
+//! Proof that the simulator finds bugs. Each known bug must violate the expected invariant
+//! (docs/simulation.md, "Known bugs"). `make test-sim` runs this test.
+//!
+//! Any change of the code gives every seed another run. So no case names a seed: the search starts
+//! at seed 0, and a bug that random faults rarely find has a scene.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_env::sabotage::{Bug, select};
 use parking_lot::Mutex;
 
+use crate::cli::replay;
+use crate::regions::RegionsScene;
 use crate::{Options, Scene, run, shrink};
 
 const THREADS: usize = 2;
-/// A change of the code can move a bug to other seeds. To find them, set this environment variable to
-/// the number of further seeds to try. The test prints the seed of each bug.
-const EXTRA_SEEDS: &str = "KEYWARD_EXTRA_SEEDS";
+/// How many seeds are tried. The search stops at the first hit. It misses a bug that one seed in ten
+/// finds less than once in 30,000 times.
+const SEEDS_MAX: u64 = 100;
 /// Set this environment variable to names of bugs, separated by commas, to look only for these.
 const ONLY: &str = "KEYWARD_ONLY_BUGS";
 /// The minimum number of bugs that must be found.
 const FOUND_MIN: usize = 20;
 
-/// A known bug, and the invariant that it must violate. One of `count` seeds, starting with `from`,
-/// must find the bug.
+/// A known bug, the invariant that it must violate, and the kind of run that finds it.
 struct Case {
     bug: Bug,
-    from: u64,
-    count: u64,
     /// The beginning of the violation: the name of the invariant.
     violation: &'static str,
     /// Whether the bug needs several Regions.
@@ -36,20 +39,24 @@ struct Case {
     scene: Option<Scene>,
 }
 
-const fn case(bug: Bug, from: u64, count: u64, violation: &'static str) -> Case {
-    Case { bug, from, count, violation, regions: false, access: false, faults: None, scene: None }
+const fn case(bug: Bug, violation: &'static str) -> Case {
+    Case { bug, violation, regions: false, access: false, faults: None, scene: None }
 }
 
-const fn regions(bug: Bug, from: u64, count: u64, violation: &'static str) -> Case {
-    Case { regions: true, ..case(bug, from, count, violation) }
+const fn regions(bug: Bug, violation: &'static str) -> Case {
+    Case { regions: true, ..case(bug, violation) }
 }
 
 const fn access(bug: Bug, violation: &'static str) -> Case {
-    Case { access: true, faults: Some(Duration::from_secs(2)), ..case(bug, 0, 4, violation) }
+    Case { access: true, faults: Some(Duration::from_secs(2)), ..case(bug, violation) }
 }
 
-const fn staged(bug: Bug, scene: Scene, count: u64, violation: &'static str) -> Case {
-    Case { scene: Some(scene), ..case(bug, 0, count, violation) }
+const fn staged(bug: Bug, scene: Scene, violation: &'static str) -> Case {
+    Case { scene: Some(scene), ..case(bug, violation) }
+}
+
+const fn between(bug: Bug, scene: RegionsScene, violation: &'static str) -> Case {
+    staged(bug, Scene::Regions(scene), violation)
 }
 
 impl Case {
@@ -64,72 +71,80 @@ impl Case {
     }
 }
 
-/// The bugs that must be found. The seeds of a rare bug start shortly before one that finds it.
+/// The bugs that must be found.
 const FOUND: &[Case] = &[
-    case(Bug::NoFenceInGrant, 12, 8, "STALE"),
-    case(Bug::LongSelfLease, 22, 8, "STALE"),
-    case(Bug::PipelinedAppends, 13, 8, "STALE"),
-    case(Bug::FenceNotAwaited, 0, 4, "STALE"),
-    case(Bug::GrantBeforeOwnEntry, 16, 8, "STALE"),
-    case(Bug::LeaderRestore, 34, 8, "REGION TIME went backwards"),
-    case(Bug::NoFence, 0, 4, "STALE"),
-    case(Bug::FenceHoldersOnly, 0, 8, "STALE"),
-    case(Bug::NoElectionWait, 4, 8, "STALE"),
-    case(Bug::LearnerGrantedEarly, 79, 8, "STALE"),
-    case(Bug::RemovedNodeForgotten, 127, 8, "STALE"),
-    case(Bug::KeepLeaseAsLeader, 112, 8, "STALE"),
-    case(Bug::TransferLikeElection, 2, 8, "STALE"),
-    case(Bug::RotationInOneStep, 0, 8, "AN UNEXPECTED ERROR"),
-    case(Bug::AppliedOutsideBatch, 0, 8, "REGION TIME went backwards"),
-    case(Bug::SnapshotWithoutTombstones, 30, 8, "RESURRECTION"),
-    case(Bug::RetryAppliesTwice, 30, 4, "an unexpected error of Create"),
-    case(Bug::AcknowledgedUnsynced, 0, 4, "A SECOND VOTE"),
-    case(Bug::DiskCounterIgnored, 16, 8, "A STALE DISK IS ACCEPTED"),
-    case(Bug::LatestClock, 0, 4, "REGION TIME ran ahead"),
-    case(Bug::ServesBeforeTime, 56, 8, "AN UNEXPECTED ERROR"),
-    case(Bug::DeletionByOneClock, 0, 8, "REGION TIME ran ahead"),
-    case(Bug::LogNotScrubbed, 0, 6, "NOT PURGED"),
-    case(Bug::StateNotPurged, 0, 6, "NOT PURGED"),
-    case(Bug::RestartedBucketFull, 0, 8, "MORE THAN THE QUOTA"),
-    case(Bug::AuditAfterResponse, 0, 4, "A RESPONSE WITHOUT ITS RECORD"),
-    case(Bug::UnsyncedAuditHead, 0, 4, "A COMMITTED AUDIT HEAD IS NOT ON DISK"),
-    case(Bug::StreamMixesResponses, 4, 8, "WRONG PLAINTEXT"),
-    case(Bug::UnreachableLeader, 4, 4, "A HEALTHY MAJORITY DOES NOT SERVE"),
-    case(Bug::StopsLikeACrash, 0, 64, "A PLANNED STOP DISRUPTS SERVICE"),
-    case(Bug::ReleaseBeforeDrain, 0, 64, "A PLANNED STOP FAILS CALLS"),
-    case(Bug::MajorityNotChecked, 8, 8, "A HEALTHY MAJORITY DOES NOT SERVE"),
+    case(Bug::FenceNotAwaited, "STALE"),
+    case(Bug::NoFence, "STALE"),
+    case(Bug::FenceHoldersOnly, "STALE"),
+    case(Bug::RotationInOneStep, "AN UNEXPECTED ERROR"),
+    case(Bug::AppliedOutsideBatch, "REGION TIME went backwards"),
+    case(Bug::AcknowledgedUnsynced, "A SECOND VOTE"),
+    case(Bug::LatestClock, "REGION TIME ran ahead"),
+    case(Bug::DeletionByOneClock, "REGION TIME ran ahead"),
+    case(Bug::LogNotScrubbed, "NOT PURGED"),
+    case(Bug::StateNotPurged, "NOT PURGED"),
+    case(Bug::RestartedBucketFull, "MORE THAN THE QUOTA"),
+    case(Bug::AuditAfterResponse, "A RESPONSE WITHOUT ITS RECORD"),
+    case(Bug::UnsyncedAuditHead, "A COMMITTED AUDIT HEAD IS NOT ON DISK"),
+    case(Bug::StreamMixesResponses, "WRONG PLAINTEXT"),
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (KeyPolicy)"),
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (IamPolicy)"),
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (Grant)"),
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (Session)"),
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (AccessKey)"),
-    staged(Bug::LeaseFromResponse, Scene::LateGrant, 8, "STALE"),
-    staged(Bug::GrantBesideFence, Scene::EarlyRequest, 8, "STALE"),
-    staged(Bug::NoQuorumBound, Scene::MinorityFollower, 8, "STALE"),
-    staged(Bug::DifferentTimers, Scene::MinorityFollower, 8, "STALE"),
-    staged(Bug::NoPings, Scene::SlowDisk, 4, "A SLOW DISK STOPS THE LEADER"),
-    staged(Bug::FenceBeforeVote, Scene::EarlyFence, 8, "STALE"),
-    staged(Bug::WaitsForLostLeader, Scene::LostLeader, 4, "A CHANGE WAITS FOR A LOST LEADER"),
-    staged(Bug::VoteAfterRestart, Scene::RestartedVoter, 4, "STALE"),
-    staged(Bug::NoWaitForFollowedLeader, Scene::MissedLeader, 32, "STALE"),
-    staged(Bug::LeavingNodeGranted, Scene::HalfRemoved, 16, "STALE"),
-    staged(Bug::UncommittedRemovalCounts, Scene::UncommittedRemoval, 4, "A REMOVED NODE SERVES"),
-    staged(Bug::UnverifiedDiskCounts, Scene::StaleDisk, 4, "A STALE DISK IS ACCEPTED"),
-    staged(Bug::SharesRaisedFirst, Scene::UnreachableHolder, 4, "MORE THAN THE QUOTA"),
-    regions(Bug::DeletionNotReported, 0, 4, "REGIONS DIFFER"),
-    regions(Bug::DeclinedOfferNotReported, 4, 4, "REGIONS DIFFER"),
-    regions(Bug::PageSkips, 0, 4, "REGIONS DIFFER"),
-    regions(Bug::FollowerServesPulls, 158, 4, "REGIONS DIFFER"),
-    regions(Bug::CursorOverHistories, 16, 8, "REGIONS DIFFER"),
-    regions(Bug::EarlyAcknowledgement, 0, 8, "A MATERIAL ENCRYPTS TOO EARLY"),
-    regions(Bug::OldEpochAccepted, 38, 4, "REGIONS DIFFER"),
-    regions(Bug::LastEpochOnly, 614, 4, "A LOST CHANGE IS NOT REPORTED"),
-    regions(Bug::SupersededMaterialDropped, 0, 4, "REGIONS DIFFER"),
-    regions(Bug::TokensMixedUp, 0, 4, "A CIPHERTEXT DOES NOT DECRYPT"),
-    regions(Bug::RotationBeforeReplicas, 0, 4, "A MATERIAL ENCRYPTS TOO EARLY"),
-    regions(Bug::RotationIgnoresUnreachable, 0, 4, "A MATERIAL ENCRYPTS TOO EARLY"),
-    regions(Bug::AnyUpdateEnablesPrincipal, 26, 4, "A DISABLED CALLER IS ADMITTED"),
-    regions(Bug::DisabledPrincipalNotReported, 4, 4, "REGIONS DIFFER"),
+    staged(Bug::NoFenceInGrant, Scene::EarlyRequest, "STALE"),
+    staged(Bug::LongSelfLease, Scene::LateAcknowledgement, "STALE"),
+    staged(Bug::PipelinedAppends, Scene::LateAcknowledgement, "STALE"),
+    staged(Bug::GrantBeforeOwnEntry, Scene::EarlyRequest, "STALE"),
+    staged(Bug::LeaderRestore, Scene::UnsyncedLeader, "REGION TIME went backwards"),
+    staged(Bug::NoElectionWait, Scene::MinorityFollower, "STALE"),
+    staged(Bug::LearnerGrantedEarly, Scene::UncommittedLearner, "STALE"),
+    staged(Bug::RemovedNodeForgotten, Scene::IsolatedRemoval, "STALE"),
+    staged(Bug::KeepLeaseAsLeader, Scene::BriefLeader, "STALE"),
+    staged(Bug::TransferLikeElection, Scene::UnansweredTransfer, "STALE"),
+    staged(Bug::SnapshotWithoutTombstones, Scene::MissedDeletion, "RESURRECTION"),
+    staged(Bug::RetryAppliesTwice, Scene::UnsyncedLeader, "an unexpected error of Create"),
+    staged(Bug::DiskCounterIgnored, Scene::StaleDisk, "A STALE DISK IS ACCEPTED"),
+    staged(Bug::ServesBeforeTime, Scene::LeaderWithoutTime, "AN UNEXPECTED ERROR"),
+    staged(Bug::UnreachableLeader, Scene::UnreachableLeader, "A HEALTHY MAJORITY DOES NOT SERVE"),
+    staged(Bug::StopsLikeACrash, Scene::PlannedStops, "A PLANNED STOP DISRUPTS SERVICE"),
+    staged(Bug::ReleaseBeforeDrain, Scene::PlannedStops, "A PLANNED STOP FAILS CALLS"),
+    staged(
+        Bug::MajorityNotChecked,
+        Scene::RemovalWithoutMajority,
+        "A HEALTHY MAJORITY DOES NOT SERVE",
+    ),
+    staged(Bug::LeaseFromResponse, Scene::LateGrant, "STALE"),
+    staged(Bug::GrantBesideFence, Scene::EarlyRequest, "STALE"),
+    staged(Bug::NoQuorumBound, Scene::MinorityFollower, "STALE"),
+    staged(Bug::DifferentTimers, Scene::MinorityFollower, "STALE"),
+    staged(Bug::NoPings, Scene::SlowDisk, "A SLOW DISK STOPS THE LEADER"),
+    staged(Bug::FenceBeforeVote, Scene::EarlyFence, "STALE"),
+    staged(Bug::WaitsForLostLeader, Scene::LostLeader, "A CHANGE WAITS FOR A LOST LEADER"),
+    staged(Bug::VoteAfterRestart, Scene::RestartedVoter, "STALE"),
+    staged(Bug::NoWaitForFollowedLeader, Scene::MissedLeader, "STALE"),
+    staged(Bug::LeavingNodeGranted, Scene::HalfRemoved, "STALE"),
+    staged(Bug::UncommittedRemovalCounts, Scene::UncommittedRemoval, "A REMOVED NODE SERVES"),
+    staged(Bug::UnverifiedDiskCounts, Scene::StaleDisk, "A STALE DISK IS ACCEPTED"),
+    staged(Bug::SharesRaisedFirst, Scene::UnreachableHolder, "MORE THAN THE QUOTA"),
+    regions(Bug::DeletionNotReported, "REGIONS DIFFER"),
+    regions(Bug::PageSkips, "REGIONS DIFFER"),
+    regions(Bug::EarlyAcknowledgement, "A MATERIAL ENCRYPTS TOO EARLY"),
+    regions(Bug::SupersededMaterialDropped, "REGIONS DIFFER"),
+    regions(Bug::TokensMixedUp, "A CIPHERTEXT DOES NOT DECRYPT"),
+    regions(Bug::RotationBeforeReplicas, "A MATERIAL ENCRYPTS TOO EARLY"),
+    regions(Bug::RotationIgnoresUnreachable, "A MATERIAL ENCRYPTS TOO EARLY"),
+    between(Bug::DeclinedOfferNotReported, RegionsScene::DeclinedOffer, "REGIONS DIFFER"),
+    between(Bug::FollowerServesPulls, RegionsScene::FormerLeader, "REGIONS DIFFER"),
+    between(Bug::CursorOverHistories, RegionsScene::RestoredRegion, "REGIONS DIFFER"),
+    between(Bug::OldEpochAccepted, RegionsScene::LateEpoch, "REGIONS DIFFER"),
+    between(Bug::LastEpochOnly, RegionsScene::ReturningPrimary, "A LOST CHANGE IS NOT REPORTED"),
+    between(
+        Bug::AnyUpdateEnablesPrincipal,
+        RegionsScene::LateEnabling,
+        "A DISABLED CALLER IS ADMITTED",
+    ),
+    between(Bug::DisabledPrincipalNotReported, RegionsScene::LateEnabling, "REGIONS DIFFER"),
 ];
 
 /// Bugs that violate no promise of Keyward, and the reason.
@@ -150,15 +165,14 @@ const NOT_FOUND: &[(Bug, &str)] = &[
 /// Returns the lowest seed that found the bug. If none did, returns the violations of other
 /// invariants.
 fn find(case: &Case) -> Result<u64, String> {
-    let extra = std::env::var(EXTRA_SEEDS).map_or(0, |count| count.parse().expect("a number"));
-    let (next, to) = (AtomicU64::new(case.from), case.from + case.count + extra);
+    let next = AtomicU64::new(0);
     let (found, other) = (AtomicU64::new(u64::MAX), Mutex::new(String::new()));
     std::thread::scope(|scope| {
         for _ in 0..THREADS {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= to || found.load(Ordering::Relaxed) != u64::MAX {
+                    if seed >= SEEDS_MAX || found.load(Ordering::Relaxed) != u64::MAX {
                         return;
                     }
                     for violation in run(seed, &case.options()).violations {
@@ -182,6 +196,8 @@ fn find(case: &Case) -> Result<u64, String> {
 #[ignore = "needs a process of its own, because a bug applies to all threads: `make test-sim`"]
 fn every_known_bug_is_found() {
     let mut wrong = String::new();
+    // Many cases end at the same run, which is repeated without a bug only once.
+    let mut checked = BTreeSet::new();
     for case in FOUND {
         let name = case.bug.name();
         if std::env::var(ONLY).is_ok_and(|only| only.split(',').all(|wanted| wanted != name)) {
@@ -192,16 +208,18 @@ fn every_known_bug_is_found() {
         select(None);
         match found {
             Err(other) => {
-                let to = case.from + case.count;
-                wrong +=
-                    &format!("\n{name}: no '{}' in {}..{to}{other}", case.violation, case.from);
+                wrong += &format!("\n{name}: no '{}' in 0..{SEEDS_MAX}{other}", case.violation);
             }
             // The seed must find the bug, and nothing else.
             Ok(seed) => {
-                println!("{name}: seed {seed}");
-                let violations = run(seed, &case.options()).violations;
-                if !violations.is_empty() {
-                    wrong += &format!("\nseed {seed} without {name}: {violations:?}");
+                let options = case.options();
+                println!("{name}: {}", replay(seed, &options, Some(case.bug)));
+                let without_bug = replay(seed, &options, None);
+                if checked.insert(without_bug.clone()) {
+                    let violations = run(seed, &options).violations;
+                    if !violations.is_empty() {
+                        wrong += &format!("\nreplay: {without_bug}\n  {violations:?}");
+                    }
                 }
             }
         }
