@@ -1,19 +1,13 @@
-//! Simulations of several Regions: seeds that must not violate an invariant, including seeds that
-//! have found bugs, and runs that must repeat exactly.
+//! Simulations of several Regions: seeds that must not violate an invariant, and runs that
+//! must repeat exactly.
 
 use crate::regions::steps::{self, CrossRegionOperation, LeaderCrash};
 use crate::{Counters, Options, run};
 
 const SEEDS: u64 = 80;
 
-/// Seeds that have found bugs beyond those of the sweep:
-///
-/// * 109: A promoted Region waited for the creation of its own replica.
-/// * 185: Only a lost primary knew of a replica that was created again.
-/// * 218: A rotation completed while a move of its key's primary was pending.
-/// * 301: One key stopped a link permanently.
-/// * 548: A replica that was created again did not respond to an offer of the primary.
-/// * 744: Two primaries had requested the same replica.
+/// Regression seeds beyond those of the sweep. A change of the code gives each seed another run, so a
+/// moment that must stay covered needs a scene.
 const FOUND: [u64; 6] = [109, 185, 218, 301, 548, 744];
 
 fn options() -> Options {

@@ -1,5 +1,5 @@
-//! Simulations of one Region: seeds that must not violate an invariant, including seeds that have
-//! found bugs, and runs that must repeat exactly.
+//! Simulations of one Region: seeds and scenes that must not violate an invariant, and
+//! runs that must repeat exactly.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -14,17 +14,8 @@ const SEEDS: u64 = 200;
 const ACCESS_SEEDS: u64 = 16;
 const THREADS: usize = 2;
 
-/// Seeds that have found bugs beyond those of the sweep:
-///
-/// * 204: A leader was not a member.
-/// * 464: The material of a deleted key stayed open.
-/// * 541: Region time seemed to go backwards after an operator had moved the clock ahead.
-/// * 625: A removal that was requested twice led to a stale response.
-/// * 809: A retry made a second change after time had jumped.
-/// * 912, 914: A removed node still proposed changes, so its roots remained.
-/// * 1431: A root that was slow from the start was never healthy.
-/// * 1448: A node was forgotten before its removal was committed.
-/// * 1653: The next leader waited for another node to verify its disk.
+/// Regression seeds beyond those of the sweep. A change of the code gives each seed another run, so a
+/// moment that must stay covered needs a scene.
 const FOUND: [u64; 10] = [204, 464, 541, 625, 809, 912, 914, 1431, 1448, 1653];
 /// How often each scene is played.
 const SCENES: u64 = 8;
