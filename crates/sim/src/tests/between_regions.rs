@@ -24,7 +24,7 @@ fn no_seed_violates_an_invariant_between_regions() {
         if !outcome.violations.is_empty() {
             let violations = outcome.violations.join("\n  ");
             broken += &format!(
-                "\nreplay: cargo run -p keyward-sim -- --seed {seed} --regions\n  {violations}"
+                "\nreplay: cargo run --profile test -p keyward-sim -- --seed {seed} --regions\n  {violations}"
             );
         }
     }
@@ -60,10 +60,8 @@ fn stride() -> u64 {
 #[test]
 fn a_leader_may_crash_at_every_step_between_two_regions() {
     let (mut broken, mut runs) = (String::new(), 0);
-    let replay = format!(
-        "KEYWARD_SIM_STRIDE={} cargo test -p keyward-sim --bin keyward-sim a_leader_may_crash",
-        stride()
-    );
+    let replay =
+        format!("KEYWARD_SIM_STRIDE={} cargo test -p keyward-sim a_leader_may_crash", stride());
     for operation in CrossRegionOperation::ALL {
         let quiet = steps::run(1, operation, None);
         let passed = quiet.violations.is_empty() && quiet.acknowledged;
