@@ -88,7 +88,7 @@ pub enum Scene {
     IsolatedRemoval,
     /// A leader loses power when only its followers have synced a forwarded change.
     UnsyncedLeader,
-    /// A node is down while a key is deleted, and catches up from a snapshot.
+    /// A key is deleted. Then a node joins, and catches up from a snapshot.
     MissedDeletion,
     /// The followers cannot connect to the leader.
     UnreachableLeader,
@@ -181,7 +181,10 @@ impl Scene {
     pub(crate) fn plan(self, seed: u64) -> Plan {
         let machines = match self {
             Self::EarlyFence | Self::MinorityFollower => 5,
-            Self::HalfRemoved | Self::UncommittedRemoval | Self::UncommittedLearner => 4,
+            Self::HalfRemoved
+            | Self::UncommittedRemoval
+            | Self::UncommittedLearner
+            | Self::MissedDeletion => 4,
             _ => 3,
         };
         let plan = Plan::calm(seed, machines);

@@ -32,7 +32,7 @@ const LOST_CHANGES: i32 = 30;
 /// A staged moment between Regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegionsScene {
-    /// A lost primary comes back with a change, after two more primaries.
+    /// A lost primary comes back with changes, after two more primaries.
     ReturningPrimary,
     /// An update of an earlier epoch arrives after that epoch's primary has deleted its key.
     LateEpoch,
@@ -90,16 +90,20 @@ impl SceneContext<'_> {
         }
     }
 
-    /// The primary's Region is isolated, and acknowledges a change. Another Region is promoted in
+    /// The primary's Region is isolated, and acknowledges changes. Another Region is promoted in
     /// its place, and moves the primary to the third one. The first Region never sees the epoch that
-    /// overruled its change, and must still report the change as lost.
+    /// overruled its changes, and must still report them as lost. All Regions must get the material
+    /// of its rotation.
     async fn a_returning_primary(&self, key: KeyId) -> Option<()> {
         for other in [THERE, THIRD] {
             self.regions.inter_region.cut(HERE, other);
             self.regions.inter_region.cut(other, HERE);
         }
         self.change(HERE, MultiRegionChange::SetRotation(key, Some(180))).await?;
+        self.change(HERE, MultiRegionChange::Rotate(key)).await?;
         faults::must_promote(self.regions, THERE, HERE).await.then_some(())?;
+        // The invariants must see this epoch, which may end before their next regular check.
+        self.regions.check();
         self.move_primary(key, THERE, THIRD).await
     }
 

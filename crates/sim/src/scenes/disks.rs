@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{AFTERMATH, DOWN, SceneContext};
 use crate::cluster::CrashKind;
 use crate::faults::{advance_clock, must_be_rejected, replace};
+use crate::final_checks::deleted_keys_are_purged;
 use crate::reference_model::Change;
 use crate::runtime::HARNESS;
 use crate::sleep;
@@ -28,6 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The key that is deleted. The final checks use the first one.
 const DELETED_KEY: usize = 1;
+/// How far the leader's wall clock is ahead: not so far that it transfers leadership.
+const TOLERATED_AHEAD_MS: i64 = 9_000;
 /// The changes after a deletion: enough for a snapshot that covers it.
 const CHANGES_UNTIL_SNAPSHOT: usize = 12;
 
@@ -141,23 +144,22 @@ impl SceneContext {
         Some(())
     }
 
-    /// A follower is down while a key is deleted, and until the log no longer has the deletion. The
-    /// snapshot that it receives must tell it that the key is deleted.
+    /// A key is deleted while the leader's wall clock is ahead. The deletion must get Region time,
+    /// and the sealed material must leave the disks. Then a node joins, when the log no longer has
+    /// the deletion. The snapshot that it receives must tell it that the key is deleted.
     pub(super) async fn a_missed_deletion(&mut self) -> Option<()> {
         let leader = self.leader().await?;
-        let (down, _) = self.others(leader)?;
         let cluster = &self.sim.cluster;
+        cluster.wall_clocks.set_offset(leader, TOLERATED_AHEAD_MS);
         self.change_through(leader, &Change::ScheduleDeletion(DELETED_KEY)).await?;
-        cluster.kill(down, CrashKind::Kill);
         advance_clock(&self.sim, leader).await.then_some(())?;
         self.until(|sim| sim.model.lock().keys[DELETED_KEY].deleted_since).await?;
+        deleted_keys_are_purged(&self.sim).await;
         for _ in 0..CHANGES_UNTIL_SNAPSHOT {
             self.create_key_through(leader).await?;
         }
         let before = cluster.installed_snapshots();
-        cluster.boot(down);
-        self.until(|_| (cluster.installed_snapshots() > before).then_some(())).await?;
-        sleep(AFTERMATH).await;
-        Some(())
+        self.join(cluster.next_spare()?, true).await?;
+        (cluster.installed_snapshots() > before).then_some(())
     }
 }
