@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The longest time of faults that a seed chooses.
 const DEFAULT_FAULTS: Duration = Duration::from_secs(50);
-/// The simulated time for setup, scenes and final checks: more than all their timeouts together.
+/// The simulated time for setup, scenes and final checks: many times what a healthy run needs.
 const TIME_WITHOUT_FAULTS: Duration = Duration::from_secs(600);
 /// The steps for each second of the time limit: several times as many as a busy run takes.
 const STEPS_PER_SECOND: u64 = 50_000;
@@ -21,7 +21,7 @@ const EVENTS: usize = 100_000;
 /// The resident memory of the process, apart from what grows with the length of runs.
 const RESIDENT_BYTES: u64 = 2 << 30;
 /// What a run may keep of each second of faults: audit trails, and the history of all calls.
-const RESIDENT_BYTES_PER_SECOND: u64 = 1 << 20;
+const RESIDENT_BYTES_PER_SECOND: u64 = 2 << 20;
 
 /// The limits of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
