@@ -271,7 +271,8 @@ impl SceneContext {
         self.until(|sim| sim.cluster.leader()).await
     }
 
-    /// Waits until the node of `machine` leads, even if a former leader still believes that it does.
+    /// Waits until the node of `machine` leads, even if a former leader still believes that it
+    /// does.
     async fn until_leads(&self, machine: usize) -> Option<()> {
         self.until(|sim| sim.cluster.running(machine)?.kms.node().leads().then_some(())).await
     }

@@ -47,8 +47,8 @@ async fn advance(sim: &Simulation, rng: &mut SimRng) {
     }
 }
 
-/// Moves the Region's clock past a waiting period, through the node of machine `index`. Returns true
-/// if that is acknowledged.
+/// Moves the Region's clock past a waiting period, through the node of machine `index`. Returns
+/// true if that is acknowledged.
 pub(crate) async fn advance_clock(sim: &Simulation, index: usize) -> bool {
     let moved = sim.cluster.operate(index, |kms| async move {
         kms.advance_clock(&operator(), STEP_MS, TIMEOUT).await

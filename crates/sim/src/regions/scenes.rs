@@ -91,9 +91,9 @@ impl SceneContext<'_> {
     }
 
     /// The primary's Region is isolated, and acknowledges changes. Another Region is promoted in
-    /// its place, and moves the primary to the third one. The first Region never sees the epoch that
-    /// overruled its changes, and must still report them as lost. All Regions must get the material
-    /// of its rotation.
+    /// its place, and moves the primary to the third one. The first Region never sees the epoch
+    /// that overruled its changes, and must still report them as lost. All Regions must get the
+    /// material of its rotation.
     async fn a_returning_primary(&self, key: KeyId) -> Option<()> {
         for other in [THERE, THIRD] {
             self.regions.inter_region.cut(HERE, other);
@@ -126,8 +126,8 @@ impl SceneContext<'_> {
         self.until_pulled(THERE, THIRD).await
     }
 
-    /// The home Region of a principal disables and enables it. Another Region has not heard of that,
-    /// and disables the principal too. Then it receives the home Region's update, which knows
+    /// The home Region of a principal disables and enables it. Another Region has not heard of
+    /// that, and disables the principal too. Then it receives the home Region's update, which knows
     /// nothing of its disabling, and so must not undo it.
     async fn a_late_enabling(&self) -> Option<()> {
         let (regions, caller) = (self.regions, HERE);
@@ -154,7 +154,8 @@ impl SceneContext<'_> {
     }
 
     /// Leadership in the primary's Region is transferred, and a key is rotated. The rotation waits
-    /// until the pulls of other Regions confirm the new material. So they must reach the new leader.
+    /// until the pulls of other Regions confirm the new material. So they must reach the new
+    /// leader.
     async fn a_former_leader(&self, key: KeyId) -> Option<()> {
         let cluster = &self.regions.clusters[HERE];
         let transfer = cluster.operate(cluster.leader()?, |kms| async move {
@@ -164,8 +165,8 @@ impl SceneContext<'_> {
         self.change(HERE, MultiRegionChange::Rotate(key)).await
     }
 
-    /// A Region makes many changes, and comes back with disks from before them. Then it replicates a
-    /// key. That change lies before the cursors of the other Regions, and must still reach them.
+    /// A Region makes many changes, and comes back with disks from before them. Then it replicates
+    /// a key. That change lies before the cursors of the other Regions, and must still reach them.
     async fn a_restored_region(&mut self, key: KeyId) -> Option<()> {
         let copy = self.regions.clusters[THIRD].copy_of(0);
         for days in 100..100 + LOST_CHANGES {

@@ -122,8 +122,9 @@ impl SceneContext {
     }
 
     /// A follower forwards a change. The leader replicates it, loses power before its own disk has
-    /// it, and restarts at once. It must not continue its term, because it would write another entry
-    /// with the same log id. And the follower's retry must not apply the change a second time.
+    /// it, and restarts at once. It must not continue its term, because it would write another
+    /// entry with the same log id. And the follower's retry must not apply the change a second
+    /// time.
     pub(super) async fn an_unsynced_leader(&mut self) -> Option<()> {
         let leader = self.leader().await?;
         let (through, _) = self.others(leader)?;

@@ -14,9 +14,9 @@ const AHEAD_MS: i64 = 365 * Timestamp::DAY_MS;
 const VOTES_AFTER: Duration = Duration::from_secs(1);
 
 impl SceneContext {
-    /// Leadership is transferred, and the new leader is isolated as soon as it leads. The lease that
-    /// it had as a follower would last for two more seconds. The next leader exempts it, so that
-    /// lease must have ended with the election.
+    /// Leadership is transferred, and the new leader is isolated as soon as it leads. The lease
+    /// that it had as a follower would last for two more seconds. The next leader exempts it, so
+    /// that lease must have ended with the election.
     pub(super) async fn a_brief_leader(&mut self) -> Option<()> {
         let first = self.leader().await?;
         let (brief, _) = self.others(first)?;

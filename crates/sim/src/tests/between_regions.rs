@@ -6,8 +6,8 @@ use crate::{Counters, Options, run};
 
 const SEEDS: u64 = 80;
 
-/// Regression seeds beyond those of the sweep. A change of the code gives each seed another run, so a
-/// moment that must stay covered needs a scene.
+/// Regression seeds beyond those of the sweep. A change of the code gives each seed another run, so
+/// a moment that must stay covered needs a scene.
 const FOUND: [u64; 6] = [109, 185, 218, 301, 548, 744];
 
 fn options() -> Options {

@@ -16,8 +16,8 @@ use crate::regions::RegionsScene;
 use crate::{Options, Scene, run, shrink};
 
 const THREADS: usize = 2;
-/// How many seeds are tried. The search stops at the first hit. It misses a bug that one seed in ten
-/// finds less than once in 30,000 times.
+/// How many seeds are tried. The search stops at the first hit. It misses a bug that one seed in
+/// ten finds less than once in 30,000 times.
 const SEEDS_MAX: u64 = 100;
 /// Set this environment variable to names of bugs, separated by commas, to look only for these.
 const ONLY: &str = "KEYWARD_ONLY_BUGS";

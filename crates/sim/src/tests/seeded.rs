@@ -14,8 +14,8 @@ const SEEDS: u64 = 200;
 const ACCESS_SEEDS: u64 = 16;
 const THREADS: usize = 2;
 
-/// Regression seeds beyond those of the sweep. A change of the code gives each seed another run, so a
-/// moment that must stay covered needs a scene.
+/// Regression seeds beyond those of the sweep. A change of the code gives each seed another run, so
+/// a moment that must stay covered needs a scene.
 const FOUND: [u64; 10] = [204, 464, 541, 625, 809, 912, 914, 1431, 1448, 1653];
 /// How often each scene is played.
 const SCENES: u64 = 8;
