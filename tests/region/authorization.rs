@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use keyward_api::{Access, RPCS, Rpc};
+use keyward_model::limits::REJECTED_CALLS_PER_CONNECTION_MAX;
 use keyward_proto::v1;
 use tonic::client::Grpc;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
@@ -67,8 +68,13 @@ async fn every_rpc_accepts_exactly_the_callers_that_it_declares() {
     };
     // The operator is last: its calls change the Region.
     for who in ["node", "admin", "user", "both", "operator"] {
-        let channel = connect(&region, &file(who, "pem"), &file(who, "key")).await;
-        for rpc in &RPCS {
+        let mut channel = connect(&region, &file(who, "pem"), &file(who, "key")).await;
+        for (number, rpc) in (1..).zip(&RPCS) {
+            // The server closes a connection after many rejected calls, and the next call could
+            // be lost with it.
+            if number % (REJECTED_CALLS_PER_CONNECTION_MAX / 2) == 0 {
+                channel = connect(&region, &file(who, "pem"), &file(who, "key")).await;
+            }
             let expected = match rpc.access {
                 Access::KeyAdministrator => matches!(who, "admin" | "both"),
                 Access::KeyUser => matches!(who, "user" | "both"),
