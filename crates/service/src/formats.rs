@@ -1,0 +1,1 @@
+//! Tests the formats of this crate against `tests/formats`.
