@@ -1,0 +1,42 @@
+#!/bin/sh
+# Builds the binaries of a released commit from this repository's history, once per machine, and prints their directory.
+#   tests/upgrade/build-release.sh ac50cd6
+set -eu
+cd "$(dirname "$0")/../.."
+
+commit=${1:?usage: build-release.sh COMMIT}
+if ! full=$(git rev-parse --quiet --verify "$commit^{commit}"); then
+    echo "this clone lacks the commit $commit; run git fetch --unshallow" >&2
+    exit 1
+fi
+releases="${XDG_CACHE_HOME:-$HOME/.cache}/keyward/releases"
+binaries="$releases/$full"
+mkdir -p "$releases"
+exec 9>"$releases/lock"
+flock 9
+
+if [ ! -d "$binaries" ]; then
+    echo "building Keyward at $commit; this takes about seven minutes, once" >&2
+    rocksdb=$(deploy/rocksdb.sh quick)
+    # All releases share one target directory, and so most of their libraries.
+    rm -rf "$releases/source" "$binaries.new"
+    mkdir "$releases/source" "$binaries.new"
+    git archive "$full" | tar --extract --touch --directory "$releases/source"
+    cd "$releases/source"
+    {
+        printf '[profile.quick]\ninherits = "dev"\nopt-level = 0\ndebug = false\nincremental = false\n'
+        printf '[profile.quick.package]\n"*".opt-level = 0\n'
+        for slow in argon2 base2histogram blake2 crypto-bigint elliptic-curve p384 primefield primeorder; do
+            printf '%s.opt-level = 2\n' "$slow"
+        done
+    } >>Cargo.toml
+    set -- keyward
+    if [ -d crates/s3 ]; then set -- keyward keyward-s3; fi
+    for name; do
+        ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR=$rocksdb \
+            cargo build --quiet --locked --workspace --profile quick --target-dir ../target --bin "$name" 9>&-
+        strip -o "$binaries.new/$name" "../target/quick/$name"
+    done
+    mv "$binaries.new" "$binaries"
+fi
+echo "$binaries"
