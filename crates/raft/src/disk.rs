@@ -51,6 +51,7 @@ pub struct DiskVerdict {
     /// Whether the responding node leads, or has heard from a leader lately.
     pub has_leader: bool,
     /// The last entry in the responding node's log.
+    #[serde(with = "crate::wire")]
     pub last_log: Option<LogId>,
 }
 

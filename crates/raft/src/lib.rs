@@ -12,7 +12,7 @@
 //! * `node.rs` is the interface for higher layers. `node/` has its parts, such as elections,
 //!   membership, and the purge of deleted keys.
 //! * `log_store.rs`, `state_machine.rs` and `network.rs` connect openraft to the stores and the
-//!   transport. `rocks.rs` is the store on RocksDB.
+//!   transport. `rocks.rs` is the store on RocksDB, and `wire.rs` has the formats of openraft's types.
 //! * `region_time.rs` derives the Region's time from the voters' clocks.
 //! * `disk.rs` detects disks that lost data.
 //! * `recover.rs` and `restore.rs` continue a Region that has lost its majority, or all of its
@@ -32,6 +32,7 @@ mod restore;
 mod rocks;
 mod state_machine;
 mod types;
+pub mod wire;
 
 /// The atomics of the lock-free cells. `tests/loom.rs` replaces them with loom's.
 mod atomic {

@@ -31,6 +31,7 @@ use crate::addresses::AddressChange;
 use crate::lease::LeaseManager;
 use crate::recover::Recovery;
 use crate::types::{LeaderId, LogEntry, LogId, Membership, StoredMembership, TypeConfig, Vote};
+use crate::wire;
 
 // Row keys in `Table::LogMeta`.
 
@@ -182,11 +183,11 @@ impl<E: Env> LogStore<E> {
     ) -> io::Result<Self> {
         let read = |key: &[u8]| store.get(Table::LogMeta, key);
         let vote = match read(LAST_VOTE)? {
-            Some(bytes) => Some(codec::decode(&bytes).map_err(|e| corrupt("vote", e))?),
+            Some(bytes) => Some(wire::decode(&bytes).map_err(|e| corrupt("vote", e))?),
             None => None,
         };
         let purged = match read(PURGED)? {
-            Some(bytes) => Some(codec::decode(&bytes).map_err(|e| corrupt("purged", e))?),
+            Some(bytes) => Some(wire::decode(&bytes).map_err(|e| corrupt("purged", e))?),
             None => None,
         };
         let counter = match read(COUNTER)? {
@@ -201,7 +202,7 @@ impl<E: Env> LogStore<E> {
         let mut entries = BTreeMap::new();
         let mut expected: Option<u64> = purged.as_ref().map(|id: &LogId| id.index + 1);
         store.scan(Table::Log, &mut |_, bytes| {
-            let entry: LogEntry<E> = codec::decode(bytes).map_err(|e| corrupt("an entry", e))?;
+            let entry: LogEntry<E> = wire::decode(bytes).map_err(|e| corrupt("an entry", e))?;
             let index = entry.log_id.index;
             // Rows up to the purged entry can remain after a purge that was not synced.
             if purged.as_ref().is_some_and(|id: &LogId| index <= id.index) {
@@ -323,11 +324,12 @@ impl<E: Env> LogStore<E> {
                 let mut scrubbed = Vec::new();
                 store.scan(Table::Log, &mut |_, bytes| {
                     let mut entry: LogEntry<E> =
-                        codec::decode(bytes).map_err(|e| corrupt("an entry", e))?;
+                        wire::decode(bytes).map_err(|e| corrupt("an entry", e))?;
                     if entry.log_id.index <= state.applied
                         && let EntryPayload::Normal(proposal) = &mut entry.payload
-                        && (proposal.0.command.scrub(&|key| keys.contains(key))
-                            || proposal.0.command.scrub_import(&state))
+                        && let command = &mut Arc::make_mut(&mut proposal.0).command
+                        && (command.scrub(&|key| keys.contains(key))
+                            || command.scrub_import(&state))
                     {
                         scrubbed.push(entry);
                     }
@@ -340,7 +342,7 @@ impl<E: Env> LogStore<E> {
         {
             let mut cache = self.cache.lock();
             for entry in scrubbed {
-                batch.put(Table::Log, log_key(entry.log_id.index), codec::encode(&entry));
+                batch.put(Table::Log, log_key(entry.log_id.index), wire::encode(&entry));
                 if let Some(cached) = cache.entries.get_mut(&entry.log_id.index) {
                     *cached = entry;
                 }
@@ -485,7 +487,7 @@ impl<E: Env> RaftLogReader<TypeConfig<E>> for LogStore<E> {
                     let Some(bytes) = store.get(Table::Log, &log_key(index))? else {
                         return Err(corrupt("entries", format!("index {index} is missing")));
                     };
-                    entries.push(codec::decode(&bytes).map_err(|e| corrupt("an entry", e))?);
+                    entries.push(wire::decode(&bytes).map_err(|e| corrupt("an entry", e))?);
                 }
                 Ok(entries)
             })
@@ -517,7 +519,7 @@ impl<E: Env> RaftLogStorage<TypeConfig<E>> for LogStore<E> {
         // node must stop serving first.
         self.leases.on_vote(*vote.leader_id(), self.env.boot_now());
         let mut batch = Batch::default();
-        batch.put(Table::LogMeta, LAST_VOTE, codec::encode(vote));
+        batch.put(Table::LogMeta, LAST_VOTE, wire::encode(vote));
         self.write_synced(batch).await?;
         self.cache.lock().vote = Some(*vote);
         Ok(())
@@ -535,7 +537,7 @@ impl<E: Env> RaftLogStorage<TypeConfig<E>> for LogStore<E> {
             for entry in entries {
                 self.detect_election_win(&cache, &entry);
                 changes_membership |= entry.get_membership().is_some();
-                batch.put(Table::Log, log_key(entry.log_id.index), codec::encode(&entry));
+                batch.put(Table::Log, log_key(entry.log_id.index), wire::encode(&entry));
                 cache.entries.insert(entry.log_id.index, entry);
             }
             let written = self.written.load(Ordering::SeqCst);
@@ -572,7 +574,7 @@ impl<E: Env> RaftLogStorage<TypeConfig<E>> for LogStore<E> {
             cache.purged = Some(log_id);
         }
         let mut batch = Batch::default();
-        batch.put(Table::LogMeta, PURGED, codec::encode(&log_id));
+        batch.put(Table::LogMeta, PURGED, wire::encode(&log_id));
         batch.changes.push(keyward_state::Change::DeleteRange(
             Table::Log,
             log_key(0).to_vec(),

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::DiskVerdict;
 use crate::types::{LeaderId, LogId, StoredMembership, TypeConfig, Vote};
+use crate::wire;
 
 /// A request to another node. Requests are encoded by position: new variants go at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -23,16 +24,17 @@ pub enum PeerRequest<E: Env> {
     /// Log entries, or a heartbeat.
     Append {
         /// openraft's request.
+        #[serde(with = "wire")]
         rpc: AppendEntriesRequest<TypeConfig<E>>,
         /// The counter of the leader's disk.
         disk: DiskCounter,
     },
     /// Requests a vote.
-    Vote(VoteRequest<TypeConfig<E>>),
+    Vote(#[serde(with = "wire")] VoteRequest<TypeConfig<E>>),
     /// Asks whether the receiver would grant a vote.
-    PreVote(VoteRequest<TypeConfig<E>>),
+    PreVote(#[serde(with = "wire")] VoteRequest<TypeConfig<E>>),
     /// Asks the receiver to start an election at once, as part of a leadership transfer.
-    TransferLeader(TransferLeaderRequest<TypeConfig<E>>),
+    TransferLeader(#[serde(with = "wire")] TransferLeaderRequest<TypeConfig<E>>),
     /// A chunk of a snapshot. The first chunk begins the transfer.
     SnapshotChunk {
         /// Number of the transfer, chosen by the sender. A node receives one transfer at a time.
@@ -53,10 +55,13 @@ pub enum PeerRequest<E: Env> {
         /// Number of chunks in the transfer.
         chunks: u64,
         /// The leader's vote.
+        #[serde(with = "wire")]
         vote: Vote,
         /// The last entry that the snapshot covers.
+        #[serde(with = "wire")]
         last_log_id: Option<LogId>,
         /// The membership at that entry.
+        #[serde(with = "wire")]
         membership: StoredMembership,
     },
     /// Requests a serving lease from the leader.
@@ -64,6 +69,7 @@ pub enum PeerRequest<E: Env> {
     /// Requests that the receiver serve calls only from a state that has applied this index.
     Fence {
         /// The leader that sends the fence.
+        #[serde(with = "wire")]
         leader: LeaderId,
         /// Index of the change.
         index: u64,
@@ -110,11 +116,13 @@ pub enum PeerRequest<E: Env> {
     /// disk.
     Ping {
         /// The sender, which leads.
+        #[serde(with = "wire")]
         leader: LeaderId,
     },
     /// Informs the leader that the sender is shutting down and has released its lease.
     Stopping {
         /// The leader that the sender follows.
+        #[serde(with = "wire")]
         leader: LeaderId,
         /// The sender's `boot` number.
         boot: u64,
@@ -170,6 +178,7 @@ pub struct LeaseRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// The leader that grants it.
+    #[serde(with = "wire")]
     pub leader: LeaderId,
     /// The `boot` number of the request.
     pub boot: u64,
@@ -191,14 +200,15 @@ pub enum PeerResponse<E: Env> {
     /// Response to `Append`.
     Append {
         /// openraft's response.
+        #[serde(with = "wire")]
         response: AppendEntriesResponse<TypeConfig<E>>,
         /// The counter of the follower's disk, read after the entries were synced.
         disk: DiskCounter,
     },
     /// Response to `Vote` and `PreVote`.
-    Vote(VoteResponse<TypeConfig<E>>),
+    Vote(#[serde(with = "wire")] VoteResponse<TypeConfig<E>>),
     /// Response to `InstallSnapshot`.
-    Snapshot(SnapshotResponse<TypeConfig<E>>),
+    Snapshot(#[serde(with = "wire")] SnapshotResponse<TypeConfig<E>>),
     /// The request succeeded, and has no other result.
     Ok,
     /// Response to a leader's request while the node's disk is not verified yet.

@@ -514,7 +514,7 @@ impl<E: Env> Node<E> {
                         | Command::SetAccessKeyActive { .. }
                         | Command::DeleteAccessKey { .. }
                 ));
-        let write = self.raft.client_write(Proposal(Box::new(envelope)));
+        let write = self.raft.client_write(Proposal(Arc::new(envelope)));
         let written = match self.env.timeout(timeout, write).await {
             None => return Err(ProposeError::Unknown),
             Some(Ok(written)) => written,

@@ -17,6 +17,7 @@ use crate::log_store::{LAST_VOTE, RECOVERY, log_key};
 use crate::messages::{NodeStatus, PeerRequest, PeerResponse, Transport};
 use crate::state_machine;
 use crate::types::{LeaderId, LogEntry, LogId, Membership, Vote};
+use crate::wire;
 
 /// A summary of the log and state of a stopped node.
 #[derive(Clone, Debug)]
@@ -62,7 +63,7 @@ pub fn summarize_stores<E: Env>(log: &dyn Store, state: &dyn Store) -> io::Resul
     let mut membership: Membership = stored.membership().clone();
     let mut last: Option<LogId> = applied;
     log.scan(Table::Log, &mut |_, bytes| {
-        let entry: LogEntry<E> = codec::decode(bytes).map_err(io::Error::other)?;
+        let entry: LogEntry<E> = wire::decode(bytes).map_err(io::Error::other)?;
         if last.is_none_or(|last| entry.log_id.index > last.index) {
             last = Some(entry.log_id);
         }
@@ -72,7 +73,7 @@ pub fn summarize_stores<E: Env>(log: &dyn Store, state: &dyn Store) -> io::Resul
         Ok(())
     })?;
     let vote: Option<Vote> = match log.get(Table::LogMeta, LAST_VOTE)? {
-        Some(bytes) => Some(codec::decode(&bytes).map_err(io::Error::other)?),
+        Some(bytes) => Some(wire::decode(&bytes).map_err(io::Error::other)?),
         None => None,
     };
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
@@ -116,8 +117,8 @@ pub fn force_single_member<E: Env>(
         .map(|(node, (address, _))| (*node, address.clone()))
         .collect();
     let mut batch = Batch::default();
-    batch.put(Table::Log, log_key(index), codec::encode(&entry));
-    batch.put(Table::LogMeta, LAST_VOTE, codec::encode(&Vote::new(leader.term, me)));
+    batch.put(Table::Log, log_key(index), wire::encode(&entry));
+    batch.put(Table::LogMeta, LAST_VOTE, wire::encode(&Vote::new(leader.term, me)));
     batch.put(Table::LogMeta, RECOVERY, codec::encode(&Recovery { history, lost }));
     log.write(batch, true)
 }

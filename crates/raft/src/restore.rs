@@ -15,6 +15,7 @@ use crate::node::Node;
 use crate::rocks::read_closed_store;
 use crate::state_machine::{APPLIED, Position};
 use crate::types::{LogEntry, Membership, StoredMembership, Vote};
+use crate::wire;
 
 /// The position in the log to which the rows of a state belong, and the membership at that
 /// position.
@@ -28,7 +29,7 @@ pub struct StatePosition {
 
 fn decode_position(bytes: Option<Vec<u8>>) -> io::Result<Position> {
     match bytes {
-        Some(bytes) => codec::decode(&bytes).map_err(io::Error::other),
+        Some(bytes) => wire::decode(&bytes).map_err(io::Error::other),
         None => Ok((None, StoredMembership::default())),
     }
 }
@@ -68,13 +69,13 @@ pub fn initialize_restored(
         Membership::new(vec![BTreeSet::from([node])], nodes).map_err(io::Error::other)?;
     let position: Position = (Some(applied), StoredMembership::new(Some(applied), membership));
     let mut batch = Batch::default();
-    batch.put(Table::Meta, APPLIED, codec::encode(&position));
+    batch.put(Table::Meta, APPLIED, wire::encode(&position));
     state.write(batch, true)?;
     let mut batch = Batch::default();
     batch.put(Table::LogMeta, IDENTITY, codec::encode(&node));
-    batch.put(Table::LogMeta, PURGED, codec::encode(&applied));
+    batch.put(Table::LogMeta, PURGED, wire::encode(&applied));
     let term = applied.leader_id.term + 1;
-    batch.put(Table::LogMeta, LAST_VOTE, codec::encode(&Vote::new(term, node)));
+    batch.put(Table::LogMeta, LAST_VOTE, wire::encode(&Vote::new(term, node)));
     log.write(batch, true)
 }
 
@@ -99,7 +100,7 @@ pub fn read_stopped_stores<E: Env>(data: &Path, visit: StoppedStoreVisitor<'_>) 
     let mut unapplied = Vec::new();
     read_closed_store(&data.join("log"), &Table::LOG, &mut |rows| {
         rows.scan(Table::Log, &mut |_, bytes| {
-            let entry: LogEntry<E> = codec::decode(bytes).map_err(io::Error::other)?;
+            let entry: LogEntry<E> = wire::decode(bytes).map_err(io::Error::other)?;
             if entry.log_id.index > applied
                 && let EntryPayload::Normal(proposal) = &entry.payload
             {

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use futures_util::{Stream, StreamExt};
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
-use keyward_state::{Batch, Change, Checkpoint, State, Store, Table, apply, codec};
+use keyward_state::{Batch, Change, Checkpoint, State, Store, Table, apply};
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::impls::EntryPayload;
@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use crate::lease::LeaseManager;
 use crate::log_store::LogStore;
 use crate::types::{Applied, LogId, SnapshotData, StoredMembership, TypeConfig};
+use crate::wire;
 
 /// Key of the last applied entry and membership.
 pub(crate) const APPLIED: &[u8] = b"applied";
@@ -121,7 +122,7 @@ pub(crate) fn load(store: &dyn Store) -> io::Result<(State, Position)> {
     // call.
     store.scan(Table::Tokens, &mut |_, _| Ok(()))?;
     let position: Position = match store.get(Table::Meta, APPLIED)? {
-        Some(bytes) => codec::decode(&bytes).map_err(io::Error::other)?,
+        Some(bytes) => wire::decode(&bytes).map_err(io::Error::other)?,
         None => (None, StoredMembership::default()),
     };
     state.applied = position.0.map_or(0, |id| id.index);
@@ -202,11 +203,11 @@ impl<E: Env> StateMachine<E> {
         }
         if on(Bug::AppliedOutsideBatch) {
             let mut before = Batch::default();
-            before.put(Table::Meta, APPLIED, codec::encode(&position));
+            before.put(Table::Meta, APPLIED, wire::encode(&position));
             let store = Arc::clone(&self.store);
             self.env.blocking(move || store.write(before, false)).await?;
         } else {
-            batch.put(Table::Meta, APPLIED, codec::encode(&position));
+            batch.put(Table::Meta, APPLIED, wire::encode(&position));
         }
         let store = Arc::clone(&self.store);
         // No sync is needed: the log is synced, and a state that loses its end in a power cut is

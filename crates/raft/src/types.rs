@@ -11,7 +11,6 @@ use openraft::impls::{
     BasicNode, Entry, EntryPayload, InlineBatch, OneshotResponder, leader_id_adv,
 };
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 /// A leader's id: term and node. openraft allows two leaders with the same term number, and the
 /// node distinguishes them. Where Keyward's documentation says "term", it means this id.
@@ -53,8 +52,8 @@ impl<E> fmt::Debug for TypeConfig<E> {
 }
 
 /// A command in a log entry.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Proposal(pub Box<Envelope>);
+#[derive(Clone, Debug)]
+pub struct Proposal(pub Arc<Envelope>);
 
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -64,7 +63,7 @@ impl fmt::Display for Proposal {
 }
 
 /// The outcome of applying an entry, or `None` for entries without a command.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub struct Applied(pub Option<Outcome>);
 
 impl<E: Env> openraft::RaftTypeConfig for TypeConfig<E> {

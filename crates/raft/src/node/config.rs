@@ -98,14 +98,6 @@ pub enum StartError {
     Raft(String),
 }
 
-/// Parses a variant of an openraft enum that its crate does not export.
-fn by_name<T: serde::de::DeserializeOwned>(name: &'static str) -> Result<T, StartError> {
-    use serde::de::IntoDeserializer;
-    let name: serde::de::value::StrDeserializer<'_, serde::de::value::Error> =
-        name.into_deserializer();
-    T::deserialize(name).map_err(|e| StartError::Raft(e.to_string()))
-}
-
 /// Returns openraft's settings. Those that are not named here have openraft's defaults.
 pub(super) fn raft_config(
     timers: Timers,
@@ -122,7 +114,7 @@ pub(super) fn raft_config(
         // `Node::enable_elections` sets this once the node may start elections (rule 6).
         enable_elect: false,
         // Leadership transfers start only when the node itself requests them (rule 6).
-        removed_leader_step_down: by_name("Never")?,
+        removed_leader_step_down: openraft::StepDownPolicy::Never,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshots.logs_since_last),
         max_in_snapshot_log_to_keep: snapshots.logs_to_keep,
         purge_batch_size: snapshots.logs_to_keep.clamp(1, 256),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use keyward_env::Env;
 use keyward_model::NodeId;
 use keyward_quota::{BucketId, PrepaidTokens, Share};
-use keyward_raft::LeaderId;
+use keyward_raft::{LeaderId, wire};
 use keyward_state::{DiskCounter, codec};
 use serde::{Deserialize, Serialize};
 
@@ -39,13 +39,22 @@ pub(crate) enum QuotaRequest {
     Allocate { mark: DiskCounter, number: u64, demands: Vec<Demand> },
     /// From a new leader to a node: asks for the shares that it holds. From then on the node
     /// rejects grants of earlier leaders.
-    ReportShares { leader: LeaderId },
+    ReportShares {
+        #[serde(with = "wire")]
+        leader: LeaderId,
+    },
     /// From the leader to a node: asks for the demand on these buckets.
     ReportDemand { buckets: Vec<BucketId> },
     /// From the leader to a node: reduces shares to at most `limits`. `number` is the number of
     /// this message. `after` is the number of the leader's latest response to a request of the
     /// node, which may still be on its way.
-    ReduceShares { leader: LeaderId, number: u64, after: u64, limits: Vec<(BucketId, Share)> },
+    ReduceShares {
+        #[serde(with = "wire")]
+        leader: LeaderId,
+        number: u64,
+        after: u64,
+        limits: Vec<(BucketId, Share)>,
+    },
     /// Asks for the statistics of all buckets.
     ReportStats,
 }
@@ -55,7 +64,12 @@ pub(crate) enum QuotaRequest {
 pub(crate) enum QuotaResponse {
     /// To `Allocate`: the grants. Each has the bucket and the definition of the quota that it is
     /// for. `number` is the number of this message.
-    Granted { leader: LeaderId, number: u64, grants: Vec<(BucketId, u64, TokenGrant)> },
+    Granted {
+        #[serde(with = "wire")]
+        leader: LeaderId,
+        number: u64,
+        grants: Vec<(BucketId, u64, TokenGrant)>,
+    },
     /// To `ReportShares`.
     Shares { mark: DiskCounter, shares: Vec<(BucketId, Share)> },
     /// To `ReportDemand`: calls a second for each bucket, in the order of the request.
@@ -78,6 +92,7 @@ pub(crate) struct Demand {
     pub(super) share: Share,
     /// The number of the latest leader message about this bucket that the node had accepted when it
     /// reported this.
+    #[serde(with = "wire")]
     pub(super) last_accepted: Option<(LeaderId, u64)>,
     /// The calls a second that arrive at the node.
     pub(super) rate: u64,
