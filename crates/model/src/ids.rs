@@ -213,6 +213,12 @@ impl AccountId {
     /// The account of services and built-in policies, which belong to nobody.
     pub const NONE: Self = Self(0);
 
+    /// Returns the id as a number.
+    #[must_use]
+    pub const fn number(self) -> u64 {
+        self.0
+    }
+
     /// Returns the ARN with which policies and grants name the account.
     #[must_use]
     pub fn root_arn(self) -> String {

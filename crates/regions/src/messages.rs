@@ -4,7 +4,8 @@
 use keyward_model::{KeyId, KeyMaterialId, Region};
 use keyward_state::codec::{self, CodecError};
 use keyward_state::{
-    AccessKeyView, Cursor, Entity, ForeignPrincipal, HistoryId, KeyView, OutsideAuthority, Version,
+    AccessKeyView, Cursor, Entity, ForeignPrincipal, Frozen, HistoryId, KeyView, OutsideAuthority,
+    Version,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -119,7 +120,7 @@ pub struct SealedMaterial {
 
 /// The context that a sealed material is bound to. Sender and receiver compute it independently,
 /// and the material opens only if both agree.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MaterialContext<'a> {
     /// The sending Region.
     pub source: &'a Region,
@@ -138,10 +139,21 @@ pub struct MaterialContext<'a> {
 }
 
 impl MaterialContext<'_> {
-    /// Returns the encoded context.
+    /// Returns the encoded context, which is the same in all versions.
     #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
-        codec::encode(self)
+        Frozen::default()
+            .array(&[3])
+            .text(self.source.as_str())
+            .array(&self.history)
+            .text(self.target.as_str())
+            .array(&self.target_id)
+            .key(self.key)
+            .array(self.material.bytes())
+            .number(self.version.epoch.number)
+            .text(self.version.epoch.region.as_str())
+            .number(self.version.sequence)
+            .into_bytes()
     }
 }
 
@@ -166,6 +178,32 @@ mod fuzz;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_context_of_a_material_has_the_bytes_of_version_0_1_0() {
+        let (source, target) = ("eu-west-1".parse().unwrap(), "us-east-1".parse().unwrap());
+        let epoch = keyward_state::Epoch { number: 300, region: "eu-west-2".parse().unwrap() };
+        let context = MaterialContext {
+            source: &source,
+            history: [1; 16],
+            target: &target,
+            target_id: [2; 16],
+            key: KeyId::from_parts(true, [4; 16]),
+            material: KeyMaterialId::new([5; 32]),
+            version: &Version { epoch, sequence: 7 },
+        };
+        let expected: [&[u8]; 8] = [
+            b"\x03\x09eu-west-1",
+            &[1; 16],
+            b"\x09us-east-1",
+            &[2; 16],
+            &[1],
+            &[4; 16],
+            &[5; 32],
+            b"\xac\x02\x09eu-west-2\x07",
+        ];
+        assert_eq!(context.bytes(), expected.concat());
+    }
 
     #[test]
     fn fuzz_region_messages() {

@@ -12,7 +12,7 @@ use keyward_env::Env;
 use keyward_model::limits::{ENCRYPTION_CONTEXT_BYTES_MAX, PAGE_GRANTS};
 use keyward_model::{ErrorCode, KeyId, KeyType, KmsError, Timestamp};
 use keyward_policy::{GrantConstraint, GrantOperations, GrantTerms, PrincipalName, eq_ignore_case};
-use keyward_state::{Command, Grant, GrantId, Key, codec};
+use keyward_state::{Command, Frozen, Grant, GrantId, Key};
 
 use crate::access_keys::sha256;
 use crate::authorize::principals;
@@ -219,6 +219,32 @@ impl<'a> CallContext<'a> {
     }
 }
 
+/// Returns the bytes whose hash is the id of a grant with a name. They are the same in all versions,
+/// so that a retry has the same id on every node.
+fn named_grant(
+    key: KeyId,
+    name: &str,
+    issuer: keyward_model::AccountId,
+    terms: &GrantTerms,
+    retiring: Option<&(String, Vec<String>)>,
+) -> Vec<u8> {
+    let principal = |bytes: Frozen, arn: &str, ids: &[String]| {
+        bytes.text(arn).each(ids, |bytes, id| bytes.text(id))
+    };
+    let bytes = Frozen::default().key(key).text(name).number(issuer.number());
+    principal(bytes, &terms.grantee, &terms.grantee_ids)
+        .each(retiring, |bytes, (arn, ids)| principal(bytes, arn, ids))
+        .number(terms.operations.bits().into())
+        .each(&terms.constraint, |bytes, constraint| {
+            let (kind, pairs) = match constraint {
+                GrantConstraint::Equals(pairs) => (0, pairs),
+                GrantConstraint::Subset(pairs) => (1, pairs),
+            };
+            bytes.number(kind).each(pairs, |bytes, (name, value)| bytes.text(name).text(value))
+        })
+        .into_bytes()
+}
+
 impl<E: Env> Kms<E> {
     pub(crate) async fn create_grant(
         &self,
@@ -252,22 +278,14 @@ impl<E: Env> Kms<E> {
         let (mut id, mut nonce, issuing_account) = ([0; 32], [0; 8], ctx.requester.account());
         self.entropy.fill(&mut id);
         self.entropy.fill(&mut nonce);
+        let mut terms =
+            GrantTerms { label: "".into(), grantee, grantee_ids, operations, constraint };
         if let Some(name) = &request.name {
-            let content = (
-                key.id,
-                name,
-                issuing_account,
-                &grantee,
-                &grantee_ids,
-                &retiring,
-                operations,
-                &constraint,
-            );
-            // Without the schema byte, so that a retry after an upgrade has the same id.
-            id = sha256(&codec::encode(&content)[1..]);
+            id = sha256(&named_grant(key.id, name, issuing_account, &terms, retiring.as_ref()));
         }
         let (retiring, retiring_ids) = retiring.unzip();
         let grant_id = hex::encode(id);
+        terms.label = format!("grant {grant_id}").into();
         let grant = Grant {
             key: key.id,
             id,
@@ -276,13 +294,7 @@ impl<E: Env> Kms<E> {
             issuing_account,
             retiring,
             retiring_ids: retiring_ids.unwrap_or_default(),
-            terms: Arc::new(GrantTerms {
-                label: format!("grant {grant_id}").into(),
-                grantee,
-                grantee_ids,
-                operations,
-                constraint,
-            }),
+            terms: Arc::new(terms),
         };
         let grant_token = token(&grant, nonce);
         self.change(ctx.deadline, Command::CreateGrant(Box::new(grant))).await?;
@@ -354,4 +366,30 @@ impl<E: Env> Kms<E> {
 pub(crate) fn named_by_token(request: &Request) -> Option<(KeyId, GrantId)> {
     let Request::RetireGrant(request) = request else { return None };
     parse_token(request.grant_token.as_ref()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_named_grant_has_the_bytes_of_version_0_1_0() {
+        let terms = GrantTerms {
+            label: "".into(),
+            grantee: "to".to_owned(),
+            grantee_ids: vec!["a".to_owned(), "b".to_owned()],
+            operations: GrantOperations::named("RetireGrant").unwrap(),
+            constraint: Some(GrantConstraint::Subset([("k".into(), "v".into())].into())),
+        };
+        let retiring = ("by".to_owned(), vec!["c".to_owned()]);
+        let (key, account) = (KeyId::from_parts(false, [7; 16]), "000000000300".parse().unwrap());
+        let expected: [&[u8]; 5] = [
+            &[0],
+            &[7; 16],
+            b"\x01n\xac\x02\x02to\x02\x01a\x01b\x01\x02by\x01\x01c",
+            b"\x80\x80\x10",
+            b"\x01\x01\x01\x01k\x01v",
+        ];
+        assert_eq!(named_grant(key, "n", account, &terms, Some(&retiring)), expected.concat());
+    }
 }

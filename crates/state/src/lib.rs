@@ -20,6 +20,9 @@ mod apply;
 mod audit_chain;
 pub mod codec;
 mod command;
+#[cfg(test)]
+mod formats;
+mod frozen;
 mod import;
 mod key_map;
 mod mem_store;
@@ -41,6 +44,7 @@ pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use apply::{RestorePlan, apply, restore};
 pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
+pub use frozen::Frozen;
 pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
 pub use keyward_sealed::SealedToken;
 pub use mem_store::{MemStore, StoreFaults};

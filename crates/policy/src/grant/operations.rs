@@ -35,6 +35,12 @@ impl GrantOperations {
     /// DescribeKey and RetireGrant, to which constraints do not apply.
     pub(crate) const UNCONSTRAINED: Self = Self(1 << 16 | 1 << 18);
 
+    /// Returns a bit for each operation. An operation keeps its bit in all versions.
+    #[must_use]
+    pub const fn bits(self) -> u32 {
+        self.0
+    }
+
     /// Returns the operation with exactly this name, such as `Decrypt`.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
