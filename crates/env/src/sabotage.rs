@@ -73,6 +73,8 @@ bugs! {
     NoFence "no-fence"
     /// A change of a policy, grant, session or access key is acknowledged without a fence.
     AccessNotFenced "access-not-fenced"
+    /// A node writes the formats of its binary before the upgrade is finalized.
+    NewFormatBeforeFinalizing "new-format-before-finalizing"
     /// A leader sends fences only to nodes with a lease of this term.
     FenceHoldersOnly "fence-holders-only"
     /// A new leader does not wait until leases of earlier terms have ended.

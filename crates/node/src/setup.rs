@@ -589,8 +589,11 @@ pub async fn join(args: JoinArgs, format: Format) -> Result<(), Failure> {
     let certificate_file = NewFile::open(&tls.certificate, 0o644)?;
     let authority_file =
         (!knows_authority).then(|| NewFile::open(&tls.authority, 0o644)).transpose()?;
-    let request =
-        v1::JoinRequest { certificate_signing_request: request, address: config.address() };
+    let request = v1::JoinRequest {
+        certificate_signing_request: request,
+        address: config.address(),
+        newest_region_version: keyward_state::RegionVersion::NEWEST.number().into(),
+    };
     // The Region replaces its authority when a node is removed. The other nodes then need a moment
     // until they present certificates of the new authority, which the invitation contains.
     let end = began + AUTHORITY_TIMEOUT;

@@ -19,7 +19,10 @@
 //!   nodes.
 
 mod addresses;
+mod data_version;
 mod disk;
+#[cfg(test)]
+mod formats;
 mod lease;
 mod log_store;
 mod messages;
@@ -40,6 +43,7 @@ mod atomic {
 }
 
 pub use addresses::readdress;
+pub use data_version::data_version;
 pub use lease::CLOCK_DRIFT_MAX_PERCENT;
 pub use messages::{BoxFuture, Member, NodeStatus, ProposeError, Transport, TransportError};
 pub use node::{

@@ -5,7 +5,7 @@ use std::time::Duration;
 pub use keyward_env::BoxFuture;
 use keyward_env::Env;
 use keyward_model::{NodeId, PeerAction};
-use keyward_state::{DiskCounter, Envelope, Outcome};
+use keyward_state::{DiskCounter, Envelope, Outcome, codec};
 use openraft::impls::BasicNode;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
@@ -134,6 +134,8 @@ pub enum PeerRequest<E: Env> {
         /// Its address, `host:port`.
         address: String,
     },
+    /// Asks for the newest Region version that the receiver's binary can run.
+    Versions(#[serde(with = "codec::Requires::<4>")] ()),
 }
 
 impl<E: Env> PeerRequest<E> {
@@ -155,7 +157,7 @@ impl<E: Env> PeerRequest<E> {
             Self::Lease(_) | Self::Stopping { .. } => PeerAction::RenewLease,
             Self::Propose { .. } | Self::AddressChanged { .. } => PeerAction::Propose,
             Self::CheckDisk { .. } => PeerAction::ConfirmDisk,
-            Self::Status => PeerAction::ReadStatus,
+            Self::Status | Self::Versions(()) => PeerAction::ReadStatus,
             Self::App(_) => return None,
         })
     }
@@ -228,6 +230,8 @@ pub enum PeerResponse<E: Env> {
     App(Vec<u8>),
     /// The request failed, with the reason.
     Failed(String),
+    /// Response to `Versions`. It is a plain number, because the asking binary may not know it.
+    Versions(#[serde(with = "codec::Requires::<4>")] u8),
 }
 
 /// The reason why a command was not acknowledged.
@@ -329,7 +333,7 @@ mod fuzz;
 mod tests {
     use keyward_env::RealEnv;
     use keyward_model::Timestamp;
-    use keyward_state::{Command, codec};
+    use keyward_state::Command;
 
     use super::*;
 

@@ -12,6 +12,7 @@ mod peers;
 mod purge;
 mod snapshots;
 mod tasks;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -427,13 +428,16 @@ impl<E: Env> Node<E> {
     /// call that starts later, on any node, sees the change.
     ///
     /// `Err(NotLeader)` means that nothing was proposed in time. `Err(Unknown)` means that the
-    /// command may still take effect.
+    /// command may still take effect. A command that needs a later Region version is rejected.
     pub fn propose(
         &self,
         envelope: Envelope,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
         Box::pin(async move {
+            if let Err(error) = self.check_format(&envelope.command) {
+                return Ok(Err(error));
+            }
             let end = self.env.boot_now() + timeout;
             let mut error = ProposeError::NotLeader;
             let mut envelope = envelope;

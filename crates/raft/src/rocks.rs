@@ -1,5 +1,5 @@
-//! A [`Store`] on RocksDB. Each store has one database, with one column family for each table.
-//! Checkpoints are hard links.
+//! A [`Store`] on RocksDB. Each store has one database, with the column families that
+//! `rocks/layout.rs` describes. Checkpoints are hard links.
 //!
 //! A store's directory contains:
 //!
@@ -18,11 +18,12 @@ use keyward_state::{Batch, Change, Checkpoint, Install, RowVisitor, SnapshotRead
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
     BottommostLevelCompaction, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBRecoveryMode, ErrorKind, FlushOptions, IteratorMode, Options, ReadOptions, ReadTier,
-    WriteBatch, WriteOptions,
+    DBRecoveryMode, Direction, ErrorKind, FlushOptions, IteratorMode, Options, ReadOptions,
+    ReadTier, WriteBatch, WriteOptions,
 };
 
 mod checksum;
+mod layout;
 mod snapshot;
 
 pub(crate) use snapshot::read_closed_store;
@@ -96,7 +97,8 @@ fn options() -> Options {
 /// Opens a database and verifies its rows. It creates only a `new` database: if files of an
 /// existing one are missing, the database is damaged.
 fn open_db(path: &Path, tables: &[Table], new: bool) -> io::Result<(DB, u64)> {
-    let families = tables.iter().map(|table| ColumnFamilyDescriptor::new(table.name(), options()));
+    let families =
+        layout::hosts(tables).map(|table| ColumnFamilyDescriptor::new(table.name(), options()));
     let mut options = options();
     options.create_if_missing(new);
     let failed = |e: rocksdb::Error| io::Error::other(format!("database {}: {e}", path.display()));
@@ -104,12 +106,12 @@ fn open_db(path: &Path, tables: &[Table], new: bool) -> io::Result<(DB, u64)> {
     // Reading every row once, including overwritten ones, reveals damage now and not at a later
     // compaction.
     let mut found = 0_u64;
-    for table in tables {
+    for table in layout::hosts(tables) {
         let mut uncached = ReadOptions::default();
         uncached.fill_cache(false);
-        for row in db.iterator_cf_opt(family(&db, *table)?, uncached, IteratorMode::Start) {
+        for row in db.iterator_cf_opt(family(&db, table)?, uncached, IteratorMode::Start) {
             let (key, value) = row.map_err(failed)?;
-            found = found.wrapping_add(checksum::of_row(*table, &key, &value));
+            found = found.wrapping_add(checksum::of_row(table, &key, &value));
         }
     }
     let stored = db.get(checksum::KEY).map_err(failed)?;
@@ -215,21 +217,21 @@ fn remove_leftovers(directory: &Path, current: &str) -> io::Result<()> {
 }
 
 fn family(db: &DB, table: Table) -> io::Result<&ColumnFamily> {
-    db.cf_handle(table.name())
+    db.cf_handle(layout::host(table).name())
         .ok_or_else(|| io::Error::other(format!("table {} is not in this store", table.name())))
 }
 
 impl Store for RocksStore {
     fn get(&self, table: Table, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let db = self.shared.db.load();
-        db.get_cf(family(&db, table)?, key).map_err(other)
+        db.get_cf(family(&db, table)?, layout::key(table, key)).map_err(other)
     }
 
     fn get_cached(&self, table: Table, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let mut in_memory = ReadOptions::default();
         in_memory.set_read_tier(ReadTier::BlockCache);
         let db = self.shared.db.load();
-        match db.get_cf_opt(family(&db, table)?, key, &in_memory) {
+        match db.get_cf_opt(family(&db, table)?, layout::key(table, key), &in_memory) {
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(None),
             read => read.map_err(other),
         }
@@ -237,11 +239,10 @@ impl Store for RocksStore {
 
     fn scan(&self, table: Table, visit: RowVisitor<'_>) -> io::Result<()> {
         let db = self.shared.db.load_full();
-        for row in db.iterator_cf(family(&db, table)?, IteratorMode::Start) {
-            let (key, value) = row.map_err(other)?;
-            visit(&key, &value)?;
-        }
-        Ok(())
+        let family = family(&db, table)?;
+        let rows =
+            |from: &[u8]| db.iterator_cf(family, IteratorMode::From(from, Direction::Forward));
+        layout::scan(table, rows, visit)
     }
 
     fn read_snapshot(&self, read: SnapshotReader<'_>) -> io::Result<()> {
@@ -251,6 +252,7 @@ impl Store for RocksStore {
     }
 
     fn write(&self, batch: Batch, sync: bool) -> io::Result<()> {
+        let batch = layout::batch(batch);
         let mut checksum = self.shared.checksum.lock();
         let db = self.shared.db.load();
         let mut rows = WriteBatch::default();
@@ -297,11 +299,8 @@ impl Store for RocksStore {
         let db = self.shared.db.load_full();
         // Flush all tables: RocksDB deletes a write-ahead log only when all its rows are in table
         // files.
-        let families = self
-            .shared
-            .tables
-            .iter()
-            .map(|table| family(&db, *table))
+        let families = layout::hosts(self.shared.tables)
+            .map(|table| family(&db, table))
             .chain(db.cf_handle("default").map(Ok))
             .collect::<io::Result<Vec<_>>>()?;
         db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(other)?;

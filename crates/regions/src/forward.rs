@@ -78,7 +78,7 @@ pub struct ForwardedRequest {
     /// The body.
     pub body: SecretBody,
     /// Whether the client used TLS.
-    #[serde(deserialize_with = "keyward_state::codec::since::<3, _, _>")]
+    #[serde(with = "keyward_state::codec::Since::<3>")]
     pub is_secure: bool,
 }
 

@@ -16,9 +16,12 @@
 //! # Files
 //! * `pull.rs` pulls the feeds of other Regions, and `link.rs` has the state of each link.
 //! * `forward.rs` forwards signed requests.
-//! * `messages.rs` has all messages between Regions.
+//! * `messages.rs` has all messages between Regions, and `exchange.rs` finds the version of a link.
 //! * `crates/state` builds the feed (`state/feed.rs`) and merges pulled changes (`apply/merge.rs`).
 
+mod exchange;
+#[cfg(test)]
+mod formats;
 mod forward;
 mod link;
 mod messages;

@@ -1,5 +1,5 @@
-//! Messages between Regions. They have one version, like the messages between nodes: a Region
-//! rejects messages that it does not know.
+//! Messages between Regions. A pull has the schema of the sender's Region version, and the response
+//! that of the lower one of the two Regions. This is the version of the link.
 
 use keyward_model::{KeyId, KeyMaterialId, Region};
 use keyward_state::codec::{self, CodecError};
@@ -93,10 +93,10 @@ pub struct FeedPage {
     /// Region time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
     /// The changed access keys, in their current state.
-    #[serde(deserialize_with = "codec::since::<2, _, _>")]
+    #[serde(with = "codec::Since::<2>")]
     pub access_keys: Vec<AccessKeyView>,
     /// The changed IAM entities, in their current state.
-    #[serde(deserialize_with = "codec::since::<3, _, _>")]
+    #[serde(with = "codec::Since::<3>")]
     pub entities: Vec<Entity>,
 }
 

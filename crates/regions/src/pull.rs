@@ -11,13 +11,13 @@ use keyward_model::{KeyMaterialId, KmsError, Region};
 use keyward_raft::BoxFuture;
 use keyward_state::{
     AccessKeyUpdate, AccessKeyView, Command, Cursor, FeedEntry, ForeignPrincipal, KeyUpdate,
-    KeyView, Lineage, PeerRegion, SealedToken, State,
+    KeyView, Lineage, PeerRegion, RegionVersion, SealedToken, State,
 };
 
+use crate::exchange::exchange;
 use crate::link::Links;
 use crate::messages::{
-    FeedPage, PullRequest, RegionRequest, RegionResponse, SealedMaterial, SealedSecret, decode,
-    encode,
+    FeedPage, PullRequest, RegionRequest, RegionResponse, SealedMaterial, SealedSecret, encode,
 };
 
 /// The most changes in one response.
@@ -36,8 +36,6 @@ const DELAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const MATERIALS_PER_REQUEST: usize = 64;
 /// A page ends with the change that makes it at least this large, in bytes.
 const PAGE_BYTES: usize = 1024 * 1024;
-/// The largest response that is accepted, in bytes. Its content becomes one log entry.
-const RESPONSE_BYTES_MAX: usize = 5 * 1024 * 1024;
 /// The longest reason of a rejection that is shown, in characters.
 pub(crate) const REASON_CHARS_MAX: usize = 500;
 /// How long this Region sends its pulls to one node of the other Region. Then it turns to the next
@@ -244,8 +242,9 @@ impl<L: LocalRegion> Puller<L> {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(0);
         let request = PullRequest { applied, after, wait_ms, limit: PAGE_CHANGES_MAX };
         let request = RegionRequest::Pull(request);
-        let page = match self.call(peer, &request, LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT).await? {
-            RegionResponse::Page(page) => page,
+        let (own, timeout) = (self.local.state().version(), LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT);
+        let (page, version) = match self.call_up_to(own, peer, &request, timeout).await? {
+            (RegionResponse::Page(page), version) => (page, version),
             _ => return Err(unexpected()),
         };
         let changes = page.views.len()
@@ -284,7 +283,7 @@ impl<L: LocalRegion> Puller<L> {
             });
             first
         };
-        if page.end != applied || after.is_some() {
+        if page.end != applied || after.is_some() || version != peer.version {
             if !self.wait_for_delay(received, &page).await {
                 return Ok(());
             }
@@ -292,7 +291,7 @@ impl<L: LocalRegion> Puller<L> {
                 let early = PullRequest { applied: page.end, after: None, wait_ms: 0, limit: 1 };
                 self.call(peer, &RegionRequest::Pull(early), RESPONSE_TIMEOUT).await?;
             }
-            self.apply_page(peer, &page).await?;
+            self.apply_page(peer, &page, version).await?;
         }
         let cursor = self.local.state().peer_region(&self.region).map(|peer| peer.cursor);
         self.local.links().update(&self.region, |link| {
@@ -327,6 +326,7 @@ impl<L: LocalRegion> Puller<L> {
         &mut self,
         peer: &Arc<PeerRegion>,
         page: &FeedPage,
+        version: RegionVersion,
     ) -> Result<(), PullError> {
         let state = self.local.state();
         let mut invalid = None;
@@ -368,7 +368,8 @@ impl<L: LocalRegion> Puller<L> {
         let cursor = if scan.rejection.is_some() { peer.cursor } else { page.end };
         let is_new = scan.applied.history != page.history || scan.applied.index < page.end.index;
         let has_secrets = access_keys.iter().any(|update| update.secret.is_some());
-        if scan.rejection.is_none() || is_new || has_secrets {
+        let is_new_version = version != peer.version;
+        if scan.rejection.is_none() || is_new || has_secrets || is_new_version {
             let command = Command::MergeFeed {
                 from: self.region.clone(),
                 cursor,
@@ -377,8 +378,14 @@ impl<L: LocalRegion> Puller<L> {
                 authorities,
                 access_keys,
                 entities,
+                version,
             };
             self.local.change(command).await.map_err(PullError::ApplyFailed)?;
+            if version > peer.version {
+                // The feed is read again from its beginning.
+                *scan = FeedScan::default();
+                return Ok(());
+            }
             scan.applied = page.end;
         }
         scan.after = scan.rejection.is_some().then_some(page.end);
@@ -468,14 +475,25 @@ impl<L: LocalRegion> Puller<L> {
         import.await.map_err(PullError::ApplyFailed)
     }
 
-    /// Calls the nodes of the other Region in turn, beginning with the one that responded last.
+    /// Sends a request in the version of the link.
     async fn call(
         &mut self,
         peer: &Arc<PeerRegion>,
         request: &RegionRequest,
         timeout: Duration,
     ) -> Result<RegionResponse, PullError> {
-        let body = encode(request);
+        Ok(self.call_up_to(peer.version, peer, request, timeout).await?.0)
+    }
+
+    /// Calls the nodes of the other Region in turn, beginning with the one that responded last.
+    /// Returns the response and its version, which is at most `version`.
+    async fn call_up_to(
+        &mut self,
+        version: RegionVersion,
+        peer: &Arc<PeerRegion>,
+        request: &RegionRequest,
+        timeout: Duration,
+    ) -> Result<(RegionResponse, RegionVersion), PullError> {
         let now = self.local.env().boot_now();
         if now >= self.endpoint_until {
             self.endpoint = self.endpoint.wrapping_add(1);
@@ -486,17 +504,11 @@ impl<L: LocalRegion> Puller<L> {
         for turn in 0..nodes {
             let index = (self.endpoint + turn) % nodes;
             let endpoint = peer.endpoints[index].clone();
-            let call =
-                self.transport.call(Arc::clone(peer), endpoint.clone(), body.clone(), timeout);
-            let response = call.await.and_then(|bytes| match bytes.len() {
-                ..=RESPONSE_BYTES_MAX => decode(&bytes).map_err(|e| e.to_string()),
-                size => Err(format!("the response has {size} bytes")),
-            });
-            match response {
-                Ok(RegionResponse::NotLeader) => {
+            match exchange(&*self.transport, peer, &endpoint, version, request, timeout).await {
+                Ok((RegionResponse::NotLeader, _)) => {
                     error = PullError::Failed("none of its nodes leads".to_owned());
                 }
-                Ok(RegionResponse::Rejected(reason)) => {
+                Ok((RegionResponse::Rejected(reason), _)) => {
                     error = PullError::Rejected(reason.chars().take(REASON_CHARS_MAX).collect());
                 }
                 Ok(response) => {

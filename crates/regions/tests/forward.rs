@@ -50,6 +50,7 @@ impl RegionTransport for FailingNodes {
 #[tokio::test]
 async fn a_forwarded_change_is_never_sent_twice() {
     let peer = Arc::new(PeerRegion {
+        version: keyward_state::RegionVersion::OLDEST,
         region: "us-east-1".parse().unwrap(),
         region_id: [2; 16],
         ca_certificate: Vec::new(),

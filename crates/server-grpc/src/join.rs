@@ -9,7 +9,7 @@ use keyward_model::{ErrorCode, KmsError};
 use keyward_proto::v1;
 use keyward_proto::v1::join_service_server::JoinService;
 use keyward_service::Kms;
-use keyward_state::InvitationId;
+use keyward_state::{InvitationId, RegionVersion};
 use tonic::Request;
 
 use crate::common::{Parameters, PendingAuditRecord, RequestHead, RpcResult, rpc, timeout, trace};
@@ -67,7 +67,9 @@ impl JoinService for JoinServiceHandler {
         let address = vec![("address", request.get_ref().address.clone())];
         self.run(request, address, |invitation, r, timeout| async move {
             let csr = r.certificate_signing_request;
-            let joined = self.kms.join(invitation, &csr, r.address, timeout).await?;
+            let newest = u8::try_from(r.newest_region_version).unwrap_or(u8::MAX);
+            let newest = RegionVersion::new(newest);
+            let joined = self.kms.join(invitation, &csr, r.address, newest, timeout).await?;
             Ok(v1::JoinResponse { node_id: joined.node, certificate: joined.certificate })
         })
         .await

@@ -14,7 +14,7 @@ use keyward_service::{
     AccessKeyScope, AuthorityInfo, Caller, InitializationRequest, Kms, RootCommand, RootResponse,
     RootShare,
 };
-use keyward_state::{AccessKey, Principal, Purpose, Timers};
+use keyward_state::{AccessKey, CertificateRecord, Principal, Purpose, RegionVersion, Timers};
 use tonic::{Request, Status};
 
 use crate::common::{Parameters, PendingAuditRecord, RpcResult, caller, rpc, timeout, trace};
@@ -117,6 +117,7 @@ impl OperatorServiceHandler {
             ca_certificate: request.ca_certificate,
             ca_private_key: zeroize::Zeroizing::new(request.ca_private_key),
             outside_authorities: request.outside_authorities,
+            version: RegionVersion::NEWEST,
         })
     }
 }
@@ -147,6 +148,24 @@ fn share_message(share: &RootShare) -> v1::RootShare {
     v1::RootShare { keeper: share.keeper.to_string(), state: share.state.name().to_owned() }
 }
 
+fn certificate_message(serial: &[u8], record: &CertificateRecord) -> v1::Certificate {
+    v1::Certificate {
+        serial_number: hex::encode(serial),
+        not_after: Some(date(record.not_after)),
+        revoked: record.revoked,
+    }
+}
+
+fn family_message(family: &keyward_service::ListedFamily) -> v1::CertificateFamily {
+    let certificates = family.certificates.iter();
+    v1::CertificateFamily {
+        serial_number: hex::encode(&family.serial),
+        issued_by: family.origin.as_ref().map(|origin| origin.issued_by.to_string()),
+        issue_date: family.origin.as_ref().map(|origin| date(origin.issued)),
+        certificates: certificates.map(|(serial, one)| certificate_message(serial, one)).collect(),
+    }
+}
+
 fn principal_message(principal: &Principal, home: Option<&Region>) -> v1::Principal {
     let kinds = principal.kinds;
     let kind_names = [
@@ -168,11 +187,7 @@ fn principal_message(principal: &Principal, home: Option<&Region>) -> v1::Princi
         certificates: principal
             .certificates
             .iter()
-            .map(|(serial, record)| v1::Certificate {
-                serial_number: hex::encode(serial),
-                not_after: Some(date(record.not_after)),
-                revoked: record.revoked,
-            })
+            .map(|(serial, record)| certificate_message(serial, record))
             .collect(),
     }
 }
@@ -250,6 +265,7 @@ impl OperatorService for OperatorServiceHandler {
                             cpu_microseconds: status.cpu_us,
                             resident_bytes: status.resident_bytes,
                             certificate_not_after: member.certificate_expires.map(date),
+                            newest_region_version: member.newest_version.map(|v| v.number().into()),
                         }
                     })
                     .collect(),
@@ -261,6 +277,7 @@ impl OperatorService for OperatorServiceHandler {
                 clock_offset_ms: cluster.clock_offset_ms,
                 voters_change: cluster.voters_change,
                 operators_not_after: cluster.operators_expire.map(date),
+                region_version: cluster.version.number().into(),
             }
         }))
         .await
@@ -324,6 +341,19 @@ impl OperatorService for OperatorServiceHandler {
         let to = request.into_inner().to;
         let transferred = self.kms.transfer_leadership(&caller, to, timeout).await;
         call.finish(transferred.map(|leader_id| v1::TransferLeadershipResponse { leader_id })).await
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        request: Request<v1::FinalizeUpgradeRequest>,
+    ) -> RpcResult<v1::FinalizeUpgradeResponse> {
+        let version = request.get_ref().region_version;
+        let call = self.begin(&request, vec![("regionVersion", version.to_string())]).await?;
+        let finalized = self.kms.finalize_upgrade(&call.caller, version, call.timeout).await;
+        let response = |version: RegionVersion| v1::FinalizeUpgradeResponse {
+            region_version: version.number().into(),
+        };
+        call.finish(finalized.map(response)).await
     }
 
     async fn rotate_domain_key(
@@ -628,6 +658,19 @@ impl OperatorService for OperatorServiceHandler {
         let arn = request.into_inner().arn;
         let change_token = self.kms.set_principal_disabled(&caller, &arn, false, timeout).await;
         call.finish(change_token.map(|change| v1::EnablePrincipalResponse { change })).await
+    }
+
+    async fn list_certificate_families(
+        &self,
+        request: Request<v1::ListCertificateFamiliesRequest>,
+    ) -> RpcResult<v1::ListCertificateFamiliesResponse> {
+        let arn = &request.get_ref().arn;
+        let call = self.begin(&request, vec![("arn", arn.clone())]).await?;
+        let listed = self.kms.list_certificate_families(&call.caller, arn, call.timeout).await;
+        call.finish(listed.map(|families| v1::ListCertificateFamiliesResponse {
+            families: families.iter().map(family_message).collect(),
+        }))
+        .await
     }
 
     async fn revoke_certificate(

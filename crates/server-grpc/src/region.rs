@@ -17,22 +17,22 @@ use crate::operator::OperatorServiceHandler;
 pub(crate) struct RegionServiceHandler(pub(crate) Arc<OperatorServiceHandler>);
 
 fn regions_message(status: RegionsStatus) -> v1::DescribeRegionsResponse {
-    let links =
-        status.links.into_iter().map(|LinkInfo { link, endpoints, primaries, has_change }| {
-            v1::RegionLink {
-                region: link.region.to_string(),
-                endpoints,
-                has_change,
-                last_contact_milliseconds: link.last_contact_ms,
-                last_pull_milliseconds: link.last_pull_ms,
-                failing: link.failing,
-                behind: link.behind,
-                behind_milliseconds: link.behind_ms,
-                unshipped: link.unshipped,
-                unshipped_milliseconds: link.unshipped_ms,
-                primaries,
-            }
-        });
+    let links = status.links.into_iter().map(
+        |LinkInfo { link, endpoints, version, primaries, has_change }| v1::RegionLink {
+            region: link.region.to_string(),
+            endpoints,
+            has_change,
+            link_version: version.number().into(),
+            last_contact_milliseconds: link.last_contact_ms,
+            last_pull_milliseconds: link.last_pull_ms,
+            failing: link.failing,
+            behind: link.behind,
+            behind_milliseconds: link.behind_ms,
+            unshipped: link.unshipped,
+            unshipped_milliseconds: link.unshipped_ms,
+            primaries,
+        },
+    );
     v1::DescribeRegionsResponse {
         region: status.region.to_string(),
         region_id: hex::encode(status.region_id),

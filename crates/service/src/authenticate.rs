@@ -248,6 +248,7 @@ mod tests {
     fn an_access_key_identifies_its_own_principal_until_it_is_disabled() {
         let mut state = State::default();
         state.region = Some(Arc::new(RegionFacts {
+            version: keyward_state::RegionVersion::NEWEST,
             region: "eu-west-1".parse().unwrap(),
             region_id: [1; 16],
             initialized: Timestamp(0),

@@ -8,12 +8,13 @@ use std::time::Duration;
 use keyward_authority::signing_request;
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
-use keyward_state::{Command, InvitationId, Reply, State};
+use keyward_state::{Command, InvitationId, RegionVersion, Reply, State};
 
 use crate::call::Caller;
 use crate::kms::{Kms, internal_error, not_initialized};
 use crate::operator::node_hosts;
 use crate::peer::LeaderCommand;
+use crate::upgrade::check_joining_version;
 
 /// Maximum validity of an invitation.
 const VALID_MS_MAX: i64 = Timestamp::DAY_MS;
@@ -91,17 +92,19 @@ impl<E: Env> Kms<E> {
     }
 
     /// Uses an invitation. Returns the id of the new node, and a certificate for the key of the
-    /// signing request.
+    /// signing request. `newest` is the newest Region version that the machine's binary can run.
     pub async fn join(
         self: &Arc<Self>,
         invitation: InvitationId,
         request: &[u8],
         address: String,
+        newest: RegionVersion,
         timeout: Duration,
     ) -> Result<JoinedNode, KmsError> {
         let deadline = self.node.env().boot_now() + timeout;
         let hosts = node_hosts(&address)?;
         let state = self.admit(deadline).await?;
+        check_joining_version(&state, newest)?;
         let members = self.node.members();
         if let Some(other) = members.iter().find(|member| member.address == address) {
             return Err(KmsError::validation(format!(

@@ -26,9 +26,12 @@ mod audit;
 mod authenticate;
 mod authorize;
 mod call;
+mod certificate_families;
 mod compute;
 mod crypto;
 mod deletion;
+#[cfg(test)]
+mod formats;
 mod grants;
 mod housekeeping;
 mod import;
@@ -50,11 +53,13 @@ mod roots;
 mod rotation;
 mod snapshot;
 mod stack;
+mod upgrade;
 mod usage;
 
 pub use access_keys::{AccessKeyScope, AccessKeyUse, SecretKey, SigningKey};
 pub use audit::{Audit, AuditService, Trace, uuid};
 pub use call::{Call, CallRequest, Caller};
+pub use certificate_families::ListedFamily;
 pub use joining::{InvitationBundle, JoinedNode};
 pub use keyward_audit::{ClientDetails, EventSource};
 pub use keyward_regions::{ForwardedRequest, ForwardedResponse, SecretBody};

@@ -11,8 +11,8 @@ use keyward_model::limits::PAGE_PRINCIPALS;
 use keyward_model::{EntityKind, ErrorCode, KmsError, NodeId, PrincipalArn, Region, Timestamp};
 use keyward_raft::{CLOCK_OFFSET_MAX_MS, LeaderCallError, NodeStatus};
 use keyward_state::{
-    Command, Initialization, ListedPrincipal, Principal, PrincipalKinds, Purpose, Reply, State,
-    Timers, codec,
+    Command, Initialization, ListedPrincipal, Principal, PrincipalKinds, Purpose, RegionVersion,
+    Reply, State, Timers, codec,
 };
 
 use crate::authenticate::{authenticate, log_rejection};
@@ -23,6 +23,7 @@ use crate::outside_authorities;
 use crate::peer::{AppRequest, AppResponse, LeaderCommand, LeaderResponse};
 use crate::renewal::operators_expire;
 use crate::resolve;
+use crate::upgrade::check_joining_version;
 
 /// How often the leader checks whether a new node has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -50,6 +51,7 @@ pub struct ClusterStatus {
     pub voters_change: bool,
     /// When the last certificate of an operator expires.
     pub operators_expire: Option<Timestamp>,
+    pub version: RegionVersion,
 }
 
 /// The status of one node. `status` is None if the node does not respond.
@@ -64,6 +66,8 @@ pub struct MemberStatus {
     pub clock_off_ms: Option<i64>,
     pub certificate_expires: Option<Timestamp>,
     pub status: Option<NodeStatus>,
+    /// The newest Region version that the node's binary can run.
+    pub newest_version: Option<RegionVersion>,
 }
 
 /// The parameters of a new Region.
@@ -82,6 +86,8 @@ pub struct InitializationRequest {
     pub ca_private_key: zeroize::Zeroizing<Vec<u8>>,
     /// Certificates of outside authorities that the Region trusts from the start, DER.
     pub outside_authorities: Vec<Vec<u8>>,
+    /// The Region's version. It is the newest, except in tests of upgrades.
+    pub version: RegionVersion,
 }
 
 pub(crate) fn invalid_state(message: String) -> KmsError {
@@ -209,6 +215,7 @@ impl<E: Env> Kms<E> {
             operator: request.operator,
             operator_certificate: (caller.serial.clone(), caller.not_after),
             authorities,
+            version: request.version,
         }));
         self.change(deadline, command).await?;
         self.admit_as_initialized();
@@ -223,7 +230,10 @@ impl<E: Env> Kms<E> {
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let members = self.node.members();
         let requests = members.iter().map(|member| self.node.status_of(member, STATUS_TIMEOUT));
-        let statuses = futures_util::future::join_all(requests).await;
+        let statuses = futures_util::future::join_all(requests);
+        let (statuses, versions) =
+            futures_util::future::join(statuses, self.newest_versions(&members, STATUS_TIMEOUT))
+                .await;
         let clocks: Vec<(NodeId, i64)> = statuses
             .iter()
             .flatten()
@@ -232,7 +242,8 @@ impl<E: Env> Kms<E> {
         let nodes = members
             .iter()
             .zip(statuses)
-            .map(|(member, status)| MemberStatus {
+            .zip(versions)
+            .map(|((member, status), newest_version)| MemberStatus {
                 node: member.node,
                 address: member.address.clone(),
                 voter: member.voter,
@@ -243,6 +254,7 @@ impl<E: Env> Kms<E> {
                     .map(|(_, off)| *off),
                 certificate_expires: state.node_certificates.get(&member.node).map(|c| c.not_after),
                 status,
+                newest_version,
             })
             .collect();
         Ok(ClusterStatus {
@@ -258,6 +270,7 @@ impl<E: Env> Kms<E> {
             clock_offset_ms: state.clock_offset_ms,
             voters_change: self.node.in_joint_consensus(),
             operators_expire: operators_expire(&state),
+            version: state.version(),
         })
     }
 
@@ -598,7 +611,17 @@ impl<E: Env> Kms<E> {
                 self.node.timers().lease_ttl_ms
             )));
         }
+        let newest = self.node.newest_version_of(node, address, STATUS_TIMEOUT * 4).await;
+        let newest = newest.ok_or_else(|| {
+            invalid_state(format!("node {node} cannot be added: it did not report its version"))
+        })?;
+        check_joining_version(&self.node.state(), newest)?;
         self.change(deadline, Command::RegisterRoot { root: root.clone(), node }).await?;
+        // An upgrade can have been finalized meanwhile. From now on, that needs this node.
+        if let Err(error) = check_joining_version(&self.node.state(), newest) {
+            self.change(deadline, Command::RemoveNodeRoots { node }).await?;
+            return Err(error);
+        }
         if members.iter().all(|m| m.node != node) {
             self.node
                 .add_learner(node, address, self.remaining(deadline))
@@ -652,7 +675,12 @@ impl<E: Env> Kms<E> {
             None => None,
         };
         let certificate = issued.as_ref().map(|issued| (issued.serial.clone(), issued.not_after));
-        let command = Command::CreatePrincipal { arn: arn.clone(), kinds, certificate };
+        let command = match certificate {
+            Some(certificate) => {
+                self.issuing_command(caller, arn.clone(), Some(kinds), certificate)
+            }
+            None => Command::CreatePrincipal { arn: arn.clone(), kinds, certificate: None },
+        };
         self.change(deadline, command).await?;
         let principal = self.created_principal(&arn, deadline).await?;
         Ok((principal, issued.map(|issued| issued.certificate)))
@@ -672,12 +700,8 @@ impl<E: Env> Kms<E> {
         let days = keyward_authority::validity_days(validity_days)?;
         let state = self.operator(caller, timeout).await?;
         let issued = self.issue(&state, signing_request, &arn, days).await?;
-        let command = Command::AddCertificate {
-            arn,
-            serial: issued.serial.clone(),
-            not_after: issued.not_after,
-        };
-        self.change(deadline, command).await?;
+        let certificate = (issued.serial.clone(), issued.not_after);
+        self.change(deadline, self.issuing_command(caller, arn, None, certificate)).await?;
         Ok(issued)
     }
 
@@ -794,8 +818,8 @@ impl<E: Env> Kms<E> {
         })
     }
 
-    /// Revokes a certificate. This takes effect here immediately, and in each linked Region once it
-    /// has pulled the change. Returns the change token.
+    /// Revokes a certificate and its family. This takes effect here immediately, and in each linked
+    /// Region once it has pulled the change. Returns the change token.
     pub async fn revoke_certificate(
         &self,
         caller: &Caller,

@@ -297,8 +297,8 @@ impl<E: Env> Kms<E> {
             .await?
             .issue_until(signing_request, &arn, not_after, &*self.entropy, now)
             .map_err(|e| KmsError::validation(e.to_string()))?;
-        let (serial, not_after) = (issued.serial.clone(), issued.not_after);
-        self.change(deadline, Command::AddCertificate { arn, serial, not_after }).await?;
+        let certificate = (issued.serial.clone(), issued.not_after);
+        self.change(deadline, self.renewing_command(caller, certificate)).await?;
         Ok((issued, facts.ca_certificate.clone()))
     }
 

@@ -11,7 +11,6 @@ use keyward_hsm::{FileSealer, SealedToken};
 use keyward_model::{ErrorCode, KmsError, NodeId, Region, Timestamp};
 use keyward_raft::StatePosition;
 use keyward_snapshot::{AuditPosition, Header, SnapshotError, WriteSummary, Writer, table_order};
-use keyward_state::codec::SCHEMA;
 use keyward_state::{RegionSummary, State, StoreSnapshot};
 use rcgen::{CertificateParams, KeyPair, SigningKey};
 
@@ -170,7 +169,7 @@ fn write_snapshot(
         .ok_or_else(|| SnapshotError::Rows("the Region's facts are missing".to_owned()))?;
     let header = header(&summary, position, &info);
     let mut writer = Writer::begin(out, &header, sealer)?;
-    for table in table_order() {
+    for table in table_order().into_iter().filter(|table| table.since() <= summary.region.version) {
         writer.table(table)?;
         let mut write_error = None;
         let scanned = rows.scan(table, &mut |key, value| {
@@ -199,7 +198,7 @@ fn header(summary: &RegionSummary, position: &StatePosition, info: &SnapshotInfo
         taken_ms: info.taken.0,
         node: info.node,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        schema: SCHEMA,
+        schema: summary.region.version.number(),
         keys: summary.keys,
         deleted_keys: summary.deleted_keys,
         audit: info.audit.clone(),

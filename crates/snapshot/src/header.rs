@@ -29,7 +29,7 @@ pub struct Header {
     pub node: NodeId,
     /// The version of Keyward that wrote the snapshot.
     pub version: String,
-    /// The schema of the rows.
+    /// The highest schema of the rows, which is the Region's version.
     pub schema: u8,
     /// Number of keys in the snapshot.
     pub keys: u64,

@@ -45,7 +45,7 @@ pub struct AccessKeyView {
     /// The replication state in the sending Region.
     pub replication: AccessKeyReplication,
     /// The session, if the access key is temporary. Its id then begins with `ASIA`.
-    #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
+    #[serde(with = "crate::codec::Since::<3>")]
     pub session: Option<Arc<Session>>,
 }
 

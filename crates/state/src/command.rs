@@ -1,7 +1,7 @@
 //! Commands and their outcomes: everything that can change the state of a Region. One control-plane
 //! call is one command.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keyward_model::{
@@ -29,6 +29,7 @@ use crate::rows::{
 };
 use crate::state::State;
 use crate::usage::UsageBatch;
+use crate::version::RegionVersion;
 
 /// Identifies a command. A retry has the same id, and gets the outcome of the first attempt.
 pub type CommandId = [u8; 16];
@@ -66,10 +67,10 @@ pub enum Command {
         /// The first material, sealed.
         token: SealedToken,
         /// Key spec, key usage and origin.
-        #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+        #[serde(with = "crate::codec::Since::<2>")]
         key_type: KeyType,
         /// The key policy. `None` for the default one.
-        #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
+        #[serde(with = "crate::codec::Since::<3>")]
         policy: Option<Arc<BoundPolicy>>,
     },
     /// Changes the description of a key.
@@ -247,7 +248,7 @@ pub enum Command {
         /// Whether the principal is disabled.
         disabled: bool,
     },
-    /// Revokes a certificate.
+    /// Revokes a certificate and its family.
     RevokeCertificate {
         /// The principal.
         arn: PrincipalArn,
@@ -339,11 +340,14 @@ pub enum Command {
         /// Updates of outside authorities.
         authorities: Vec<OutsideAuthority>,
         /// The changed access keys.
-        #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+        #[serde(with = "crate::codec::Since::<2>")]
         access_keys: Vec<AccessKeyUpdate>,
         /// The changed IAM entities.
-        #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
+        #[serde(with = "crate::codec::Since::<3>")]
         entities: Vec<Entity>,
+        /// The version in which the other Region sent this part.
+        #[serde(with = "crate::codec::Since::<4>")]
+        version: RegionVersion,
     },
     /// Promotes replica keys in this Region to primary keys, in place of those in a lost Region.
     Promote {
@@ -360,7 +364,7 @@ pub enum Command {
     },
     /// Links this Region with another one, or updates the link.
     AddRegion {
-        /// The other Region. Applying the command sets `approved` and `cursor`.
+        /// The other Region. Applying the command sets `approved`, `cursor` and `version`.
         peer: PeerRegion,
     },
     /// Removes the link with a Region that never comes back. Rejected while that Region is the
@@ -443,7 +447,7 @@ pub enum Command {
         /// The secret, sealed.
         secret: SealedToken,
         /// Whether linked Regions receive the access key.
-        #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+        #[serde(with = "crate::codec::Since::<2>")]
         replicated: bool,
     },
     /// Enables or disables an access key.
@@ -476,7 +480,7 @@ pub enum Command {
         /// Key spec, key usage and origin.
         key_type: KeyType,
         /// The key policy. `None` for the default one.
-        #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
+        #[serde(with = "crate::codec::Since::<3>")]
         policy: Option<Arc<BoundPolicy>>,
     },
     /// Stores imported key material.
@@ -594,6 +598,36 @@ pub enum Command {
         /// The sealed material.
         token: SealedToken,
     },
+    /// Raises the Region's version. Does nothing if the Region has that version or a later one.
+    FinalizeUpgrade {
+        /// The new version.
+        #[serde(with = "crate::codec::Requires::<4>")]
+        version: RegionVersion,
+        /// The nodes that support it. The command is rejected if the Region has another node.
+        nodes: BTreeSet<NodeId>,
+    },
+    /// Records a certificate that an operator has obtained for a principal. It begins a family.
+    IssueCertificate {
+        /// The principal.
+        #[serde(with = "crate::codec::Requires::<4>")]
+        arn: PrincipalArn,
+        /// The kinds of the principal, if the command creates it.
+        create_as: Option<PrincipalKinds>,
+        /// Serial number and expiry of the certificate.
+        certificate: (Vec<u8>, Timestamp),
+        /// The operator.
+        by: PrincipalArn,
+    },
+    /// Records a certificate that a principal has obtained with an earlier one, in its family.
+    RenewCertificate {
+        /// The principal.
+        #[serde(with = "crate::codec::Requires::<4>")]
+        arn: PrincipalArn,
+        /// The serial number of the earlier certificate.
+        renewed: Vec<u8>,
+        /// Serial number and expiry of the new certificate.
+        certificate: (Vec<u8>, Timestamp),
+    },
 }
 
 impl Command {
@@ -666,6 +700,9 @@ pub struct Initialization {
     /// Outside authorities that are trusted from the start: SHA-256 of the certificate, and the
     /// certificate, DER.
     pub authorities: Vec<(Fingerprint, Vec<u8>)>,
+    /// The Region's version.
+    #[serde(with = "crate::codec::Since::<4>")]
+    pub version: RegionVersion,
 }
 
 /// The result of a command. The state stores recent outcomes by command id, so that a retry gets

@@ -11,13 +11,15 @@
 //! * `state.rs` and `state/` have the state in memory, its queries, and the feed for other Regions.
 //! * `rows.rs` has the main rows. `access/` has those of IAM, grants, sessions and approvals, and
 //!   `multi_region.rs` those about other Regions.
-//! * `codec.rs` encodes rows and commands, with a schema version.
+//! * `codec.rs` encodes rows and commands, with the schemas that `version.rs` names. `frozen.rs`
+//!   encodes what is hashed, signed or sealed.
 //! * `store.rs` is the store's trait, and `mem_store.rs` a store for tests and the simulator.
 
 mod access;
 mod access_key;
 mod apply;
 mod audit_chain;
+mod certificate_family;
 pub mod codec;
 mod command;
 #[cfg(test)]
@@ -33,6 +35,7 @@ mod rows;
 mod state;
 mod store;
 mod usage;
+mod version;
 
 pub use access::{
     Approval, ApprovalRule, ApprovalStatus, BREAK_GLASS_ROLE, BUILT_IN_PREFIX, BoundPolicy,
@@ -43,6 +46,7 @@ pub use access::{
 pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use apply::{RestorePlan, apply, restore};
 pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
+pub use certificate_family::CertificateFamily;
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
 pub use frozen::Frozen;
 pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
@@ -66,3 +70,4 @@ pub use store::{
     Batch, Change, Checkpoint, Install, RowVisitor, SnapshotReader, Store, StoreSnapshot, Table,
 };
 pub use usage::UsageBatch;
+pub use version::RegionVersion;

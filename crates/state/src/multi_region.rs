@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::BoundPolicy;
 use crate::replica_deletion::ReplicaDeletion;
 use crate::rows::{Material, Rotation};
+use crate::version::RegionVersion;
 
 /// Identifies a history of a Region. A new history begins when the Region is recovered or restored,
 /// because the Region may then have lost changes that other Regions have.
@@ -141,7 +142,7 @@ pub struct InitialProperties {
     /// Tags by tag key.
     pub tags: BTreeMap<String, String>,
     /// The key policy. `None` for the default one.
-    #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
+    #[serde(with = "crate::codec::Since::<3>")]
     pub policy: Option<Arc<BoundPolicy>>,
 }
 
@@ -197,7 +198,7 @@ pub struct ReplicationState {
     /// replica is deleted.
     pub window_days: Option<u32>,
     /// The staged material that each other Region has imported.
-    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+    #[serde(with = "crate::codec::Since::<2>")]
     pub staged_imports: BTreeMap<Region, KeyMaterialId>,
 }
 
@@ -300,10 +301,10 @@ pub struct SharedProperties {
     /// The rotation setting.
     pub rotation: Rotation,
     /// Key spec, key usage and origin.
-    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+    #[serde(with = "crate::codec::Since::<2>")]
     pub key_type: KeyType,
     /// The staged material, if that Region has imported it.
-    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+    #[serde(with = "crate::codec::Since::<2>")]
     pub staged_import: Option<KeyMaterialId>,
 }
 
@@ -331,6 +332,9 @@ pub struct PeerRegion {
     pub approved: Timestamp,
     /// How far this Region has merged the other Region's feed.
     pub cursor: Cursor,
+    /// The version of the link: the lower one of the two Regions, at the last pull.
+    #[serde(with = "crate::codec::Since::<4>")]
+    pub version: RegionVersion,
 }
 
 /// A position in a Region's feed.

@@ -10,6 +10,7 @@ use crate::multi_region::HistoryId;
 use crate::rows::{DomainKey, RegionFacts, Root};
 use crate::state::{META_HISTORY, META_REGION, META_TIME};
 use crate::store::{StoreSnapshot, Table};
+use crate::version::RegionVersion;
 
 /// What identifies a Region, how many keys it has, and which roots can open them.
 #[derive(Clone, Debug)]
@@ -44,6 +45,14 @@ fn count(rows: &dyn StoreSnapshot, table: Table) -> io::Result<u64> {
 }
 
 impl RegionSummary {
+    /// Reads the Region's version. This works even if the version is too new for this build.
+    ///
+    /// # Errors
+    /// The row cannot be read.
+    pub fn version(rows: &dyn StoreSnapshot) -> io::Result<RegionVersion> {
+        Ok(codec::version_of(&rows.get(Table::Meta, META_REGION)?.unwrap_or_default()))
+    }
+
     /// Reads the summary. Returns `None` before the Region is initialized.
     ///
     /// # Errors

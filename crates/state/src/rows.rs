@@ -15,9 +15,10 @@ use crate::access::{BoundPolicy, Session};
 use crate::access_key::AccessKeyReplication;
 use crate::import::Import;
 use crate::multi_region::HistoryId;
+use crate::version::RegionVersion;
 
-/// Basic facts of a Region. Only the certificate authority and the active domain key change after
-/// it is initialized.
+/// Basic facts of a Region. Only the certificate authority, the active domain key and the version
+/// change after it is initialized.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionFacts {
     /// The Region's name.
@@ -37,6 +38,9 @@ pub struct RegionFacts {
     pub ca_private_key: SealedToken,
     /// The domain key that new tokens are sealed under.
     pub active_domain_key: DomainKeyId,
+    /// The Region's version.
+    #[serde(with = "crate::codec::Since::<4>")]
+    pub version: RegionVersion,
 }
 
 /// A successful cryptographic operation with a key.
@@ -136,13 +140,13 @@ pub struct Key {
     /// The number of aliases of the key.
     pub aliases: u32,
     /// Key spec, key usage and origin.
-    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+    #[serde(with = "crate::codec::Since::<2>")]
     pub key_type: KeyType,
     /// The imports of the materials in this Region. Empty unless the origin is EXTERNAL.
-    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+    #[serde(with = "crate::codec::Since::<2>")]
     pub imports: BTreeMap<KeyMaterialId, Import>,
     /// The key policy. `None` for the default one.
-    #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
+    #[serde(with = "crate::codec::Since::<3>")]
     pub policy: Option<Arc<BoundPolicy>>,
 }
 
@@ -398,6 +402,9 @@ pub struct CertificateRecord {
     pub not_after: Timestamp,
     /// Whether the certificate is revoked.
     pub revoked: bool,
+    /// For a renewal: the serial number of the first certificate of its family.
+    #[serde(with = "crate::codec::Since::<4>")]
+    pub family: Option<Vec<u8>>,
 }
 
 /// An access key, with which a principal signs its requests in AWS's protocol instead of presenting
@@ -418,16 +425,16 @@ pub struct AccessKey {
     /// was reported.
     pub last_used: Option<Timestamp>,
     /// The replication state. `None` for a local access key, which is valid in this Region only.
-    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+    #[serde(with = "crate::codec::Since::<2>")]
     pub replication: Option<AccessKeyReplication>,
     /// The position of the key's last change in this Region's feed. Zero for a local access key.
-    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+    #[serde(with = "crate::codec::Since::<2>")]
     pub feed_index: u64,
     /// When that change was made.
-    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
+    #[serde(with = "crate::codec::Since::<2>")]
     pub changed_at: Timestamp,
     /// The session, if the access key is temporary. Its id then begins with `ASIA`.
-    #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
+    #[serde(with = "crate::codec::Since::<3>")]
     pub session: Option<Arc<Session>>,
 }
 

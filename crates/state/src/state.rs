@@ -24,6 +24,7 @@ use crate::access::{
     Approval, ApprovalRule, BoundPolicy, BreakGlass, Entities, Grants, HomeId, Sessions,
 };
 use crate::audit_chain::AuditChain;
+use crate::certificate_family::CertificateFamily;
 use crate::command::{CommandId, Outcome};
 use crate::key_map::{KeyIdHashBuilder, KeyMap, empty_key_map};
 use crate::multi_region::{
@@ -117,6 +118,8 @@ pub struct State {
     /// The audit chains of members and former members.
     pub audit_chains: Arc<BTreeMap<NodeId, Arc<AuditChain>>>,
     pub(crate) principals: RedBlackTreeMapSync<PrincipalArn, Arc<Principal>>,
+    pub(crate) certificate_families:
+        RedBlackTreeMapSync<(PrincipalArn, Vec<u8>), Arc<CertificateFamily>>,
     /// Access keys by id, including those of other Regions and tombstones.
     pub(crate) access_keys: RedBlackTreeMapSync<String, Arc<AccessKey>>,
     /// Principals of other Regions, by ARN and the id of their Region.
@@ -199,6 +202,7 @@ impl Default for State {
             break_glass: Arc::default(),
             audit_chains: Arc::default(),
             principals: RedBlackTreeMapSync::new_sync(),
+            certificate_families: RedBlackTreeMapSync::new_sync(),
             access_keys: RedBlackTreeMapSync::new_sync(),
             foreign: RedBlackTreeMapSync::new_sync(),
             foreign_entries: RedBlackTreeMapSync::new_sync(),

@@ -4,6 +4,8 @@
 use std::io;
 use std::sync::Arc;
 
+use crate::version::RegionVersion;
+
 /// A table. Log tables and state tables are in two stores, because a checkpoint of the state must
 /// not contain a vote.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -62,6 +64,8 @@ pub enum Table {
     RecentUsage,
     /// State: older totals of calls, and lifetimes of keys. They are never loaded into memory.
     UsageHistory,
+    /// State: where the certificates of principals come from.
+    CertificateFamilies,
     /// Log: entries by index.
     Log,
     /// Log: vote, committed index, purged index.
@@ -70,7 +74,7 @@ pub enum Table {
 
 impl Table {
     /// The tables of the state store.
-    pub const STATE: [Self; 27] = [
+    pub const STATE: [Self; 28] = [
         Self::Meta,
         Self::Keys,
         Self::Tokens,
@@ -98,9 +102,19 @@ impl Table {
         Self::AuditChains,
         Self::RecentUsage,
         Self::UsageHistory,
+        Self::CertificateFamilies,
     ];
     /// The tables of the log store.
     pub const LOG: [Self; 2] = [Self::Log, Self::LogMeta];
+
+    /// Returns the first Region version that has the table.
+    #[must_use]
+    pub const fn since(self) -> RegionVersion {
+        match self {
+            Self::CertificateFamilies => RegionVersion::CERTIFICATE_FAMILIES,
+            _ => RegionVersion::OLDEST,
+        }
+    }
 
     /// Returns the table's name on disk.
     #[must_use]
@@ -133,6 +147,7 @@ impl Table {
             Self::AuditChains => "audit_chains",
             Self::RecentUsage => "recent_usage",
             Self::UsageHistory => "usage_history",
+            Self::CertificateFamilies => "certificate_families",
             Self::Log => "log",
             Self::LogMeta => "log_meta",
         }

@@ -271,6 +271,9 @@ impl<E: Env> Node<E> {
                 {
                     return PeerResponse::Failed("a node commits only its own audit head".into());
                 }
+                if let Err(error) = self.check_format(&envelope.command) {
+                    return PeerResponse::Proposed(Ok(Err(error)));
+                }
                 let timeout = Duration::from_millis(timeout_ms);
                 PeerResponse::Proposed(self.propose_here(*envelope, timeout).await)
             }
@@ -311,6 +314,7 @@ impl<E: Env> Node<E> {
             }
             PeerRequest::Ping { leader } => self.handle_ping(leader),
             PeerRequest::Status => PeerResponse::Status(Box::new(self.status())),
+            PeerRequest::Versions(()) => PeerResponse::Versions(codec::SCHEMA),
             PeerRequest::App(body) => match self.app_handler.get() {
                 Some(app) => or_failed(app.handle(from, role, body).await, PeerResponse::App),
                 None => PeerResponse::Failed("the node is starting".to_owned()),

@@ -4,9 +4,9 @@ use std::io;
 use std::path::Path;
 
 use keyward_state::{RowVisitor, StoreSnapshot, Table};
-use rocksdb::{DB, IteratorMode, Options, ReadOptions, Snapshot};
+use rocksdb::{DB, Direction, IteratorMode, Options, ReadOptions, Snapshot};
 
-use super::{CURRENT, family, other, read_current};
+use super::{CURRENT, family, layout, other, read_current};
 
 /// A snapshot of a database.
 pub(super) struct RocksSnapshot<'a> {
@@ -22,18 +22,21 @@ impl<'a> RocksSnapshot<'a> {
 
 impl StoreSnapshot for RocksSnapshot<'_> {
     fn get(&self, table: Table, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.rows.get_cf(family(self.db, table)?, key).map_err(other)
+        self.rows.get_cf(family(self.db, table)?, layout::key(table, key)).map_err(other)
     }
 
     fn scan(&self, table: Table, visit: RowVisitor<'_>) -> io::Result<()> {
         let mut uncached = ReadOptions::default();
         uncached.fill_cache(false);
         let family = family(self.db, table)?;
-        for row in self.rows.iterator_cf_opt(family, uncached, IteratorMode::Start) {
-            let (key, value) = row.map_err(other)?;
-            visit(&key, &value)?;
-        }
-        Ok(())
+        let rows = |from: &[u8]| {
+            self.rows.iterator_cf_opt(
+                family,
+                uncached,
+                IteratorMode::From(from, Direction::Forward),
+            )
+        };
+        layout::scan(table, rows, visit)
     }
 }
 

@@ -134,6 +134,7 @@ async fn a_malicious_region_gets_no_local_secret_and_must_forward_valid_signatur
     output(&server.send(&server.signer().request("ListKeys", b"{}")).await);
     server.kms.peer_bundle(&server.operator, TIMEOUT).await.unwrap();
     let peer = PeerRegion {
+        version: keyward_state::RegionVersion::OLDEST,
         region: "us-east-1".parse().unwrap(),
         region_id: [2; 16],
         ca_certificate: vec![2],

@@ -118,6 +118,8 @@ pub struct LinkInfo {
     pub link: LinkStatus,
     /// The `host:port` of the other Region's nodes.
     pub endpoints: Vec<String>,
+    /// The version of the link.
+    pub version: keyward_state::RegionVersion,
     /// The number of keys here whose primary is in the other Region.
     pub primaries: u64,
     /// Whether the other Region has applied the change that the request asks about.

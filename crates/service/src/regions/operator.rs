@@ -100,6 +100,7 @@ impl<E: Env> Kms<E> {
             endpoints,
             approved: Timestamp(0),
             cursor: Cursor::default(),
+            version: keyward_state::RegionVersion::OLDEST,
         };
         self.change(deadline, Command::AddRegion { peer }).await?;
         Ok((attested.region, attested.region_id))
@@ -147,7 +148,8 @@ impl<E: Env> Kms<E> {
             };
             let has_change = change.as_ref().map(has);
             let endpoints = peer.endpoints.clone();
-            Some(LinkInfo { link: link.into_status(), endpoints, primaries, has_change })
+            let version = peer.version;
+            Some(LinkInfo { link: link.into_status(), endpoints, version, primaries, has_change })
         });
         Ok(RegionsStatus {
             region: facts.region.clone(),

@@ -8,9 +8,9 @@ use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, PeerAction, PeerR
 use keyward_raft::BoxFuture;
 use keyward_regions::{
     LocalRegion, MATERIALS_PER_REQUEST, MaterialContext, RegionRequest, RegionResponse,
-    SealedMaterial, decode, encode, serve_pull,
+    SealedMaterial, decode, serve_pull,
 };
-use keyward_state::{MultiRegionKey, PeerRegion, SealedToken, State};
+use keyward_state::{MultiRegionKey, PeerRegion, SealedToken, State, codec};
 use zeroize::Zeroizing;
 
 use crate::kms::{Kms, hsm_error, internal_error, not_initialized};
@@ -84,7 +84,10 @@ impl<E: Env> Kms<E> {
                     }
                 }
             };
-            Ok(encode(&response))
+            let version = codec::version_of(&body).min(state.version());
+            codec::encode_for(version, &response).ok_or_else(|| {
+                invalid_state(format!("the response needs a later link version than {version}"))
+            })
         })
     }
 

@@ -59,6 +59,7 @@ pub async fn named_region_of_one(name: &str, directory: &std::path::Path) -> Arc
     let authority = Authority::generate(name, &OsEntropy, now).unwrap();
     let operator = caller(OPERATOR, Issuer::Own);
     let request = InitializationRequest {
+        version: keyward_state::RegionVersion::NEWEST,
         region,
         timers: Timers::DEFAULT,
         purpose: Purpose::Dev,

@@ -102,6 +102,7 @@ impl Cluster {
         }
         self.all_running().await?;
         let request = InitializationRequest {
+            version: keyward_state::RegionVersion::NEWEST,
             purpose: self.purpose,
             region: self.region.clone(),
             timers: self.timers,

@@ -103,7 +103,15 @@ impl<'a> Operator<'a> {
                 if state.invitations.get(&invitation).is_some_and(|i| i.used_by_address.is_some()) {
                     return Ok(());
                 }
-                kms.join(invitation, &request, address, TIMEOUT).await.map(drop)
+                kms.join(
+                    invitation,
+                    &request,
+                    address,
+                    keyward_state::RegionVersion::NEWEST,
+                    TIMEOUT,
+                )
+                .await
+                .map(drop)
             });
             match joined.await {
                 Ok(()) => return true,

@@ -19,6 +19,7 @@ use crate::multi_region::{
 };
 use crate::rows::{ForeignPrincipal, Key, Material, OutsideAuthority, Tombstone};
 use crate::state::{REGIONS_PER_KEY_MAX, bounded_time};
+use crate::version::RegionVersion;
 
 /// Returns a material of another Region as this Region stores it.
 fn received_material(material: &Material) -> Material {
@@ -57,7 +58,7 @@ impl Tx<'_> {
     pub(super) fn merge_feed(
         &mut self,
         from: &Region,
-        cursor: &Cursor,
+        (cursor, version): (&Cursor, RegionVersion),
         keys: &[KeyUpdate],
         principals: &[ForeignPrincipal],
         authorities: &[OutsideAuthority],
@@ -102,8 +103,12 @@ impl Tx<'_> {
             self.merge_access_key(&peer.region_id, update);
         }
         let is_behind = peer.cursor.history == cursor.history && peer.cursor.index > cursor.index;
-        if !is_behind {
-            self.put_peer_region(PeerRegion { cursor: *cursor, ..peer });
+        if version > peer.version && peer.cursor.index > 0 {
+            // The earlier parts lacked the fields of this version, so the feed is read again.
+            let cursor = Cursor { index: 0, ..peer.cursor };
+            self.put_peer_region(PeerRegion { cursor, version, ..peer });
+        } else if !is_behind {
+            self.put_peer_region(PeerRegion { cursor: *cursor, version, ..peer });
         }
         DONE
     }

@@ -4,6 +4,7 @@
 mod access_keys;
 mod approvals;
 mod authorities;
+mod certificate_families;
 mod certificates;
 mod entities;
 mod grants;
@@ -17,6 +18,7 @@ mod quotas;
 mod reconciliation;
 mod region;
 mod restore;
+mod upgrade;
 mod usage;
 
 pub use restore::{RestorePlan, restore};
@@ -185,7 +187,7 @@ impl Tx<'_> {
                 self.create_principal(arn, *kinds, certificate.as_ref())
             }
             Command::AddCertificate { arn, serial, not_after } => {
-                self.add_certificate(arn, serial, *not_after)
+                self.add_certificate(arn, serial, *not_after, None)
             }
             Command::AddAuthority { fingerprint, certificate } => {
                 self.add_authority(*fingerprint, certificate)
@@ -214,8 +216,22 @@ impl Tx<'_> {
                 authorities,
                 access_keys,
                 entities,
-            } => {
-                self.merge_feed(from, cursor, keys, principals, authorities, access_keys, entities)
+                version,
+            } => self.merge_feed(
+                from,
+                (cursor, *version),
+                keys,
+                principals,
+                authorities,
+                access_keys,
+                entities,
+            ),
+            Command::FinalizeUpgrade { version, nodes } => self.finalize_upgrade(*version, nodes),
+            Command::IssueCertificate { arn, create_as, certificate, by } => {
+                self.issue_certificate(arn, *create_as, certificate, by)
+            }
+            Command::RenewCertificate { arn, renewed, certificate } => {
+                self.renew_certificate(arn, renewed, certificate)
             }
             Command::Promote { lost, keys } => self.promote(lost, keys),
             Command::SetRegionKey { key } => self.set_region_key(key),

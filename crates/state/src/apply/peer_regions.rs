@@ -9,6 +9,7 @@ use super::{DONE, Tx};
 use crate::command::Outcome;
 use crate::multi_region::{Cursor, MultiRegionKey, PeerRegion, RegionKey};
 use crate::replica_deletion::ReplicaDeletion;
+use crate::version::RegionVersion;
 
 /// The most Regions that one Region is linked with.
 const LINKS_MAX: usize = 32;
@@ -41,7 +42,12 @@ impl Tx<'_> {
             )));
         }
         check_authority_size(&peer.region, &peer.ca_certificate)?;
-        let mut peer = PeerRegion { approved: self.now, cursor: Cursor::default(), ..peer.clone() };
+        let mut peer = PeerRegion {
+            approved: self.now,
+            cursor: Cursor::default(),
+            version: RegionVersion::OLDEST,
+            ..peer.clone()
+        };
         match self.state.peer_region(&peer.region) {
             Some(known) if known.region_id != peer.region_id => {
                 return Err(KmsError::new(
@@ -53,7 +59,7 @@ impl Tx<'_> {
                     ),
                 ));
             }
-            Some(known) => peer.cursor = known.cursor,
+            Some(known) => (peer.cursor, peer.version) = (known.cursor, known.version),
             None if self.state.peer_regions().count() >= LINKS_MAX => {
                 return Err(KmsError::new(
                     ErrorCode::LimitExceededException,

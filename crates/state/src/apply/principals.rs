@@ -101,7 +101,7 @@ impl Tx<'_> {
         if self.state.is_deleted(&self.state.region_id(), arn) && !kinds.operator {
             self.insert_entity(Entity::of_principal(arn, policies_of_kinds(kinds)))?;
             return certificate
-                .map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end));
+                .map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end, None));
         }
         if self.state.principal(arn).is_some() {
             return Err(KmsError::new(
@@ -117,7 +117,8 @@ impl Tx<'_> {
         }
         let certificates = certificate
             .map(|(serial, not_after)| {
-                (serial.clone(), CertificateRecord { not_after: *not_after, revoked: false })
+                let (not_after, family) = (*not_after, None);
+                (serial.clone(), CertificateRecord { not_after, revoked: false, family })
             })
             .into_iter()
             .collect::<BTreeMap<_, _>>();
@@ -138,6 +139,7 @@ impl Tx<'_> {
         arn: &PrincipalArn,
         serial: &[u8],
         not_after: Timestamp,
+        family: Option<Vec<u8>>,
     ) -> Outcome {
         let mut principal = self.known_principal(arn)?;
         // An expired certificate needs no record, because it is rejected by its date.
@@ -153,7 +155,8 @@ impl Tx<'_> {
         }
         principal
             .certificates
-            .insert(serial.to_vec(), CertificateRecord { not_after, revoked: false });
+            .insert(serial.to_vec(), CertificateRecord { not_after, revoked: false, family });
+        self.remove_ended_families(&principal);
         self.publish_principal(principal);
         DONE
     }
@@ -228,21 +231,19 @@ impl Tx<'_> {
         }
     }
 
-    /// Revokes a certificate, whichever Region issued it.
+    /// Revokes a certificate and its family, whichever Region issued it.
     pub(super) fn revoke_certificate(&mut self, arn: &PrincipalArn, serial: &[u8]) -> Outcome {
         let own = self.state.principal(arn).map(|own| Principal::clone(own));
         if let Some(mut own) = own
-            && let Some(record) = own.certificates.get_mut(serial)
+            && own.revoke_family(serial)
         {
-            record.revoked = true;
             self.publish_principal(own);
             return DONE;
         }
         let foreign: Vec<_> = self.state.foreign_principals_named(arn).cloned().collect();
         for row in &foreign {
             let mut row = ForeignPrincipal::clone(row);
-            if let Some(record) = row.principal.certificates.get_mut(serial) {
-                record.revoked = true;
+            if row.principal.revoke_family(serial) {
                 self.publish_foreign_principal(row);
                 return DONE;
             }
@@ -327,12 +328,20 @@ impl Tx<'_> {
             // has removed.
             let is_full = certificates.len() >= 2 * CERTIFICATES_PER_PRINCIPAL_MAX;
             match certificates.get_mut(serial) {
-                Some(known) => known.revoked |= record.revoked,
+                Some(known) => {
+                    known.revoked |= record.revoked;
+                    // A link of an earlier version omits the family.
+                    if home.is_some() && known.family.is_none() {
+                        known.family.clone_from(&record.family);
+                    }
+                }
                 // An expired certificate is rejected by its date.
                 None if !has_room || is_full || record.not_after <= self.now => {}
                 None => drop(certificates.insert(serial.clone(), record.clone())),
             }
         }
+        // The other Region may have revoked a certificate without knowing its renewals.
+        known.end_revoked_families();
     }
 
     /// Merges a principal that the Region `from_id` replicates.

@@ -129,6 +129,7 @@ mod tests {
             ca_certificate: Vec::new(),
             ca_private_key: keyward_sealed::SealedToken::from_bytes(Vec::new()),
             active_domain_key: keyward_model::DomainKeyId::new([1; 16]),
+            version: crate::RegionVersion::NEWEST,
         };
         State { region: Some(Arc::new(facts)), ..State::default() }
     }

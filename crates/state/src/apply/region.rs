@@ -44,6 +44,7 @@ impl Tx<'_> {
             ca_certificate: initialization.ca_certificate.clone(),
             ca_private_key: initialization.ca_private_key.clone(),
             active_domain_key: initialization.domain_key.id,
+            version: initialization.version,
         });
         self.put_key_uses_since(self.now);
         for (fingerprint, certificate) in &initialization.authorities {

@@ -187,7 +187,9 @@ impl State {
         }
         let certificates = &principal.certificates;
         if certificates.len() > CERTIFICATES_PER_PRINCIPAL_MAX
-            || certificates.keys().any(|serial| serial.len() > SERIAL_BYTES_MAX)
+            || certificates.iter().any(|(serial, record)| {
+                serial.len().max(record.family_or(serial).len()) > SERIAL_BYTES_MAX
+            })
         {
             return reject(" with too many certificates, or with an invalid one");
         }

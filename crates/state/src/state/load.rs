@@ -29,14 +29,16 @@ impl State {
     /// Loads the state from a store. The caller sets `applied`, which is stored with the log id
     /// that Raft needs.
     pub fn load(store: &dyn Store) -> io::Result<Self> {
-        let mut state = Self { usage: RecentUsage::load(store)?, ..Self::default() };
+        let mut state = Self::default();
         fn row<T: serde::de::DeserializeOwned>(table: Table, bytes: &[u8]) -> io::Result<T> {
             codec::decode(bytes)
                 .map_err(|e| io::Error::other(format!("table {}: {e}", table.name())))
         }
+        // This row comes first, because it has the schema of the Region's version.
         if let Some(bytes) = store.get(Table::Meta, META_REGION)? {
             state.region = Some(Arc::new(row(Table::Meta, &bytes)?));
         }
+        state.usage = RecentUsage::load(store)?;
         if let Some(bytes) = store.get(Table::Meta, META_TIME)? {
             state.time = row(Table::Meta, &bytes)?;
         }
@@ -145,6 +147,10 @@ impl State {
         })?;
         store.scan(Table::Principals, &mut |_, bytes| {
             state.index_principal(Arc::new(row(Table::Principals, bytes)?));
+            Ok(())
+        })?;
+        store.scan(Table::CertificateFamilies, &mut |_, bytes| {
+            state.index_certificate_family(row(Table::CertificateFamilies, bytes)?);
             Ok(())
         })?;
         store.scan(Table::AccessKeys, &mut |_, bytes| {

@@ -68,6 +68,7 @@ fn view(test: &MultiRegionTest) -> AccessKeyView {
 fn merge(test: &mut MultiRegionTest, (from, to): (usize, usize), view: &AccessKeyView) -> Outcome {
     let secret = Some(SealedToken::from_bytes(vec![7]));
     test.regions[to].run(Command::MergeFeed {
+        version: keyward_state::RegionVersion::OLDEST,
         from: region_name(from),
         cursor: Cursor::default(),
         keys: Vec::new(),

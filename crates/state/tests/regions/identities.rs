@@ -27,6 +27,7 @@ impl TestRegion {
 
     fn merge_entity(&mut self, from: usize, entity: Entity) -> Outcome {
         self.run(Command::MergeFeed {
+            version: keyward_state::RegionVersion::OLDEST,
             from: region_name(from),
             cursor: Cursor::default(),
             keys: Vec::new(),

@@ -58,6 +58,7 @@ impl TestRegion {
 
     fn merge_view(&mut self, from: usize, view: KeyView) -> Outcome {
         self.run(Command::MergeFeed {
+            version: keyward_state::RegionVersion::OLDEST,
             from: region_name(from),
             cursor: Cursor::default(),
             keys: vec![KeyUpdate { view, tokens: Vec::new() }],

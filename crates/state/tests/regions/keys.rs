@@ -90,6 +90,7 @@ fn a_deleted_replica_comes_back_only_with_replicate_key() {
     let cursor = Cursor { history: [1; 16], index: 1, made: Timestamp(1) };
     test.regions[1]
         .run(Command::MergeFeed {
+            version: keyward_state::RegionVersion::OLDEST,
             from: region_name(0),
             cursor,
             keys: vec![update],
@@ -480,6 +481,7 @@ fn an_update_without_its_material_is_rejected_as_a_whole() {
     let before = test.regions[1].state.peer_region(&region_name(0)).cloned();
     let keys = vec![KeyUpdate { view: view.clone(), tokens: Vec::new() }];
     let merge = Command::MergeFeed {
+        version: keyward_state::RegionVersion::OLDEST,
         from: region_name(0),
         cursor,
         keys,
@@ -493,6 +495,7 @@ fn an_update_without_its_material_is_rejected_as_a_whole() {
     // A key with the same id and another owner cannot be merged.
     let view = keyward_state::KeyView { account: "999999999999".parse().unwrap(), ..view };
     let merge = Command::MergeFeed {
+        version: keyward_state::RegionVersion::OLDEST,
         from: region_name(0),
         cursor,
         keys: vec![KeyUpdate { view, tokens: Vec::new() }],
@@ -508,6 +511,7 @@ fn an_update_without_its_material_is_rejected_as_a_whole() {
 fn two_regions_of_the_same_name_cannot_be_linked() {
     let mut region = TestRegion::new(0);
     let peer = PeerRegion {
+        version: keyward_state::RegionVersion::OLDEST,
         region_id: [99; 16],
         ..PeerRegion::clone(region.state.peer_region(&region_name(1)).unwrap())
     };
@@ -516,6 +520,7 @@ fn two_regions_of_the_same_name_cannot_be_linked() {
         ErrorCode::AlreadyExistsException
     );
     let own = PeerRegion {
+        version: keyward_state::RegionVersion::OLDEST,
         region: region_name(0),
         ..PeerRegion::clone(region.state.peer_region(&region_name(1)).unwrap())
     };
@@ -676,6 +681,7 @@ fn no_region_can_delete_a_key_in_another_one() {
         view.deletions
             .insert(region_name(1), ReplicaDeletion::new(&key(0), generation, secret.as_ref()));
         let merge = Command::MergeFeed {
+            version: keyward_state::RegionVersion::OLDEST,
             from: region_name(0),
             cursor: Cursor { history: [1; 16], index: 1, made: Timestamp(1) },
             keys: vec![KeyUpdate { tokens: Vec::new(), view }],
@@ -707,6 +713,7 @@ fn an_update_of_a_deleted_key_needs_no_material() {
     let update = KeyUpdate { tokens: Vec::new(), view };
     let cursor = Cursor { history: [1; 16], index: 1, made: Timestamp(1) };
     let merge = Command::MergeFeed {
+        version: keyward_state::RegionVersion::OLDEST,
         from: region_name(0),
         cursor,
         keys: vec![update],

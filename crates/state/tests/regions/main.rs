@@ -72,6 +72,7 @@ impl TestRegion {
             "memory:00112233445566778899aabbccddeeff".parse().expect("a root id");
         region
             .run(Command::InitializeRegion(Box::new(Initialization {
+                version: keyward_state::RegionVersion::OLDEST,
                 purpose: Purpose::Dev,
                 region: region_name(number),
                 region_id: [number as u8 + 1; 16],
@@ -100,6 +101,7 @@ impl TestRegion {
     fn link(&mut self, other: usize) -> Outcome {
         self.run(Command::AddRegion {
             peer: PeerRegion {
+                version: keyward_state::RegionVersion::OLDEST,
                 region: region_name(other),
                 region_id: [other as u8 + 1; 16],
                 ca_certificate: vec![2],
@@ -214,6 +216,7 @@ impl TestRegion {
             .collect();
         let access_keys = self.access_key_updates(&peer.region_id, &rows);
         self.run(Command::MergeFeed {
+            version: keyward_state::RegionVersion::OLDEST,
             from,
             cursor,
             keys,
@@ -529,6 +532,7 @@ fn merge_from(
     let from = region_name(from);
     let access_keys = Vec::new();
     test.regions[to].run(Command::MergeFeed {
+        version: keyward_state::RegionVersion::OLDEST,
         from,
         cursor,
         keys,

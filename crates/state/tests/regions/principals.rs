@@ -109,6 +109,7 @@ fn operators_and_principals_of_unknown_regions_are_not_replicated() {
     let from = region_name(0);
     let cursor = Cursor { history: [1; 16], index: 99, made: Timestamp(0) };
     let merge = Command::MergeFeed {
+        version: keyward_state::RegionVersion::OLDEST,
         from,
         cursor,
         keys: Vec::new(),
@@ -128,6 +129,7 @@ fn operators_and_principals_of_unknown_regions_are_not_replicated() {
     other.home_id = [9; 16];
     let from = region_name(0);
     let merge = Command::MergeFeed {
+        version: keyward_state::RegionVersion::OLDEST,
         from,
         cursor,
         keys: Vec::new(),

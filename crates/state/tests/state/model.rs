@@ -47,6 +47,7 @@ fn initialization() -> Command {
     let root: keyward_sealed::RootId =
         "memory:00112233445566778899aabbccddeeff".parse().expect("a root id");
     Command::InitializeRegion(Box::new(Initialization {
+        version: keyward_state::RegionVersion::OLDEST,
         purpose: Purpose::Dev,
         region: "eu-west-1".parse().expect("a Region"),
         region_id: [1; 16],

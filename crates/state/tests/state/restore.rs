@@ -43,6 +43,7 @@ fn region() -> (State, MemStore) {
     let (mut state, store) = (State::default(), MemStore::default());
     let copies = vec![RootCopy { root: root('1'), sealed: vec![1] }];
     let initialization = Command::InitializeRegion(Box::new(Initialization {
+        version: keyward_state::RegionVersion::OLDEST,
         purpose: Purpose::Dev,
         region: "eu-west-1".parse().expect("a Region"),
         region_id: [1; 16],
