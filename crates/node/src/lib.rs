@@ -19,6 +19,7 @@
 
 mod config;
 mod credentials;
+mod data_version;
 #[cfg(test)]
 #[path = "../../../tests/support/fuzz.rs"]
 mod fuzz;

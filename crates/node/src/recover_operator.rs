@@ -55,6 +55,7 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
     if !directory.exists() {
         return Err(Failure::new(format!("{} holds no data of a node", data.display())));
     }
+    crate::data_version::check(&data).await?;
     let state = RealEnv
         .blocking(move || State::load(&RocksStore::open(&directory, &Table::STATE)?))
         .await

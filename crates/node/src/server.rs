@@ -186,6 +186,7 @@ async fn run_node(
         ),
         RunMode::Setup => None,
     };
+    crate::data_version::check(&config.node.data).await?;
     let tls = tls_files(&config)?;
     let id = node_id(&config, &tls)?;
     let timers = config.timers.timers();

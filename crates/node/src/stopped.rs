@@ -40,6 +40,7 @@ impl StoppedNode {
         if !data.join("log").exists() {
             return Err(Failure::new(format!("{} holds no data of a node", data.display())));
         }
+        crate::data_version::check(&data).await?;
         let open = move || -> std::io::Result<_> {
             let log = RocksStore::open(&data.join("log"), &Table::LOG)?;
             let state = RocksStore::open(&data.join("state"), &Table::STATE)?;
