@@ -10,6 +10,9 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod cli;
+#[cfg(test)]
+#[path = "../../../tests/surface/command_line.rs"]
+mod surface;
 
 use std::process::ExitCode;
 

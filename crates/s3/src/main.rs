@@ -22,6 +22,9 @@ mod payload;
 mod peers;
 mod request;
 mod store;
+#[cfg(test)]
+#[path = "../../../tests/surface/command_line.rs"]
+mod surface;
 mod tls;
 mod transfer;
 
@@ -52,7 +55,7 @@ docs/s3.md describes the setup, and deploy/keyward-s3.toml each setting.";
 /// An S3 server that encrypts objects with Keyward
 #[derive(Parser)]
 #[command(version, after_help = EXAMPLES)]
-struct Arguments {
+struct Cli {
     /// The configuration file
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -62,7 +65,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = Cli::parse();
     // The logs of libraries can contain whole requests.
     let level = if arguments.verbose { Level::DEBUG } else { Level::INFO };
     // Reporting a failed write of the log would panic on a full disk.

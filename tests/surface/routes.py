@@ -1,0 +1,18 @@
+"""The HTTP routes of a node, its actions of IAM and STS, and the operations of the S3 server, from their tables."""
+
+import pathlib
+import re
+from collections.abc import Iterator
+
+
+def entries(root: pathlib.Path) -> Iterator[str]:
+    def find(file: str, pattern: str) -> list[tuple[str, ...]]:
+        return re.findall(pattern, (root / "crates" / file).read_text())
+
+    for path, method in find("node/src/observe.rs", r'\.route\(\s*"(.*?)",\s*(\w+)'):
+        yield f"keyward {method.upper()} {path}"
+    for name, required, optional in find("api/src/actions.rs", r'action\("(.*?)",[^"]*"([^"]*)",\s*"([^"]*)"'):
+        yield f"keyward {name} needs [{' '.join(required.split())}]"
+        yield from (f"keyward {name} {parameter}" for parameter in re.findall(r"\w+", f"{required} {optional}"))
+    for name, method, level, query in find("s3/src/operations.rs", r'line\("(\w+)",\s*"(\w+)",\s*(\w+),\s*"(.*?)"'):
+        yield f"keyward-s3 {method} {level}{query and '?'}{query} {name}"

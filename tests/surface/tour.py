@@ -1,0 +1,375 @@
+"""Runs each command on real nodes. Lists must not be empty, and optional fields must be present, to be seen."""
+
+import contextlib
+import json
+import pathlib
+import re
+import subprocess
+import tomllib
+from collections.abc import Iterator
+
+import metrics
+from shell import Shell
+from support import ACCOUNT, OTHER_REGION, REGION, Regions, reserve_ports, run, wait_until
+
+NOT_RUN = {
+    "keyward-s3": "it prints a log",
+    "keyward server": "it prints a log",
+    "keyward completions": "it prints a script",
+    "keyward dev": "it prints text, and is only for development",
+    "keyward bench": "serde_types.py has its report",
+    "keyward cluster (add|remove)": "it prints no fields",
+    "keyward audit tail": "it does not end, and prints the records of `audit query`",
+    "keyward root (add|rotate) (passphrase|pkcs11|shamir)": "it prints the same as with the provider `file`",
+}
+# Its promise is broken on a fast machine and on a slow one.
+DRILL = f"""
+name = "short"
+duration = "1s"
+topology = {{ regions = ["{REGION}"], nodes = 1 }}
+key = [{{ name = "key", regions = ["{REGION}"] }}]
+load = [{{ name = "load", region = "{REGION}", key = "key", rate = 5 }}]
+promise = [{{ name = "impossible", load = "load", goodput_min = 1000 }}]
+"""
+USER = f"arn:aws:iam::{ACCOUNT}:user"
+
+
+def policy(**statement: object) -> str:
+    return json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", **statement}]})
+
+
+def signed_by(name: str) -> dict[str, str]:
+    files = {"CERT": f"{name}.pem", "KEY": f"{name}.key"}
+    return {f"KEYWARD_{role}{kind}": file for role in ["", "OPERATOR_"] for kind, file in files.items()}
+
+
+def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
+    """Returns the entries of the metrics."""
+    with Regions(k.binary) as regions:
+        k.env = regions.env[REGION]
+        config = next(file for file in regions.data.glob(f"{REGION}/**/keyward.toml"))
+        key = keys(k)
+        cryptography(k, key)
+        identities(k, key)
+        credentials(k)
+        quotas(k, key)
+        records(k, key, config)
+        found = metrics.entries(root, tomllib.loads(config.read_text())["observe"]["listen"])
+        k("parity")
+        approvals(k, key)
+        replication(k, regions)
+    return found
+
+
+def keys(k: Shell) -> str:
+    key = k("key create --alias alias/a --tag a=b")["KeyId"]
+    k.write("policy", k.text(f"key policy show {key}"))
+    k.script(f"""
+        key list
+        key describe {key}
+        key set-description {key} text
+        key disable {key}
+        key schedule-deletion {key}
+        key describe {key}
+        key deletion status {key}
+        key cancel-deletion {key}
+        key enable {key}
+        key enable-rotation {key}
+        key rotate {key}
+        key rotations {key}
+        key disable-rotation {key}
+        key tag {key} c=d
+        key untag {key} c
+        key tags {key}
+        key policy show {key}
+        key policy {key}
+        key policy put {key} policy
+        alias create alias/b {key}
+        alias update alias/b {key}
+        alias list
+        alias delete alias/b
+    """)
+    external = k("key create --external")["KeyId"]
+    k(f"key import {external} --days 9 --description text", stdin="k" * 32)
+    k.script(f"""
+        key describe {external}
+        key rotations {external}
+        key delete-material {external}
+    """)
+    k("key describe alias/missing", status=3)
+    return key
+
+
+def cryptography(k: Shell, key: str) -> None:
+    signing = k("key create --spec ECC_NIST_P256 --usage SIGN_VERIFY")["KeyId"]
+    agreement = k("key create --spec ECC_NIST_P256 --usage KEY_AGREEMENT")["KeyId"]
+    mac = k("key create --spec HMAC_256 --usage GENERATE_VERIFY_MAC")["KeyId"]
+    kem = k("key create --spec ML_KEM_768 --usage ENCAPSULATE_DECAPSULATE")["KeyId"]
+    k.write("plain", "text")
+    k.write("blob", k(f"key encrypt {key} plain")["CiphertextBlob"])
+    k.write("signature", k(f"key sign {signing} plain")["Signature"])
+    k.write("mac", k(f"key mac {mac} plain")["Mac"])
+    k.write("capsule", k(f"key encapsulate {kem}")["SharedSecretCiphertextBlob"])
+    k.text(f"key public-key {agreement}", save="public")
+    k.script(f"""
+        key decrypt blob
+        key re-encrypt {key} blob
+        key data-key {key}
+        key data-key-pair {key} --spec ECC_NIST_P256
+        key random
+        key verify {signing} plain --signature signature
+        key verify-mac {mac} plain --mac mac
+        key public-key {signing}
+        key public-key {agreement}
+        key public-key {kem}
+        key derive-shared-secret {agreement} public
+        key decapsulate {kem} capsule
+        key last-usage {key}
+        file encrypt --key-id {key} plain --out encrypted --context a=b
+        file inspect encrypted
+        file decrypt encrypted --out decrypted
+    """)
+
+
+def identities(k: Shell, key: str) -> None:
+    k.write("allow", policy(Action="*", Resource="*"))
+    k.write("trust", policy(Action="sts:AssumeRole", Principal={"AWS": "*"}))
+    k.script("""
+        policy create p allow --description text
+        policy update p allow
+        user create ada --tag a=b
+        group create g
+        group add-user g ada
+        role create r --trust trust --description text --tag a=b --boundary p
+        role set-trust r trust
+        policy set-boundary p user/ada
+    """)
+    for kind, name in [("user", "ada"), ("group", "g"), ("role", "r")]:
+        k.script(f"""
+            policy attach p {kind}/{name}
+            policy put inline {kind}/{name} allow
+            {kind} show {name}
+            {kind} list
+        """)
+    k.script(f"""
+        policy list
+        policy show p
+        policy show inline user/ada
+        policy simulate user/ada decrypt --key-id {key}
+        key who-can {key} decrypt
+        user tag ada c=d
+        user untag ada c
+        role tag r c=d
+        role untag r c
+        role assume r
+    """)
+    k("policy lint --file trust", status=1)
+    grant = k(f"grant create {key} {USER}/ada Decrypt --context a=b --name n --retiring-principal {USER}/ada")
+    exact = k(f"grant create {key} {USER}/ada Encrypt --context a=b --exact")
+    k(f"grant list {key}")
+    k(f"grant revoke {key} {grant['GrantId']}")
+    k(f"grant retire {key} {exact['GrantId']}")
+    for identity in ["user/ada", "group/g", "role/r"]:
+        k(f"policy detach p {identity}")
+        k(f"policy remove inline {identity}")
+    k.script("""
+        policy remove-boundary user/ada
+        group remove-user g ada
+        group delete g
+        role delete r
+        user delete ada
+        policy delete p
+        service register backup.example
+        service list
+        break-glass seal --shares 2 --threshold 2 --out shares
+        break-glass open shares/share-1 shares/share-2 --reason test
+        break-glass status
+        break-glass close
+    """)
+
+
+def credentials(k: Shell) -> None:
+    serial = k(f"principal create {USER}/bob --kind user --out first")["Certificates"][0]["SerialNumber"]
+    k(f"principal renew {USER}/bob --out bob")
+    access_key = k(f"access-key create {USER}/bob")["AccessKeyId"]
+    k("certificate renew --force", **signed_by("bob"))
+    run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=ca",
+        "-keyout", "outside.key", "-out", "outside.pem", cwd=k.directory)  # fmt: skip
+    k("authority add outside.pem")
+    k(f"authority remove {k('authority list')['Authorities'][-1]['Fingerprint']}")
+    k.script(f"""
+        access-key list
+        access-key disable {access_key}
+        access-key enable {access_key}
+        access-key delete {access_key}
+        principal revoke {USER}/bob {serial}
+        principal certificates {USER}/bob
+        principal list
+        principal disable {USER}/bob
+        principal enable {USER}/bob
+        principal disable {USER}/bob --all-regions
+        principal enable {USER}/bob --all-regions
+    """)
+
+
+def quotas(k: Shell, key: str) -> None:
+    k.script(f"""
+        quota set --each-account --limit 1000/s
+        quota set --each-principal --limit 1000/s
+        key encrypt {key} plain
+        quota get --each-account
+        quota list
+        quota usage
+        quota plan
+        quota delete --each-account
+        quota profile list
+        quota profile apply aws-us-east-1
+    """)
+
+
+def records(k: Shell, key: str, config: pathlib.Path) -> None:
+    run("openssl", "genrsa", "-out", "audit.key", "2048", cwd=k.directory)
+    run("openssl", "pkey", "-in", "audit.key", "-pubout", "-out", "audit.pub", cwd=k.directory)
+    k(f"key disable {key}", status=3, **signed_by("bob"))
+    k("audit query --event Encrypt --limit 1000")
+    denied = k("audit query --event DisableKey --error AccessDeniedException")
+    k.script(f"""
+        explain {denied["requestID"]}
+        audit verify
+        audit heads --out heads --signing-key audit.key
+        audit export --out export --signing-key audit.key
+        audit verify --export export --public-key audit.pub
+        usage report
+        usage prices
+        snapshot save snapshot
+        snapshot inspect snapshot
+        snapshot verify snapshot --config {config}
+    """)
+
+
+def approvals(k: Shell, key: str) -> None:
+    k(f"principal create {USER}/second --kind operator --out second")
+    k(f"approval require DisableKey --approver {USER}/bob")
+    for decision, command in [("deny", f"key disable {key}"), ("approve", "approval off")]:
+        approval = re.search(r"approval id (\w+)", k(command, status=3)["Error"]["Message"])[1]
+        k(f"approval {decision} {approval}", **signed_by("second"))
+    k("approval list")
+    k("approval off")
+
+
+def replication(k: Shell, regions: Regions) -> None:
+    other = regions.env[OTHER_REGION]
+    key = k("key create --multi-region")["KeyId"]
+
+    def settle(primary: str) -> None:
+        def is_settled(env: dict[str, str]) -> bool:
+            text = k.run(f"key describe {key} --output json", **env).stdout
+            return '"KeyState": "Enabled"' in text and re.search(rf'"PrimaryKey": {{[^}}]*"{primary}"', text)
+
+        wait_until(lambda: is_settled(k.env) and is_settled(other))
+
+    k(f"key replicate {key} {OTHER_REGION}")
+    settle(REGION)
+    change = k(f"key replication {key}")["Change"]
+    k(f"key wait-for {change}", **other)
+    k(f"region status --change {change}")
+    k(f"key describe {key}")
+    k(f"key schedule-deletion {key}")
+    k(f"key describe {key}")
+    k(f"key cancel-deletion {key}")
+    k(f"key disable {key} --all-regions")
+    k(f"key enable {key} --all-regions")
+    k(f"key update-primary {key} {OTHER_REGION}")
+    settle(OTHER_REGION)
+    k(f"region fail-over --to {REGION}", **other)
+    settle(REGION)
+    k(f"region fail-over --to {REGION}")
+    k.write("bundle", k("region peer-bundle", **other)["Card"])
+    k("region card")
+    k("region add bundle")
+
+    # A promotion overrides a change that the other Region has not seen.
+    regions.fault("cut", REGION, OTHER_REGION)
+    wait_until(lambda: k("region status")["Links"][0]["Failing"])
+    k(f"key enable-rotation {key}")
+    k(f"region promote --lost {REGION} --force", **other)
+    regions.fault("heal")
+    wait_until(lambda: k("region report")["Reconciliations"])
+    k(f"region reconcile {key} separate")
+    k("region admit")
+    k(f"region promote --lost {OTHER_REGION} --force")
+    k(f"region forget {OTHER_REGION}")
+
+
+@contextlib.contextmanager
+def node(k: Shell, name: str) -> Iterator[None]:
+    command = [k.binary, "server", "--config", f"{name}/keyward.toml"]
+    with subprocess.Popen(command, cwd=k.directory, stderr=subprocess.DEVNULL) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def cluster(k: Shell) -> None:
+    def status() -> list[dict]:
+        return json.loads(k.run("cluster status --output json").stdout or "{}").get("Nodes", [])
+
+    def wait_for_voters(count: int) -> None:
+        wait_until(lambda: sum(one["Role"] == "voter" and one["LeaseMs"] > 0 for one in status()) == count)
+
+    with reserve_ports() as ports:
+        first, second, third = (f"127.0.0.1:{ports.getsockname()[1] + number}" for number in [1, 2, 3])
+        config = "--config one/keyward.toml"
+        addresses = f"--address {first} --listen {first}"
+        k(f"cluster init --region {REGION} {config} --data {k.directory}/one/data {addresses} --operator-out .")
+        k.env = {"KEYWARD_ENDPOINTS": first, "KEYWARD_CA": "one/ca.pem", **signed_by("operator")}
+        k(f"config check {config}")
+        with node(k, "one"):
+            wait_for_voters(1)
+            k.write("invitation", k("cluster invite")["Token"])
+            addresses = f"--address {second} --listen {second}"
+            k(f"cluster join invitation --config two/keyward.toml --data {k.directory}/two/data {addresses}")
+            with node(k, "two"):
+                wait_for_voters(2)
+                k.script("""
+                    cluster status
+                    cluster upgrade status
+                    cluster upgrade finalize --yes
+                    cluster transfer --to 1
+                    cluster rotate-domain-key
+                    snapshot save snapshot
+                """)
+                roots(k)
+        k.script(f"""
+            cluster readdress {config}
+            cluster readdress {config} 1={first} 2={third}
+            cluster recover {config} --lost 2
+            cluster recover-operator {config} --out rescue
+        """)
+        (k.directory / "one/data").rename(k.directory / "lost")
+        k(f"snapshot restore snapshot {config} --tombstones lost")
+
+
+def roots(k: Shell) -> None:
+    keepers = "".join(f" --keeper {USER}/{name}" for name in ["kim", "lee"])
+    for name in ["kim", "lee"]:
+        k(f"principal create {USER}/{name} --kind operator --out {name}")
+    root = k(f"root add 1 file --path {k.directory}/file")["RootId"]
+    root = k(f"root rotate 1 {root} file --path {k.directory}/file2")["RootId"]
+    k(f"root remove 1 {root}")
+    root = k(f"root add 1 shamir --path {k.directory}/shamir --needed 2 {keepers}")["RootId"]
+    share = k(f"root take-share 1 {root}", **signed_by("kim"))["Share"]
+    k(f"root submit-share 1 {root}", stdin=share)
+    k(f"root give-share 1 {root}", stdin=share)
+    k("root list")
+    k("root status")
+    k(f"root remove 1 {root}")
+
+
+def drill(k: Shell) -> None:
+    k.write("drill.toml", DRILL)
+    k("drill check drill.toml")
+    with reserve_ports() as ports:
+        k(f"drill run drill.toml --report report --port-base {ports.getsockname()[1]} --expect-fail")
+    k("drill verify report")
