@@ -7,7 +7,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build
 .PHONY: test test-binaries test-rust test-crates test-region test-loom test-sim
-.PHONY: test-clients test-parity test-other-clients test-integrations parity
+.PHONY: test-clients test-parity test-other-clients test-stored-data test-integrations parity
 .PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 chaos fuzz sim clean
 
 VENV ?= target/venv
@@ -60,7 +60,7 @@ build: setup-release ## Build the binaries for use: target/release/keyward and k
 test: test-binaries $(VENV)/ready $(NODE_MODULES)/ready ## Run all tests, except for test-integrations
 	@$(MAKE) $(BUILT) --jobs=1 test-crates test-region
 	@echo "running the simulator and the client tests side by side; each prints its output when it ends"
-	@$(MAKE) $(BUILT) --jobs --output-sync=target test-sim test-parity test-other-clients
+	@$(MAKE) $(BUILT) --jobs --output-sync=target test-sim test-parity test-other-clients test-stored-data
 
 test-binaries: setup-tests
 	cargo test --locked --workspace --no-run
@@ -98,6 +98,9 @@ test-parity: test-binaries $(VENV)/ready
 test-other-clients: test-binaries $(VENV)/ready $(NODE_MODULES)/ready
 	$(PYTHON) tests/esdk/local.py --rust target/debug/examples/esdk_local
 	$(PYTHON) -m pytest tests/clients --ignore tests/clients/parity
+
+test-stored-data: test-binaries $(VENV)/ready ## Open the data that earlier versions have written
+	$(PYTHON) -m pytest tests/upgrade/test_stored_data.py
 
 test-integrations: setup-tests $(VENV)/ready ## Run the tests that need a second large build: AWS's SDK for Rust
 	$(BUILD) --profile test --bin keyward

@@ -1,0 +1,210 @@
+"""This version opens what the binaries of earlier ones have written (see `write_fixture.py`)."""
+
+import hashlib
+import json
+import shutil
+import tarfile
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+from stored_calls import differences, error_code, load_calls
+from stored_future import set_region_schema, set_snapshot_schema
+from stored_objects import OPENED, PLAINTEXT, user
+from stored_regions import HOST, WRITTEN_IN, WRITTEN_PORT, Clock, Deployment
+from support import REGION, reserve_ports, wait_until
+
+FIXTURES = Path(__file__).with_name("fixtures")
+# The Region version at which each fixture opens.
+VERSIONS = {"7133692": 3, "ac50cd6": 3}
+LATER_SCHEMA = 100
+
+each_fixture = pytest.mark.parametrize("commit", VERSIONS)
+since_0_1 = pytest.mark.parametrize("commit", [commit for commit in VERSIONS if commit != "7133692"])
+
+
+@pytest.fixture
+def empty(binary, tmp_path):
+    directory = tmp_path / "fixture"
+    directory.mkdir()
+    with (
+        reserve_ports() as ports,
+        Deployment(Path(binary), directory, ports.getsockname()[1] + 1, Clock(OPENED)) as new,
+    ):
+        yield new
+
+
+@pytest.fixture
+def old(empty, commit):
+    """The stopped Regions of a fixture. Only their configuration is changed, for new ports and paths."""
+    with tarfile.open(FIXTURES / commit / "files.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)
+        archive.extractall(empty.directory)
+    for path in empty.directory.glob("*/**/*.toml"):
+        text = path.read_text().replace(str(WRITTEN_IN), str(empty.directory))
+        for offset in range(4):
+            text = text.replace(f'{HOST}:{WRITTEN_PORT + offset}"', f'{HOST}:{empty.port + offset}"')
+        path.write_text(text)
+    return empty
+
+
+def calls_of(commit):
+    return load_calls(FIXTURES / commit / "calls.jsonl")
+
+
+def assert_same_responses(old, calls):
+    with old.s3_server() if any(call.is_s3() for call in calls) else nullcontext():
+        found = [f"{call}: {line}" for call in calls for line in differences(call.response, call.send(old))]
+    assert calls and not found, "\n".join(found)
+
+
+def assert_same_files(old):
+    for file in ["files/document", "files/message"]:
+        old.eu.text("file", "decrypt", f"{file}.encrypted", "--out", "decrypted", "--context", "a=b", "--force")
+        assert (old.directory / "decrypted").read_bytes() == (old.directory / file).read_bytes()
+
+
+def assert_same_audit_trails(old):
+    for node in old.nodes.values():
+        written = (node.directory / "audit-records.jsonl").read_text().splitlines()
+        read = node.text("audit", "query", "--config", node.config, "--limit", len(written)).splitlines()
+        assert len(read) == len(written) > 0
+        assert list(differences(list(map(json.loads, written)), list(map(json.loads, read)))) == []
+        node.text("audit", "verify")
+
+
+def assert_waits_for_finalizing(old, commit):
+    for node in old.nodes.values():
+        status = node("cluster", "upgrade", "status")
+        assert (status["RegionVersion"], status["UpgradePending"]) == (VERSIONS[commit], True)
+    stderr = old.eu.run("principal", "certificates", user("revoked")).stderr
+    assert error_code(stderr) == "UnsupportedOperationException"
+    assert "keyward cluster upgrade finalize" in stderr
+
+
+def contents(directory):
+    files = (path for path in directory.rglob("*") if path.is_file())
+    return {str(path.relative_to(directory)): hashlib.sha256(path.read_bytes()).hexdigest() for path in files}
+
+
+def test_every_fixture_is_tested():
+    assert {path.name for path in FIXTURES.iterdir()} == set(VERSIONS)
+
+
+@each_fixture
+def test_data_directories_keep_their_contents_before_and_after_finalizing(old, commit):
+    old.start()
+    old.link()
+    assert_same_responses(old, calls_of(commit))
+    assert_same_files(old)
+    assert_same_audit_trails(old)
+    assert_waits_for_finalizing(old, commit)
+
+    for node in old.nodes.values():
+        node.approved("cluster", "upgrade", "finalize", "--yes")
+    old.stop()
+    old.start()
+    old.wait_until_replicated()
+    for node in old.nodes.values():
+        status = node("cluster", "upgrade", "status")
+        assert status["RegionVersion"] == status["AvailableRegionVersion"] > VERSIONS[commit]
+    assert_same_responses(old, calls_of(commit))
+    assert_same_files(old)
+    assert_same_audit_trails(old)
+    families = old.eu("principal", "certificates", user("revoked"))["Families"]
+    revoked = [certificate["Revoked"] for family in families for certificate in family["Certificates"]]
+    assert sorted(revoked) == [False, True]
+
+
+@each_fixture
+def test_restored_snapshots_have_the_same_contents_and_region_version(old, commit):
+    for node in old.nodes.values():
+        shutil.rmtree(node.directory / "data")
+        node("snapshot", "restore", f"{node.region}.snapshot", "--config", node.config)
+    old.start()
+    old.link()
+    assert_same_responses(old, [call for call in calls_of(commit) if call.in_snapshot])
+    assert_same_files(old)
+    assert_waits_for_finalizing(old, commit)
+
+
+@each_fixture
+def test_a_new_node_receives_the_contents(old, commit):
+    old.start()
+    old.link()
+    new = old.further_node(REGION, "new")
+    place = ["--address", new.address, "--listen", new.address, "--data", new.directory / "data"]
+    new("cluster", "join", "--config", new.config, *place, stdin=old.eu("cluster", "invite")["Token"])
+    new.start()
+    wait_until(lambda: new("region", "status")["Admitted"])
+    old.nodes[REGION] = new
+    lists = [call for call in calls_of(commit) if call.arguments[-1] == "list" or call.arguments[1] == "decrypt"]
+    assert_same_responses(old, [call for call in lists if call.region == REGION and call.in_snapshot])
+
+
+@each_fixture
+@pytest.mark.parametrize("kind", ["file", "passphrase", "shamir"])
+def test_each_root_alone_opens_the_snapshot(old, kind):
+    secrets = {"file": ["root.key"], "passphrase": ["passphrase"], "shamir": ["share-1", "share-3"]}
+    for other in secrets.keys() - {kind}:
+        for name in secrets[other]:
+            (old.eu.directory / name).unlink()
+    shares = [f"--share={REGION}/{name}" for name in secrets["shamir"] if kind == "shamir"]
+    verified = old.eu("snapshot", "verify", f"{REGION}.snapshot", "--config", old.eu.config, *shares)
+    assert [root.split(":")[0] for root in verified["OpenedWith"]] == [kind]
+
+
+@since_0_1
+def test_signed_audit_heads_and_exports_verify(old):
+    key = ["--public-key", "audit/public.pem"]
+    old.us.text("audit", "verify", "--export", "audit/export", *key)
+    old.eu.text("audit", "verify", "--directory", f"{REGION}/data/audit", "--node=1", "--heads=audit/heads.json", *key)
+
+
+@since_0_1
+def test_what_was_begun_before_the_upgrade_can_be_completed(old):
+    old.start()
+
+    key = old.us("key", "describe", "alias/approval-approve")["KeyId"]
+    old.us.text("key", "disable", key)
+    assert old.us("key", "describe", key)["KeyState"] == "Disabled"
+
+    shares = [f"{REGION}/break-glass/share-{number}" for number in [2, 3]]
+    assert old.eu("break-glass", "open", *shares, "--reason", "test")["SessionToken"]
+
+    def s3(operation, **request):
+        return old.aws(REGION, "s3", "s3-user", operation, Bucket="encrypted", **request)
+
+    with old.s3_server():
+        upload = {"Key": "unfinished", "UploadId": s3("list_multipart_uploads")["Uploads"][0]["UploadId"]}
+        parts = [{"PartNumber": 1, "ETag": s3("list_parts", **upload)["Parts"][0]["ETag"]}]
+        s3("complete_multipart_upload", MultipartUpload={"Parts": parts}, **upload)
+        assert s3("get_object", Key="unfinished")["Body"] == PLAINTEXT.encode()
+
+
+@pytest.mark.parametrize("commit", ["ac50cd6"])
+@pytest.mark.parametrize("command", ["verify", "restore"])
+def test_a_snapshot_of_a_later_version_is_rejected(old, command):
+    set_snapshot_schema(old.directory / f"{REGION}.snapshot", LATER_SCHEMA)
+    shutil.rmtree(old.eu.directory / "data")
+    before = contents(old.directory)
+    result = old.eu.run("snapshot", command, f"{REGION}.snapshot", "--config", old.eu.config)
+    assert result.returncode == 1
+    assert f"keyward 99.0.0 wrote the snapshot with schema {LATER_SCHEMA}" in result.stderr
+    assert contents(old.directory) == before
+
+
+@pytest.mark.parametrize(
+    "command", ["server", "cluster recover", "cluster readdress", "cluster recover-operator --out=x"]
+)
+def test_a_data_directory_of_a_later_version_is_rejected(empty, command):
+    node = empty.eu
+    addresses = ["--address", node.address, "--listen", node.address]
+    node("cluster", "init", "--config", node.config, "--data", node.directory / "data", *addresses)
+    set_region_schema(node.directory / "data", LATER_SCHEMA)
+    before = contents(node.directory)
+    result = node.run(*command.split(), "--config", node.config)
+    assert result.returncode == 1
+    assert f"has Region version {LATER_SCHEMA}" in result.stderr
+    assert "start the newer keyward" in result.stderr
+    assert contents(node.directory) == before
