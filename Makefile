@@ -102,10 +102,11 @@ test-other-clients: test-binaries $(VENV)/ready $(NODE_MODULES)/ready
 test-stored-data: test-binaries $(VENV)/ready ## Open the data that earlier versions have written
 	$(PYTHON) -m pytest tests/upgrade/test_stored_data.py
 
-test-integrations: setup-tests $(VENV)/ready ## Run the tests that need a second large build: AWS's SDK for Rust
+test-integrations: setup-tests $(VENV)/ready ## Run the tests that need a second large build: AWS's SDK for Rust, and version 0.1.0
 	$(BUILD) --profile test --bin keyward
 	cargo build --locked --manifest-path tests/clients/rust/Cargo.toml --target-dir target/clients/rust
 	$(PYTHON) -m pytest tests/clients -m integration
+	$(PYTHON) -m pytest tests/upgrade -m integration
 
 parity: test-binaries $(VENV)/ready ## Run the conformance suite, and rewrite docs/parity.md
 	$(PYTHON) -m pytest tests/clients/parity --write-parity
