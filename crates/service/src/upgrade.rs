@@ -63,14 +63,21 @@ impl<E: Env> Kms<E> {
                 Some(_) => None,
             }
         });
-        let obstacles: Vec<String> = obstacles.collect();
+        // Applying the command checks this again, but its log entry already ends going back.
+        let nodes = members.iter().map(|member| member.node).collect();
+        let state = self.admit(deadline).await?;
+        let outsider = state.node_outside(&nodes).map(|node| {
+            format!(
+                "node {node} is joining or leaving: wait, or run `keyward cluster remove {node}`"
+            )
+        });
+        let obstacles: Vec<String> = obstacles.chain(outsider).collect();
         if !obstacles.is_empty() {
             return Err(invalid_state(format!(
                 "Region version {version} needs every member, and nothing was changed: {}",
                 obstacles.join("; ")
             )));
         }
-        let nodes = members.iter().map(|member| member.node).collect();
         self.change(deadline, Command::FinalizeUpgrade { version, nodes }).await?;
         tracing::info!(by = %caller.principal, %version, "the upgrade was finalized");
         let applied = self.state_after_change(deadline).await?.applied;

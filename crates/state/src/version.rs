@@ -1,9 +1,10 @@
 //! Region versions: which formats the nodes of a Region may write
 //! (`docs/decisions/0022-region-versions.md`).
 
+use std::collections::BTreeSet;
 use std::fmt;
 
-use keyward_model::{ErrorCode, KmsError};
+use keyward_model::{ErrorCode, KmsError, NodeId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::codec;
@@ -91,5 +92,11 @@ impl State {
     #[must_use]
     pub fn version(&self) -> RegionVersion {
         self.region.as_ref().map_or(RegionVersion::OLDEST, |facts| facts.version)
+    }
+
+    /// Returns a node that has a root in this Region, and is not among `nodes`.
+    #[must_use]
+    pub fn node_outside(&self, nodes: &BTreeSet<NodeId>) -> Option<NodeId> {
+        self.roots.values().map(|root| root.node).find(|node| !nodes.contains(node))
     }
 }

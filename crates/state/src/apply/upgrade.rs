@@ -20,13 +20,13 @@ impl Tx<'_> {
         };
         // A node registers its root before it becomes a member. So this finds a node that has
         // joined since the members were asked.
-        if let Some(root) = self.state.roots.values().find(|root| !nodes.contains(&root.node)) {
-            let node = root.node;
+        if let Some(node) = self.state.node_outside(nodes) {
             return Err(KmsError::new(
                 ErrorCode::KMSInvalidStateException,
                 format!(
-                    "node {node} is joining or leaving the Region, and nothing was changed: \
-                     finalize once it is a member, or run `keyward cluster remove {node}`"
+                    "node {node} joined meanwhile, so the version stays. But the log now needs the \
+                     new binary, and no node can go back: upgrade or remove node {node}, and \
+                     finalize again"
                 ),
             ));
         }
