@@ -16,7 +16,7 @@ use keyward_model::{Region, Timestamp};
 use keyward_quota::{Covers, Limit, Quota, QuotaName, Scope, Window};
 use keyward_raft::{Node, NodeConfig};
 use keyward_service::{Audit, Caller, InitializationRequest, Kms};
-use keyward_state::{MemStore, Purpose, Timers};
+use keyward_state::{MemStore, Purpose, RegionVersion, Timers};
 
 use fixed_roots::FixedRootStore;
 use no_peers::NoPeers;
@@ -41,6 +41,15 @@ pub async fn region_of_one(directory: &std::path::Path) -> Arc<Kms<RealEnv>> {
 
 /// Like [`region_of_one`], for the Region `name`.
 pub async fn named_region_of_one(name: &str, directory: &std::path::Path) -> Arc<Kms<RealEnv>> {
+    region_of_version(RegionVersion::NEWEST, name, directory).await
+}
+
+/// Like [`named_region_of_one`], with this Region version.
+pub async fn region_of_version(
+    version: RegionVersion,
+    name: &str,
+    directory: &std::path::Path,
+) -> Arc<Kms<RealEnv>> {
     let region: Region = name.parse().unwrap();
     let root = MemoryRoot::new(b"allocations", RealEnv.entropy(), true).unwrap();
     let roots = Arc::new(FixedRootStore { root: root.identity().clone(), adding: None });
@@ -59,7 +68,7 @@ pub async fn named_region_of_one(name: &str, directory: &std::path::Path) -> Arc
     let authority = Authority::generate(name, &OsEntropy, now).unwrap();
     let operator = caller(OPERATOR, Issuer::Own);
     let request = InitializationRequest {
-        version: keyward_state::RegionVersion::NEWEST,
+        version,
         region,
         timers: Timers::DEFAULT,
         purpose: Purpose::Dev,

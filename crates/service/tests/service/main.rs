@@ -9,3 +9,4 @@ mod authorization;
 mod common;
 mod linked_regions;
 mod load_shedding;
+mod upgrade;

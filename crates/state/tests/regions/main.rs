@@ -9,6 +9,10 @@ mod keys;
 mod malicious;
 mod principals;
 mod random;
+mod versions;
+
+#[path = "../../../../tests/support/row_versions.rs"]
+mod row_versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -121,6 +125,7 @@ impl TestRegion {
         let envelope = Envelope { id, time: Timestamp(self.now), command };
         let mut batch = Batch::default();
         let outcome = apply(&mut self.state, &mut batch, &envelope);
+        row_versions::assert_readable(&batch, self.state.version());
         self.store.write(batch, true).expect("written");
         outcome
     }

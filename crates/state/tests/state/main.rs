@@ -2,3 +2,5 @@
 
 mod model;
 mod restore;
+#[path = "../../../../tests/support/row_versions.rs"]
+mod row_versions;

@@ -106,6 +106,7 @@ impl TestRegion {
         self.log.push(envelope.clone());
         let mut batch = Batch::default();
         let outcome = apply(&mut self.state, &mut batch, &envelope);
+        crate::row_versions::assert_readable(&batch, self.state.version());
         self.store.write(batch, true).expect("written");
         outcome
     }

@@ -1,0 +1,71 @@
+//! A Region of the oldest version, before and after it is finalized.
+
+use keyward_authority::{Issuer, signing_request};
+use keyward_model::{ErrorCode, KmsError, Timestamp};
+use keyward_regions::LocalRegion;
+use keyward_state::{Command, RegionVersion};
+
+use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_version};
+
+fn assert_names_the_command(error: &KmsError) {
+    assert_eq!(error.code, ErrorCode::UnsupportedOperationException, "{error}");
+    assert!(error.message.contains("keyward cluster upgrade finalize"), "{error}");
+}
+
+#[tokio::test]
+async fn new_formats_are_rejected_until_the_upgrade_is_finalized() {
+    let directory = tempfile::tempdir().unwrap();
+    let kms = region_of_version(RegionVersion::OLDEST, "eu-west-1", directory.path()).await;
+    let operator = caller(OPERATOR, Issuer::Own);
+    let issue = async || {
+        let request = signing_request().unwrap().1;
+        kms.issue_certificate(&operator, USER, &request, None, TIMEOUT).await.unwrap().serial
+    };
+    let families = || kms.list_certificate_families(&operator, USER, TIMEOUT);
+
+    let before = issue().await;
+    assert_names_the_command(&families().await.unwrap_err());
+    let certificate = (vec![2], Timestamp(i64::MAX));
+    let (arn, renewed) = (USER.parse().unwrap(), before.clone());
+    let renewal = Command::RenewCertificate { arn, renewed, certificate };
+    assert_names_the_command(&LocalRegion::change(&*kms, renewal).await.unwrap_err());
+
+    let newest = u32::from(RegionVersion::NEWEST.number());
+    for (version, cause) in [(0, "not a Region version"), (newest + 1, "node 1"), (999, "999")] {
+        let error = kms.finalize_upgrade(&operator, version, TIMEOUT).await.unwrap_err();
+        assert!(error.message.contains(cause), "{error}");
+    }
+    // A node that has registered its root stops finalizing before the log has an entry for it.
+    let root = "memory:ffeeddccbbaa99887766554433221100".parse().unwrap();
+    LocalRegion::change(&*kms, Command::RegisterRoot { root, node: 2 }).await.unwrap();
+    let error = kms.finalize_upgrade(&operator, newest, TIMEOUT).await.unwrap_err();
+    assert!(error.message.contains("nothing was changed: node 2 is joining"), "{error}");
+    LocalRegion::change(&*kms, Command::RemoveNodeRoots { node: 2 }).await.unwrap();
+    assert_eq!(kms.node().state().version(), RegionVersion::OLDEST);
+    for version in [newest, newest, 3] {
+        let finalized = kms.finalize_upgrade(&operator, version, TIMEOUT).await;
+        assert_eq!(finalized, Ok(RegionVersion::NEWEST));
+    }
+
+    let after = issue().await;
+    let families = families().await.unwrap();
+    let issuer = |serial: &[u8]| {
+        let family = families.iter().find(|family| family.serial == serial).unwrap();
+        family.origin.as_ref().map(|origin| origin.issued_by.to_string())
+    };
+    assert_eq!((issuer(&before), issuer(&after)), (None, Some(OPERATOR.to_owned())));
+}
+
+#[tokio::test]
+async fn an_old_binary_cannot_join_and_does_not_use_up_the_invitation() {
+    let directory = tempfile::tempdir().unwrap();
+    let kms = region_of_version(RegionVersion::NEWEST, "eu-west-1", directory.path()).await;
+    kms.invite(&caller(OPERATOR, Issuer::Own), 60_000, TIMEOUT).await.unwrap();
+    let invitation = *kms.node().state().invitations.keys().next().unwrap();
+    let request = signing_request().unwrap().1;
+    let join = |newest| kms.join(invitation, &request, "127.0.0.1:2".to_owned(), newest, TIMEOUT);
+
+    let error = join(RegionVersion::OLDEST).await.err().unwrap();
+    assert!(error.message.contains("supports only version 3"), "{error}");
+    assert_eq!(join(RegionVersion::NEWEST).await.unwrap().node, 2);
+}

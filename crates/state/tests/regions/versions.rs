@@ -1,0 +1,153 @@
+//! Finalizing an upgrade, certificate families, and links between Regions of different versions.
+
+use keyward_model::{ErrorCode, Timestamp};
+use keyward_state::{
+    Command, Cursor, FeedEntry, Outcome, PrincipalKinds, RegionVersion, State, codec,
+};
+
+use super::{DAY, TestRegion, arn, error_code, region_name};
+
+const OLD: RegionVersion = RegionVersion::OLDEST;
+const NEW: RegionVersion = RegionVersion::CERTIFICATE_FAMILIES;
+
+impl TestRegion {
+    fn finalized(number: usize) -> Self {
+        let mut region = Self::new(number);
+        region.finalize(&[1]).expect("finalized");
+        region
+    }
+
+    fn finalize(&mut self, nodes: &[u64]) -> Outcome {
+        self.run(Command::FinalizeUpgrade { version: NEW, nodes: nodes.iter().copied().collect() })
+    }
+
+    fn certificate(&self, serial: u8) -> (Vec<u8>, Timestamp) {
+        (vec![serial], Timestamp(self.now + 2 * DAY))
+    }
+
+    /// Issues a certificate to principal 1, which is created if it does not exist.
+    fn issue(&mut self, serial: u8) {
+        let user = PrincipalKinds { user: true, ..PrincipalKinds::default() };
+        let create_as = self.state.principal(&arn(1)).is_none().then_some(user);
+        let certificate = self.certificate(serial);
+        let command = Command::IssueCertificate { arn: arn(1), create_as, certificate, by: arn(9) };
+        self.run(command).expect("issued");
+    }
+
+    fn renew(&mut self, renewed: u8, serial: u8) -> Outcome {
+        let certificate = self.certificate(serial);
+        self.run(Command::RenewCertificate { arn: arn(1), renewed: vec![renewed], certificate })
+    }
+
+    fn revoke(&mut self, serial: u8) {
+        self.run(Command::RevokeCertificate { arn: arn(1), serial: vec![serial] })
+            .expect("revoked");
+    }
+
+    /// Returns the valid certificates of principal 1 of Region 0.
+    fn valid(&self) -> Vec<u8> {
+        let certificates = self.principal_of(0, 1).expect("a principal").certificates.into_iter();
+        certificates.filter(|(_, record)| !record.revoked).map(|(serial, _)| serial[0]).collect()
+    }
+
+    /// Pulls the principals of another Region over a link of this version, until there is no change.
+    fn pull_in(&mut self, version: RegionVersion, other: &Self) {
+        let (from, history) = (region_name(other.number), other.state.history_id());
+        loop {
+            let peer = self.state.peer_region(&from).expect("a link");
+            let rows: Vec<FeedEntry<'_>> = other.state.feed_after(peer.cursor.index).collect();
+            if rows.is_empty() && peer.version == version {
+                return;
+            }
+            let sent: Vec<_> =
+                rows.iter().filter_map(|row| other.state.replicated_principal(row)).collect();
+            let message = codec::encode_for(version, &sent).expect("a message");
+            let merge = Command::MergeFeed {
+                from: from.clone(),
+                cursor: Cursor { history, index: other.state.feed_head(), made: Timestamp(0) },
+                keys: Vec::new(),
+                principals: codec::decode(&message).expect("principals"),
+                authorities: Vec::new(),
+                access_keys: Vec::new(),
+                entities: Vec::new(),
+                version,
+            };
+            self.run(merge).expect("merged");
+        }
+    }
+}
+
+#[test]
+fn finalizing_needs_every_node_with_a_root_and_survives_a_restart() {
+    let mut region = TestRegion::new(0);
+    let root = "memory:ffeeddccbbaa99887766554433221100".parse().expect("a root id");
+    region.run(Command::RegisterRoot { root, node: 2 }).expect("registered");
+    let error = region.finalize(&[1]).expect_err("node 2 was not asked");
+    assert!(error.message.contains("node 2"), "{error}");
+    assert_eq!(region.state.version(), OLD);
+    for _ in 0..2 {
+        region.finalize(&[1, 2]).expect("finalized");
+        assert_eq!(State::load(&region.store).expect("loaded").version(), NEW);
+    }
+}
+
+#[test]
+fn revoking_any_certificate_ends_its_family_and_no_other() {
+    for revoked in [1, 2, 3] {
+        let mut region = TestRegion::finalized(0);
+        region.issue(1);
+        region.issue(7);
+        region.renew(1, 2).expect("renewed");
+        region.renew(2, 3).expect("renewed");
+        region.revoke(revoked);
+        assert_eq!(region.valid(), [7]);
+        assert_eq!(error_code(region.renew(3, 4)), ErrorCode::UnrecognizedClientException);
+        assert!(State::load(&region.store).expect("loaded") == region.state);
+    }
+}
+
+#[test]
+fn a_family_outlives_its_first_certificate_and_ends_with_its_last() {
+    let families = |region: &TestRegion| -> Vec<u8> {
+        let loaded = State::load(&region.store).expect("loaded");
+        loaded.certificate_families(&arn(1)).map(|family| family.serial[0]).collect()
+    };
+    let mut region = TestRegion::finalized(0);
+    region.issue(1);
+    for serial in [2, 3] {
+        region.now += DAY + 1;
+        region.renew(serial - 1, serial).expect("renewed");
+    }
+    assert_eq!((region.valid(), families(&region)), (vec![2, 3], vec![1]));
+    region.revoke(1);
+    assert_eq!(region.valid(), [0; 0]);
+    region.now += 3 * DAY;
+    region.issue(7);
+    assert_eq!(families(&region), [7]);
+}
+
+#[test]
+fn a_revocation_in_a_region_without_families_ends_the_family_in_both() {
+    let (mut home, mut other) = (TestRegion::finalized(0), TestRegion::new(1));
+    home.issue(1);
+    home.renew(1, 2).expect("renewed");
+    other.pull_in(OLD, &home);
+    other.revoke(1);
+    assert_eq!(other.valid(), [2]);
+    home.pull_in(OLD, &other);
+    other.pull_in(OLD, &home);
+    assert_eq!((home.valid(), other.valid()), (vec![], vec![]));
+}
+
+#[test]
+fn a_link_of_a_later_version_delivers_the_fields_that_it_omitted_before() {
+    let (mut home, mut other) = (TestRegion::finalized(0), TestRegion::new(1));
+    home.issue(1);
+    home.renew(1, 2).expect("renewed");
+    other.pull_in(OLD, &home);
+    other.finalize(&[1]).expect("finalized");
+    other.pull_in(NEW, &home);
+    // The home Region is lost from here on.
+    other.revoke(1);
+    assert_eq!(other.valid(), [0; 0]);
+}
