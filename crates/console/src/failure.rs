@@ -143,6 +143,10 @@ impl From<keyward_client::CallError> for Failure {
             Some("AccessDeniedException") => denial.as_deref().or(Some(
                 "`keyward principal list` (as an operator) shows what each principal may do",
             )),
+            _ if error.message.starts_with("there is no method") => Some(
+                "the node runs an earlier version than this command: upgrade all nodes, then run \
+                 `keyward cluster upgrade finalize`",
+            ),
             Some("MalformedPolicyDocumentException") => Some(
                 "correct the policy. `keyward policy lint --file FILE` checks its syntax and principals",
             ),

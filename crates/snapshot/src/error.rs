@@ -25,8 +25,8 @@ pub enum SnapshotError {
     },
     /// A later version of Keyward wrote the file with rows of another schema.
     #[error(
-        "keyward {by} wrote the snapshot with schema {found}, and this build supports schema \
-         {known} only: use that version or a later one"
+        "keyward {by} wrote the snapshot with schema {found}, and this build supports schemas \
+         up to {known}: use that version or a later one"
     )]
     NewerSchema {
         /// The schema of the file's rows.
