@@ -1,1 +1,16 @@
-//! Tests the formats of this crate against `tests/formats`.
+//! Tests the formats of the messages between service layers against `tests/formats`.
+
+#[path = "../../../tests/support/formats/mod.rs"]
+mod golden;
+
+use keyward_state::codec;
+
+use crate::peer::{AppRequest, AppResponse};
+
+#[test]
+fn messages_between_service_layers_keep_their_bytes() {
+    let mut formats = golden::Formats::new("service", &["KmsError", "BucketId", "Operation"]);
+    formats.record::<AppRequest>("request");
+    formats.record::<AppResponse>("response");
+    formats.check();
+}
