@@ -24,6 +24,7 @@ mod key_types;
 mod key_uses;
 mod links;
 mod memory;
+mod old_names;
 mod quotas;
 mod recover;
 mod regions;

@@ -194,6 +194,13 @@ fn api_name(code: &str) -> String {
     if code == "AccessDenied" { "AccessDeniedException".to_owned() } else { code.to_owned() }
 }
 
+/// Returns the current name of an event. Both filters and records can have the old name of an RPC.
+fn current_event_name(name: &str) -> &str {
+    let renamed =
+        keyward_model::RENAMED_RPCS.iter().find(|(old, _)| old.eq_ignore_ascii_case(name));
+    renamed.map_or(name, |(_, current)| current)
+}
+
 impl FilterFields<'_> {
     fn has_name(&self, wanted: &str) -> bool {
         let action = self.request_parameters.as_ref().and_then(|all| all.action_name.as_deref());
@@ -202,7 +209,7 @@ impl FilterFields<'_> {
         [Some(&*self.event_name), action, short]
             .iter()
             .flatten()
-            .any(|name| name.eq_ignore_ascii_case(wanted))
+            .any(|name| current_event_name(name).eq_ignore_ascii_case(current_event_name(wanted)))
     }
 
     fn uses_key(&self, key: &str) -> bool {

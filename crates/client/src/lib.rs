@@ -21,8 +21,11 @@ mod data_keys;
 mod data_plane;
 pub mod esdk;
 mod failover;
+mod old_names;
 
 pub use connection::{CallError, Client, ClientConfig, ConfigError, Retry, host_and_port};
 pub use data_keys::{CacheLimits, Context, DataKey, DataKeyCache};
 pub use data_plane::DataPlane;
 pub use failover::{FailoverConfig, RegionalClient, region_independent_key_id};
+#[doc(hidden)]
+pub use old_names::{Repeat, in_any_region};

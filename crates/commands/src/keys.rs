@@ -47,7 +47,7 @@ use super::access::WhoCanArgs;
 use super::all_regions;
 use encryption::EncryptionCommand;
 use import::ImportCommand;
-use policy::KeyPolicyCommand;
+use policy::KeyPolicyArgs;
 use shared_secrets::SharedSecretCommand;
 use signatures::SignatureCommand;
 
@@ -258,8 +258,9 @@ the old material."
         key_id: String,
     },
     /// Show or replace the key policy
-    #[command(subcommand)]
-    Policy(KeyPolicyCommand),
+    #[command(arg_required_else_help = true)]
+    #[command(override_usage = "keyward key policy [OPTIONS] <COMMAND>")]
+    Policy(KeyPolicyArgs),
     /// List the principals that could call an action on a key, and why
     #[command(after_help = "Example:
   keyward key who-can alias/orders decrypt

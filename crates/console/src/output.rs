@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 
 use serde_json::{Map, Value, json};
 
-use crate::{Exit, Failure};
+use crate::{Exit, Failure, OldFields};
 
 /// The format of error messages.
 static ERRORS: OnceLock<Format> = OnceLock::new();
@@ -165,7 +165,7 @@ pub fn format_fields(format: Format, fields: &[(&str, Value)]) -> String {
         Format::Json => {
             let map: Map<String, Value> =
                 fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
-            serde_json::to_string_pretty(&Value::Object(map)).unwrap_or_default()
+            format_json(Value::Object(map))
         }
         Format::Table => {
             let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
@@ -188,7 +188,7 @@ pub fn print_list(format: Format, name: &str, columns: &[&str], rows: &[Vec<Valu
                     Value::Object(map)
                 })
                 .collect();
-            print_json(&json!({ name: rows }));
+            print_line(&format_json(json!({ name: rows })));
         }
         Format::Table => print_table(columns, rows),
     }
@@ -229,8 +229,9 @@ fn cell(value: &Value) -> String {
     }
 }
 
-fn print_json(value: &Value) {
-    outln!("{}", serde_json::to_string_pretty(value).unwrap_or_default());
+fn format_json(mut value: Value) -> String {
+    OldFields::COMMANDS.add_to(&mut value);
+    serde_json::to_string_pretty(&value).unwrap_or_default()
 }
 
 /// Prints what a command has done. The JSON output is an empty object.

@@ -20,6 +20,7 @@ mod history;
 mod invariants;
 mod limits;
 mod load_generator;
+mod old_names;
 mod page;
 mod program;
 mod provision;
@@ -183,7 +184,8 @@ async fn run(
         dev.stop().await;
     }
     let (history, signer) = result?;
-    let verdicts = verdict::check_all(drill, &history, &names);
+    let mut verdicts = verdict::check_all(drill, &history, &names);
+    old_names::name_invariants(drill, &mut verdicts);
     let date = keyward_console::output::date(Some(&prost_types::Timestamp {
         seconds: RealEnv.wall_now_ms() / 1000,
         nanos: 0,

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use keyward_console::Failure;
+use keyward_console::{Failure, OldFields};
 use keyward_load::plot::escape_html;
 use serde::Serialize;
 
@@ -13,6 +13,7 @@ use super::definition::Drill;
 use super::history::{DrillHistory, SourceKind, StepRecord, sha256_hex};
 use super::invariants::{ChangeResult, change_results};
 use super::limits::longest_outage;
+use super::old_names::{history_csv, invariant_class};
 use super::page::page;
 use super::sign::ReportSigner;
 use super::verdict::Verdict;
@@ -181,7 +182,7 @@ impl DrillReport {
                 .collect(),
             steps: history.steps.clone(),
             drill_sha256: sha256_hex(&header.text),
-            history_sha256: sha256_hex(&history.csv()),
+            history_sha256: sha256_hex(&history_csv(drill, history)),
             commands: header.commands,
         }
     }
@@ -210,10 +211,11 @@ impl DrillReport {
             std::fs::write(&path, text)
                 .map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))
         };
-        write(HISTORY, &history.csv())?;
+        write(HISTORY, &history_csv(drill, history))?;
         write(PAGE, &page(self, drill, history))?;
-        write(JUNIT, &self.junit())?;
-        let json = serde_json::to_value(self).map_err(|e| Failure::new(e.to_string()))?;
+        write(JUNIT, &self.junit(invariant_class(drill)))?;
+        let mut json = serde_json::to_value(self).map_err(|e| Failure::new(e.to_string()))?;
+        OldFields::DRILL.add_to(&mut json);
         let signed = signer.sign(&json)?;
         let text =
             serde_json::to_string_pretty(&signed).map_err(|e| Failure::new(e.to_string()))?;
@@ -221,7 +223,7 @@ impl DrillReport {
     }
 
     /// Returns the verdicts as JUnit XML.
-    fn junit(&self) -> String {
+    fn junit(&self, invariant_class: &str) -> String {
         let failures = self.verdicts.iter().filter(|verdict| !verdict.held).count();
         let mut xml = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites><testsuite name=\"{}\" tests=\"{}\" failures=\"{failures}\">\n",
@@ -230,7 +232,7 @@ impl DrillReport {
         );
         for verdict in &self.verdicts {
             let name = escape_html(&verdict.name);
-            let class = escape_html(verdict.subject.as_deref().unwrap_or("invariants"));
+            let class = escape_html(verdict.subject.as_deref().unwrap_or(invariant_class));
             let text =
                 escape_html(&format!("{}; measured: {}", verdict.promised, verdict.measured));
             let _ = match verdict.held {

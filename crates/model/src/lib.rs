@@ -18,6 +18,7 @@ mod ids;
 mod key_state;
 mod key_type;
 pub mod limits;
+mod old_names;
 mod text;
 
 pub use access::{PeerAction, PeerRole};
@@ -30,4 +31,5 @@ pub use key_state::KeyState;
 pub use key_type::{
     Algorithm, KeyFamily, KeySpec, KeyType, KeyUsage, MessageType, Origin, WrappingAlgorithm,
 };
+pub use old_names::RENAMED_RPCS;
 pub use text::Text;

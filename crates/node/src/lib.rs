@@ -26,6 +26,7 @@ mod fuzz;
 mod metric_help;
 mod notify;
 mod observe;
+mod old_metrics;
 mod readdress;
 mod recover;
 mod recover_operator;

@@ -25,6 +25,7 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
 use crate::config::{Config, LogFormat, ObserveSection};
 use crate::metric_help::describe_metrics;
+use crate::old_metrics;
 use crate::usage_metrics::UsageMetrics;
 
 /// The interval between updates of the gauges.
@@ -237,9 +238,11 @@ fn update_quota_metrics(kms: &Kms<RealEnv>) {
         sum.iter_mut().zip(one).for_each(|(sum, one)| *sum += one);
     }
     for (name, [admitted, throttled, share, tokens]) in sums {
+        let old_label = ("quota", old_metrics::quota_label(&name));
         let labels: Vec<metrics::Label> = ["scope", "holder", "covers", "window"]
             .into_iter()
             .zip(name)
+            .chain([old_label])
             .map(|(label, value)| metrics::Label::new(label, value))
             .collect();
         metrics::counter!("keyward_quota_admitted_total", labels.clone()).absolute(admitted);
@@ -365,7 +368,7 @@ async fn readyz(State(state): State<ObserveState>) -> (StatusCode, String) {
 
 async fn metrics_page(State(state): State<ObserveState>) -> (StatusCode, String) {
     match &state.metrics {
-        Some(handle) => (StatusCode::OK, handle.render()),
+        Some(handle) => (StatusCode::OK, old_metrics::with_old_names(handle.render())),
         None => (StatusCode::NOT_FOUND, "only the first node of a process serves metrics\n".into()),
     }
 }

@@ -153,7 +153,7 @@ fn reject_development_settings(config: &Config) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::new("the settings regions.*_delay_seconds are only for `keyward dev up`")
-        .next("remove them from the configuration"))
+        .next("remove them, and rehearse delays with `keyward dev up --aws-like-delays`"))
 }
 
 /// Does the same as [`run`], but `wrap` can replace the transport to the other nodes. It gets the

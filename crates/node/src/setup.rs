@@ -107,7 +107,7 @@ pub struct JoinArgs {
     #[command(flatten)]
     node: NodeArgs,
     /// How long the node may take to catch up, in seconds
-    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
+    #[arg(long, alias = "patience", default_value_t = 600, value_name = "SECONDS")]
     timeout: u64,
 }
 

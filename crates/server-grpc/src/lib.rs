@@ -30,6 +30,7 @@ mod errors;
 mod join;
 mod key_service;
 mod link;
+mod old_paths;
 mod operator;
 mod peer;
 mod quota;

@@ -28,13 +28,13 @@ pub struct QueryArgs {
     #[arg(long)]
     newest: bool,
     /// Ids of the nodes, separated by commas [default: all members]
-    #[arg(long, value_delimiter = ',', group = "source")]
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["directory", "config"])]
     node: Vec<NodeId>,
     /// Read the files in this directory, and call no node
-    #[arg(long, value_name = "DIR", group = "source")]
+    #[arg(long, alias = "folder", value_name = "DIR")]
     directory: Option<PathBuf>,
     /// Read the files of the node with this configuration file, and call no node
-    #[arg(long, value_name = "FILE", group = "source")]
+    #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
 
@@ -42,13 +42,18 @@ pub async fn query(connect: &ConnectArgs, args: QueryArgs) -> Result<(), Failure
     let order = if args.newest { Order::NewestFirst } else { Order::OldestFirst };
     let filter =
         args.range.restrict(Filter { limit: args.limit, order, ..args.matching.filter() })?;
-    let configured = args.config.as_deref().map(configured_directory).transpose()?;
+    let directory = match (args.directory, args.config) {
+        (Some(directory), _) => Some(directory),
+        (None, Some(config)) => Some(configured_directory(&config)?),
+        (None, None) if connect.endpoint.is_empty() && args.node.is_empty() => local_directory()?,
+        (None, None) => None,
+    };
     let mut is_empty = true;
     let print = |line: &str| {
         is_empty = false;
         print_record(connect.output, line);
     };
-    let is_complete = match args.directory.or(configured) {
+    let is_complete = match directory {
         Some(directory) => query_directory(print, &directory, filter)?,
         None => query_nodes(print, &connect.operator()?, &args.node, &filter).await?,
     };
@@ -61,6 +66,19 @@ pub async fn query(connect: &ConnectArgs, args: QueryArgs) -> Result<(), Failure
         return Ok(());
     }
     Err(Failure::new("the result may be incomplete: see the warnings").next("keyward audit verify"))
+}
+
+/// Returns the audit directory of this machine's node, if there is one. Scripts from before version
+/// 0.1.0 name neither a directory nor an endpoint.
+fn local_directory() -> Result<Option<PathBuf>, Failure> {
+    let config = std::env::var_os("KEYWARD_CONFIG");
+    let config = PathBuf::from(config.unwrap_or_else(|| "/etc/keyward/keyward.toml".into()));
+    if !config.exists() {
+        return Ok(None);
+    }
+    let directory = configured_directory(&config)?;
+    errln!("warning: searching only {}; to search all nodes, pass --endpoint", directory.display());
+    Ok(Some(directory))
 }
 
 /// Prints the records. Returns false if some may be missing.

@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 
 use keyward_client::ClientConfig;
+use keyward_console::OldFields;
 use keyward_console::output::{errln, outln};
 use keyward_load::{Goal, Latency, Pace, Plan, Probe, Report, Search};
 
@@ -15,7 +16,9 @@ pub fn cores() -> usize {
 
 /// Returns the report as JSON.
 pub fn json(report: &Report) -> String {
-    serde_json::to_string_pretty(report).unwrap_or_default()
+    let mut json = serde_json::to_value(report).unwrap_or_default();
+    OldFields::BENCH.add_to(&mut json);
+    serde_json::to_string_pretty(&json).unwrap_or_default()
 }
 
 /// Returns the command line of this process, quoted for a shell.

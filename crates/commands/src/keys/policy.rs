@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use keyward_client::{Client, Retry};
 use keyward_console::Failure;
 use keyward_console::output::{Format, print_done, print_line};
@@ -10,6 +10,32 @@ use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_proto::v1;
 
 use super::input::read_input;
+
+/// The arguments of `keyward key policy`.
+#[derive(Args)]
+pub struct KeyPolicyArgs {
+    #[command(subcommand)]
+    command: Option<KeyPolicyCommand>,
+    /// The old form of `show KEY`
+    #[arg(hide = true, value_name = "COMMAND", value_parser = parse_old_key_id)]
+    old_key_id: Option<String>,
+}
+
+/// Tells a key from a mistyped command: every key id has a hyphen.
+fn parse_old_key_id(text: &str) -> Result<String, &'static str> {
+    if text.contains('-') { Ok(text.to_owned()) } else { Err("expected show or put") }
+}
+
+impl KeyPolicyArgs {
+    pub(super) async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
+        let command = match (self.command, self.old_key_id) {
+            (Some(command), None) => command,
+            (None, Some(key_id)) => KeyPolicyCommand::Show { key_id },
+            _ => return Err(Failure::usage("expected `show KEY` or `put KEY FILE`")),
+        };
+        command.run(client, format).await
+    }
+}
 
 /// The commands of `keyward key policy`.
 #[derive(Subcommand)]
@@ -36,7 +62,7 @@ pub enum KeyPolicyCommand {
 }
 
 impl KeyPolicyCommand {
-    pub(super) async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
+    async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
         match self {
             Self::Show { key_id } => {
                 let request = v1::GetKeyPolicyRequest { key_id, policy_name: None };

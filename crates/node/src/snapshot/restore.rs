@@ -53,7 +53,7 @@ pub struct RestoreArgs {
     resurrect: Vec<KeyId>,
     /// Restore although nodes of the Region are still running. What they acknowledged since the
     /// backup is lost, and there are two Regions of the same name until these nodes are stopped
-    #[arg(long)]
+    #[arg(long, alias = "over-a-living-region")]
     allow_running_region: bool,
 }
 
