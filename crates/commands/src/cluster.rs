@@ -2,7 +2,9 @@
 
 use clap::Subcommand;
 use keyward_client::Retry;
-use keyward_console::output::{Format, date, outln, print_done, print_fields, print_list};
+use keyward_console::output::{
+    Format, date, objects, outln, print_done, print_fields, print_json, print_list,
+};
 use keyward_console::{ConnectArgs, Failure};
 use keyward_node::{
     InitArgs, JoinArgs, ReaddressArgs, RecoverArgs, RecoverOperatorArgs, init, invite, join,
@@ -10,6 +12,8 @@ use keyward_node::{
 };
 use keyward_proto::v1;
 use serde_json::{Value, json};
+
+use crate::upgrade::{UpgradeCommand, Versions, upgrade};
 
 /// The commands of `keyward cluster`.
 #[derive(Subcommand)]
@@ -49,7 +53,7 @@ pub enum ClusterCommand {
     #[command(after_help = "Example:
   keyward cluster readdress 1=10.1.0.1:7100 2=10.1.0.2:7100 3=10.1.0.3:7100")]
     Readdress(ReaddressArgs),
-    /// Show the nodes, their leases, their clocks and their roots
+    /// Show the nodes, their versions, their leases, their clocks and their roots
     Status,
     /// Add a running node that is not a member yet
     #[command(after_help = "Example:\n  keyward cluster add 4 10.0.0.4:7100 --timeout 60")]
@@ -76,6 +80,9 @@ pub enum ClusterCommand {
     },
     /// Create a new domain key and make it the active one
     RotateDomainKey,
+    /// Show the versions of the Region and its nodes, or finalize an upgrade
+    #[command(subcommand)]
+    Upgrade(UpgradeCommand),
 }
 
 pub async fn cluster(
@@ -91,12 +98,13 @@ pub async fn cluster(
         ClusterCommand::RecoverOperator(args) => recover_operator(args, format).await?,
         ClusterCommand::Join(args) => join(args, format).await?,
         ClusterCommand::Invite { valid } => invite(&operator()?, format, valid).await?,
+        ClusterCommand::Upgrade(command) => upgrade(&operator()?, format, command).await?,
         ClusterCommand::Status => {
             let request = v1::ClusterStatusRequest {};
             let status = operator()?
                 .operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await })
                 .await?;
-            print_status(format, status);
+            print_status(format, &status);
         }
         ClusterCommand::Add { node, address, learner } => {
             let request = v1::AddNodeRequest { node_id: node, address, learner };
@@ -138,7 +146,7 @@ pub async fn cluster(
     Ok(())
 }
 
-fn print_status(format: Format, status: v1::ClusterStatusResponse) {
+fn print_status(format: Format, status: &v1::ClusterStatusResponse) {
     let columns = [
         "Node",
         "Address",
@@ -153,10 +161,11 @@ fn print_status(format: Format, status: v1::ClusterStatusResponse) {
         "ClockOffMs",
         "CertificateUntil",
         "Roots",
+        "Version",
     ];
     let rows: Vec<Vec<Value>> = status
         .nodes
-        .into_iter()
+        .iter()
         .map(|node| {
             vec![
                 json!(node.node_id),
@@ -172,9 +181,11 @@ fn print_status(format: Format, status: v1::ClusterStatusResponse) {
                 json!(node.clock_off_ms),
                 json!(date(node.certificate_not_after.as_ref())),
                 json!(node.root_ids),
+                json!(node.version),
             ]
         })
         .collect();
+    let versions = Versions(status);
     if format == Format::Table {
         let clock_offset = match status.clock_offset_ms {
             0 => String::new(),
@@ -201,6 +212,13 @@ fn print_status(format: Format, status: v1::ClusterStatusResponse) {
         if let Some(end) = status.operators_not_after {
             outln!("Operators' certificates: the last one expires at {}\n", date(Some(&end)));
         }
+        outln!("{}\n", versions.summary());
+        print_list(format, "Nodes", &columns, &rows);
+    } else {
+        print_json(json!({
+            "Nodes": objects(&columns, &rows),
+            "RegionVersion": versions.region(),
+            "UpgradePending": versions.is_pending(),
+        }));
     }
-    print_list(format, "Nodes", &columns, &rows);
 }

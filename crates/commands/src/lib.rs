@@ -27,6 +27,7 @@ mod principals;
 mod quotas;
 mod regions;
 mod roots;
+mod upgrade;
 mod usage;
 
 use clap::Subcommand;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::output::{Format, date, outln, print_done, print_fields, print_list};
+use keyward_console::output::{Format, date, objects, outln, print_done, print_fields, print_list};
 use keyward_console::{Failure, NewFile, pem};
 use keyward_proto::v1;
 use serde_json::{Value, json};
@@ -53,6 +53,14 @@ pub enum PrincipalCommand {
     },
     /// List the principals and their certificates
     List,
+    /// List a principal's certificates by family: each one that an operator obtained, with its
+    /// renewals. Needs Region version 4
+    #[command(after_help = "Example:
+  keyward principal certificates arn:aws:iam::111122223333:user/orders")]
+    Certificates {
+        /// ARN of the principal
+        arn: String,
+    },
     /// Disable a principal. Every node rejects it from now on, other Regions as soon as they
     /// receive the change
     #[command(after_help = "Example:
@@ -74,7 +82,8 @@ has created the principal is lost, it applies the change when it comes back.")]
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Revoke one certificate of a principal
+    /// Revoke a certificate of a principal, and all others of its family: those from which it was
+    /// renewed, and their renewals
     Revoke {
         /// ARN of the principal
         arn: String,
@@ -227,6 +236,15 @@ pub async fn principal(
                 &rows,
             );
         }
+        PrincipalCommand::Certificates { arn } => {
+            let request = v1::ListCertificateFamiliesRequest { arn };
+            let response = client
+                .operator(Retry::Safe, request, |mut c, r| async move {
+                    c.list_certificate_families(r).await
+                })
+                .await?;
+            print_families(format, &response.families);
+        }
         PrincipalCommand::Disable { arn, wait } => {
             let request = v1::DisablePrincipalRequest { arn };
             let response = client
@@ -305,4 +323,35 @@ fn print_principal(format: Format, principal: &v1::Principal) {
             ("Certificates", certificates(principal)),
         ],
     );
+}
+
+fn print_families(format: Format, families: &[v1::CertificateFamily]) {
+    let columns = ["Serial", "NotAfter", "Revoked"];
+    let certificates = |family: &v1::CertificateFamily| -> Vec<Vec<Value>> {
+        let row = |one: &v1::Certificate| {
+            vec![json!(one.serial_number), json!(date(one.not_after.as_ref())), json!(one.revoked)]
+        };
+        family.certificates.iter().map(row).collect()
+    };
+    let origin = |family: &v1::CertificateFamily| {
+        let issued = family.issue_date.as_ref().map(|at| date(Some(at)));
+        vec![json!(family.serial_number), json!(family.issued_by), json!(issued)]
+    };
+    let mut rows = Vec::new();
+    for family in families {
+        let (origin, certificates) = (origin(family), certificates(family));
+        match format {
+            Format::Json => {
+                rows.push([origin, vec![json!(objects(&columns, &certificates))]].concat())
+            }
+            Format::Table => {
+                rows.extend(certificates.into_iter().map(|one| [one, origin.clone()].concat()));
+            }
+        }
+    }
+    let columns: &[&str] = match format {
+        Format::Json => &["Serial", "IssuedBy", "Issued", "Certificates"],
+        Format::Table => &["Serial", "NotAfter", "Revoked", "Family", "IssuedBy", "Issued"],
+    };
+    print_list(format, "Families", columns, &rows);
 }

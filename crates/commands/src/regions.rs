@@ -14,6 +14,8 @@ use keyward_proto::v1;
 use prost::Message;
 use serde_json::{Value, json};
 
+use crate::upgrade::VERSION_OF_0_1_0;
+
 /// The prefix of every peer bundle: its type and version.
 const BUNDLE_PREFIX: &str = "keyward-region-1.";
 /// The interval between checks while primaries move.
@@ -399,6 +401,7 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
                     "UnshippedMilliseconds": link.unshipped_milliseconds,
                     "Primaries": link.primaries,
                     "HasChange": link.has_change,
+                    "LinkVersion": link.link_version.max(VERSION_OF_0_1_0),
                 })
             })
             .collect();
@@ -454,6 +457,7 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
                     Some(true) => "yes",
                     Some(false) => "no",
                 }),
+                json!(link.link_version.max(VERSION_OF_0_1_0)),
                 json!(link.failing),
             ]
         })
@@ -468,6 +472,7 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
         "Unshipped",
         "Oldest",
         "Change",
+        "Version",
         "Failing",
     ];
     print_list(format, "Links", &columns, &rows);

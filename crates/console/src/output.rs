@@ -178,20 +178,17 @@ pub fn format_fields(format: Format, fields: &[(&str, Value)]) -> String {
 /// Prints a list: a table with a row for each item, or a JSON object with the array `name`.
 pub fn print_list(format: Format, name: &str, columns: &[&str], rows: &[Vec<Value>]) {
     match format {
-        Format::Json => {
-            let rows: Vec<Value> = rows
-                .iter()
-                .map(|row| {
-                    let pairs = columns.iter().zip(row);
-                    let map: Map<String, Value> =
-                        pairs.map(|(c, v)| ((*c).to_owned(), v.clone())).collect();
-                    Value::Object(map)
-                })
-                .collect();
-            print_line(&format_json(json!({ name: rows })));
-        }
+        Format::Json => print_json(json!({ name: objects(columns, rows) })),
         Format::Table => print_table(columns, rows),
     }
+}
+
+/// Returns a JSON object for each row.
+pub fn objects(columns: &[&str], rows: &[Vec<Value>]) -> Vec<Value> {
+    let object = |row: &Vec<Value>| {
+        Value::Object(columns.iter().zip(row).map(|(c, v)| ((*c).to_owned(), v.clone())).collect())
+    };
+    rows.iter().map(object).collect()
 }
 
 fn print_table(columns: &[&str], rows: &[Vec<Value>]) {
@@ -227,6 +224,11 @@ fn cell(value: &Value) -> String {
         }
         other => other.to_string(),
     }
+}
+
+/// Prints a JSON value.
+pub fn print_json(value: Value) {
+    print_line(&format_json(value));
 }
 
 fn format_json(mut value: Value) -> String {

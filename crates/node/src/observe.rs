@@ -199,6 +199,11 @@ pub async fn update_gauges(kms: Arc<Kms<RealEnv>>, alarm: Duration) {
         metrics::gauge!("keyward_deletions_unpurged").set(unpurged as f64);
         metrics::counter!("keyward_recovered_node_requests_total")
             .absolute(kms.node().rejected_exclusions());
+        let (version, newest) = (state.version(), keyward_state::RegionVersion::NEWEST);
+        metrics::gauge!("keyward_region_version").set(version.number());
+        metrics::gauge!("keyward_region_version_supported").set(newest.number());
+        let is_pending = state.region.is_some() && version < newest;
+        metrics::gauge!("keyward_upgrade_pending").set(u8::from(is_pending));
         metrics::gauge!("keyward_raft_term").set(status.term as f64);
         metrics::gauge!("keyward_raft_is_leader").set(f64::from(u8::from(kms.node().leads())));
         metrics::gauge!("keyward_raft_leader_id").set(status.leader.unwrap_or(0) as f64);
