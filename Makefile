@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build
-.PHONY: test test-binaries test-rust test-crates test-region test-loom test-sim
+.PHONY: test test-binaries test-surface surface test-rust test-crates test-region test-loom test-sim
 .PHONY: test-clients test-parity test-other-clients test-stored-data test-integrations parity
 .PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 chaos fuzz sim clean
 
@@ -60,7 +60,7 @@ build: setup-release ## Build the binaries for use: target/release/keyward and k
 test: test-binaries $(VENV)/ready $(NODE_MODULES)/ready ## Run all tests, except for test-integrations
 	@$(MAKE) $(BUILT) --jobs=1 test-crates test-region
 	@echo "running the simulator and the client tests side by side; each prints its output when it ends"
-	@$(MAKE) $(BUILT) --jobs --output-sync=target test-sim test-parity test-other-clients test-stored-data
+	@$(MAKE) $(BUILT) --jobs --output-sync=target test-surface test-sim test-parity test-other-clients test-stored-data
 
 test-binaries: setup-tests
 	cargo test --locked --workspace --no-run
@@ -101,6 +101,12 @@ test-other-clients: test-binaries $(VENV)/ready $(NODE_MODULES)/ready
 
 test-stored-data: test-binaries $(VENV)/ready ## Open the data that earlier versions have written
 	$(PYTHON) -m pytest tests/upgrade/test_stored_data.py
+
+test-surface: test-binaries $(VENV)/ready ## Check that no command, field, RPC, setting or metric has gone or changed
+	$(PYTHON) -m pytest tests/surface
+
+surface: test-binaries $(VENV)/ready ## Append new commands, fields, RPCs, settings and metrics to tests/surface
+	$(PYTHON) -m pytest tests/surface --append
 
 test-integrations: setup-tests $(VENV)/ready ## Run the tests that need a second large build: AWS's SDK for Rust, and version 0.1.0
 	$(BUILD) --profile test --bin keyward
