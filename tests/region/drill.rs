@@ -17,11 +17,11 @@ fn keyward(arguments: &[&str]) -> Output {
     Command::new(KEYWARD).args(arguments).output().expect("keyward runs")
 }
 
-fn text(bytes: &[u8]) -> String {
+pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn drills() -> PathBuf {
+pub fn drills() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/drills")
 }
 
@@ -33,7 +33,7 @@ fn port_base(slot: u16) -> u16 {
 }
 
 /// Runs a drill.
-fn run_drill(file: &Path, report: &Path, slot: u16, more: &[&str]) -> Output {
+pub fn run_drill(file: &Path, report: &Path, slot: u16, more: &[&str]) -> Output {
     let (file, port) = (file.to_str().expect("a path"), port_base(slot).to_string());
     let report = report.to_str().expect("a path");
     let arguments = ["drill", "run", file, "--report", report, "--port-base", &port];
@@ -48,6 +48,8 @@ fn all_shipped_drills_pass() {
         .expect("drills")
         .map(|entry| entry.expect("a file").path())
         .filter(|path| path.extension().is_some_and(|ending| ending == "toml"))
+        // It needs a second binary: see `drill_upgrade.rs`.
+        .filter(|path| !path.ends_with("rolling-upgrade.toml"))
         .collect();
     assert!(files.len() >= 18, "{files:?}");
     files.sort();
@@ -89,7 +91,7 @@ fn duration_seconds(file: &Path) -> u64 {
     line.trim_end_matches("s\"").parse().expect("seconds")
 }
 
-fn check_report(report: &Path) {
+pub fn check_report(report: &Path) {
     let shown = report.to_str().expect("a path");
     let verified = keyward(&["drill", "verify", shown, "--output", "json"]);
     assert!(verified.status.success(), "{}", text(&verified.stderr));

@@ -16,6 +16,7 @@ mod command_line;
 mod deletion;
 mod deployed;
 mod drill;
+mod drill_upgrade;
 mod faults;
 mod forwarding;
 mod hostile;

@@ -59,6 +59,8 @@ pub struct Fleet {
     region: DevRegion,
     program: PathBuf,
     children: Vec<Option<Child>>,
+    /// The chosen binary with which each node was last started, if it had one.
+    binaries: Vec<Option<PathBuf>>,
 }
 
 impl Fleet {
@@ -66,12 +68,15 @@ impl Fleet {
     pub fn new(region: &DevRegion) -> Result<Self, Failure> {
         let program = this_program()?;
         let children = (0..region.config.nodes).map(|_| None).collect();
-        Ok(Self { region: region.clone(), program, children })
+        let binaries = vec![None; usize::from(region.config.nodes)];
+        Ok(Self { region: region.clone(), program, children, binaries })
     }
 
     /// Starts a node. Its log goes to `node.log` in its directory.
     pub fn start(&mut self, node: u16) -> Result<(), Failure> {
-        let child = supervised_command(&self.program, &self.log_file(node))?
+        let binary = self.region.chosen_binary(node);
+        let program = binary.as_ref().unwrap_or(&self.program);
+        let child = supervised_command(program, &self.log_file(node))?
             .args(["dev", "node", "--config"])
             .arg(self.region.config_path(node))
             .arg("--clock-offset")
@@ -80,8 +85,17 @@ impl Fleet {
             .arg(self.region.isolated_file())
             .spawn()
             .map_err(|e| Failure::new(format!("cannot start node {node}: {e}")))?;
+        if let (Some(_), Some(pid)) = (&binary, child.id()) {
+            self.region.save_pid(node, pid)?;
+        }
+        self.binaries[usize::from(node) - 1] = binary;
         self.children[usize::from(node) - 1] = Some(child);
         Ok(())
+    }
+
+    /// Returns whether another binary was chosen for a node after its last start.
+    pub fn has_other_binary(&self, node: u16) -> bool {
+        self.region.chosen_binary(node) != self.binaries[usize::from(node) - 1]
     }
 
     /// Starts every node and waits until all gRPC servers accept connections.

@@ -3,7 +3,7 @@
 //!
 //! # Files
 //! * `region.rs` creates the files of a Region, and `fleet.rs` supervises its processes. `node.rs`
-//!   is one such process.
+//!   is one such process. `node_binary.rs` chooses another binary for it.
 //! * `regions.rs` links several Regions through `proxy.rs`. `s3.rs` adds S3 servers.
 //! * `fault.rs` injects faults.
 //! * `demo.rs` and `demo_regions.rs` are the demos.
@@ -13,6 +13,7 @@ mod demo_regions;
 mod fault;
 mod fleet;
 mod node;
+mod node_binary;
 mod proxy;
 mod region;
 mod regions;

@@ -394,7 +394,9 @@ impl Supervisor {
                             print_status(&format!("{name} exited ({why}); starting it again"));
                             exited_at.insert((at, node), now);
                         }
-                        (Some(_), Some(since)) if now - *since >= RESTART_DELAY => {
+                        (Some(_), Some(since))
+                            if now - *since >= RESTART_DELAY || fleet.has_other_binary(node) =>
+                        {
                             exited_at.remove(&(at, node));
                             if let Err(failure) = fleet.start(node) {
                                 return failure;

@@ -13,6 +13,7 @@ use keyward_proto::v1;
 use super::definition::{ChangesDefinition, duration_of};
 use super::deployment::{CALL_TIMEOUT, Deployment};
 use super::history::{CallRecord, NO_RESPONSE, OUTCOME_UNKNOWN, SUCCEEDED};
+use super::load_end::LoadEnd;
 use super::load_generator::{CallRecords, micros, micros_since};
 
 /// The rotation periods that AWS KMS allows, in days.
@@ -48,8 +49,8 @@ impl ChangeGenerator {
     }
 
     /// Makes one change after the other, until `until` or the end of the drill.
-    pub async fn run(self, began: Duration, duration: Duration, records: CallRecords) {
-        let end = self.until.unwrap_or(duration);
+    pub async fn run(self, began: Duration, load_end: LoadEnd, records: CallRecords) {
+        let end = self.until.unwrap_or(load_end.get());
         for (number, days) in (0_u32..).zip(ROTATION_PERIODS) {
             let at = Duration::from_secs_f64(f64::from(number) / self.rate);
             let at = at.max(RealEnv.boot_now().saturating_sub(began));
@@ -57,6 +58,9 @@ impl ChangeGenerator {
                 return;
             }
             RealEnv.sleep((began + at).saturating_sub(RealEnv.boot_now())).await;
+            if at >= load_end.get() {
+                return;
+            }
             let scheduled_us = micros(at);
             let sent_us = micros_since(began);
             let outcome = self.change(days).await;

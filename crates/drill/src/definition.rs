@@ -10,6 +10,7 @@ use toml::Spanned;
 
 use super::check::check;
 use super::diagnostics::{Diagnostic, Diagnostics};
+use super::upgrade::UpgradeAction;
 
 /// A string with its position in the file.
 pub type SpannedString = Spanned<String>;
@@ -26,6 +27,8 @@ pub struct Drill {
     /// How long the loads make calls.
     #[serde(alias = "lasts")]
     pub duration: SpannedString,
+    /// Ends the loads this long after the last step, if that is before `duration` is over.
+    pub after_last_step: Option<SpannedString>,
     /// The Regions that the drill starts.
     pub topology: Option<Topology>,
     /// The existing deployment that the drill uses instead.
@@ -204,7 +207,7 @@ pub struct ChangesDefinition {
     pub until: Option<SpannedString>,
 }
 
-/// A step. It has exactly one of `run`, `command` and `metric`.
+/// A step. It has exactly one of `run`, `command`, `metric`, `upgrade`, `downgrade` and `finalize`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StepDefinition {
@@ -221,6 +224,16 @@ pub struct StepDefinition {
     pub command: Option<SpannedString>,
     /// A metric that must be above zero, summed over the Region's nodes.
     pub metric: Option<SpannedString>,
+    /// A node that restarts with the new binary.
+    pub upgrade: Option<Spanned<u16>>,
+    /// A node that restarts with the old binary.
+    pub downgrade: Option<Spanned<u16>>,
+    /// Whether `upgrade` or `downgrade` kills the node, instead of stopping it gracefully.
+    #[serde(default)]
+    pub kill: bool,
+    /// Whether the step finalizes the upgrade of the Region.
+    #[serde(default)]
+    pub finalize: bool,
     /// How long the step is retried until it succeeds. By default it is not retried.
     pub within: Option<SpannedString>,
     /// The command must fail with this AWS error.
@@ -238,6 +251,18 @@ pub struct StepDefinition {
     /// Two files that must be equal after the command.
     #[serde(alias = "same")]
     pub expect_same_files: Option<Spanned<Vec<String>>>,
+}
+
+impl StepDefinition {
+    /// Returns the action of the step, if it belongs to an upgrade.
+    pub fn upgrade_action(&self) -> Option<UpgradeAction> {
+        let kill = self.kill;
+        match (&self.upgrade, &self.downgrade) {
+            (Some(node), _) => Some(UpgradeAction::Upgrade { node: *node.get_ref(), kill }),
+            (_, Some(node)) => Some(UpgradeAction::Downgrade { node: *node.get_ref(), kill }),
+            (None, None) => self.finalize.then_some(UpgradeAction::Finalize),
+        }
+    }
 }
 
 /// A promise about the calls that begin between `from` and `until`. It has exactly one limit.
@@ -305,6 +330,8 @@ pub enum Action {
     Custom(String, String),
     /// Checks that a metric is above zero.
     Metric(String),
+    /// Changes the binary of a node, or finalizes an upgrade.
+    Upgrade(UpgradeAction),
 }
 
 /// A checked step, with its defaults filled in.
@@ -355,6 +382,15 @@ impl Drill {
         duration_of(&self.duration)
     }
 
+    /// Returns the drill with the duration that its loads really had.
+    pub fn with_duration(&self, duration: Duration) -> Self {
+        let mut drill = self.clone();
+        if duration != self.load_duration() {
+            *drill.duration.get_mut() = format!("{}ms", duration.as_millis());
+        }
+        drill
+    }
+
     /// Returns the names of the Regions, with their positions in the file.
     pub fn region_names(&self) -> Vec<&SpannedString> {
         let started = self.topology.iter().flat_map(|topology| topology.regions.get_ref());
@@ -398,6 +434,9 @@ impl Drill {
     fn action(&self, step: &StepDefinition) -> Action {
         if let Some(run) = &step.run {
             return Action::Run(run.get_ref().clone());
+        }
+        if let Some(action) = step.upgrade_action() {
+            return Action::Upgrade(action);
         }
         if let Some(metric) = &step.metric {
             return Action::Metric(metric.get_ref().clone());

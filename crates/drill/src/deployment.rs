@@ -16,6 +16,7 @@ use super::command_text::{fill_placeholders, split_words};
 use super::definition::{Action, Drill, KeyDefinition, SpannedString};
 use super::provision::DevProcess;
 use super::region_access::{CredentialFiles, RegionAccess};
+use super::upgrade::Upgrade;
 
 /// The timeout of one command.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,6 +43,8 @@ pub struct Deployment {
     pub principals: BTreeMap<String, DrillPrincipal>,
     /// The process of the Regions, if the drill has started them.
     pub dev: Option<DevProcess>,
+    /// The upgrade, if the drill has steps for one.
+    pub upgrade: Option<Upgrade>,
 }
 
 /// The result of a command.
@@ -90,6 +93,7 @@ impl Deployment {
             keys: drill.key.iter().map(id).collect(),
             principals: principals.collect(),
             dev: None,
+            upgrade: None,
         };
         deployment.resolve_keys(drill).await?;
         Ok(deployment)
@@ -184,6 +188,15 @@ impl Deployment {
                 let output = self.execute(region, command).await;
                 command_result(format!("{name}: {shell}"), output)
             }
+            Action::Upgrade(action) => {
+                let result = match &self.upgrade {
+                    Some(upgrade) => upgrade.run(self, region, *action).await,
+                    None => Err("the drill has no binaries".to_owned()),
+                };
+                let (command, succeeded) = (action.describe(region), result.is_ok());
+                let (Ok(output) | Err(output)) = result;
+                CommandResult { command, succeeded, exit_status: None, output, stdout: Vec::new() }
+            }
             Action::Metric(name) => {
                 let sum = match &self.dev {
                     Some(dev) => dev.metric(region, name).await,
@@ -240,7 +253,7 @@ impl Deployment {
     }
 
     /// Runs a command with the endpoints and credentials of a Region.
-    async fn execute(&self, region: &str, mut command: Command) -> std::io::Result<Output> {
+    pub async fn execute(&self, region: &str, mut command: Command) -> std::io::Result<Output> {
         let region = self.region(region).map_err(|e| std::io::Error::other(e.to_string()))?;
         let output =
             command.envs(region.environment(None)).stdin(Stdio::null()).kill_on_drop(true).output();

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -153,6 +154,8 @@ pub struct DrillHistory {
     pub calls: Vec<CallRecord>,
     pub steps: Vec<StepRecord>,
     pub samples: Vec<RegionSample>,
+    /// How long the loads made calls.
+    pub duration: Duration,
 }
 
 impl DrillHistory {

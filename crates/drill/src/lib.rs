@@ -5,6 +5,7 @@
 //! * `provision.rs` starts the Regions. `runner.rs` runs the loads and steps, and records them in
 //!   `history.rs`.
 //! * `limits.rs` checks the drill's promises, and `invariants/` what must hold in every drill.
+//! * `upgrade/` changes the binaries of nodes, for a rolling upgrade.
 //! * `report.rs` writes the report, and `sign.rs` signs it.
 
 mod change_generator;
@@ -19,6 +20,7 @@ mod final_checks;
 mod history;
 mod invariants;
 mod limits;
+mod load_end;
 mod load_generator;
 mod old_names;
 mod page;
@@ -30,6 +32,7 @@ mod report;
 mod runner;
 mod sign;
 mod step_command;
+mod upgrade;
 mod verdict;
 
 use std::path::{Path, PathBuf};
@@ -46,6 +49,7 @@ use self::effect::ResourceNames;
 use self::history::DrillHistory;
 use self::report::{DrillReport, ReportHeader};
 use self::sign::ReportSigner;
+use self::upgrade::{Binaries, BinaryArgs, Upgrade};
 use self::verdict::Verdict;
 
 /// The commands of `keyward drill`.
@@ -59,8 +63,9 @@ pub enum DrillCommand {
     },
     /// Run a drill, and check its promises. Starts Regions on this machine, or uses an existing
     /// deployment
-    #[command(after_help = "Example:
+    #[command(after_help = "Examples:
   keyward drill run deploy/drills/region-lost.toml --report region-lost
+  keyward drill run deploy/drills/rolling-upgrade.toml --old-binary /usr/local/bin/keyward
 
 Exit status 0 means that all promises held. The report consists of report.html, report.json (signed), junit.xml and
 history.csv, which contains every call.")]
@@ -76,6 +81,9 @@ history.csv, which contains every call.")]
         /// Succeed only if a promise is broken, to test that the drill can fail
         #[arg(long)]
         expect_fail: bool,
+        /// The binaries of an upgrade
+        #[command(flatten)]
+        binaries: BinaryArgs,
     },
     /// Verify a report: that it was not changed after it was signed, and who signed it
     #[command(after_help = "Example:\n  keyward drill verify region-lost")]
@@ -110,10 +118,11 @@ async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> 
             );
             Ok(())
         }
-        DrillCommand::Run { file, report, port_base, expect_fail } => {
+        DrillCommand::Run { file, report, port_base, expect_fail, binaries } => {
             let drill = Drill::read(&file)?;
+            let binaries = binaries.check(&drill, &file).await?;
             let dir = std::env::temp_dir().join(format!("keyward-drill-{}", std::process::id()));
-            let result = run(format, &drill, &file, &report, &dir, port_base).await;
+            let result = run(format, &drill, binaries, &file, &report, &dir, port_base).await;
             // The directory may not exist.
             drop(std::fs::remove_dir_all(&dir));
             let broken = result?;
@@ -148,6 +157,7 @@ async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> 
 async fn run(
     format: Format,
     drill: &Drill,
+    binaries: Option<Binaries>,
     file: &Path,
     report_dir: &Path,
     dir: &Path,
@@ -171,7 +181,7 @@ async fn run(
         Some(topology) => {
             let nodes = topology.nodes.get_ref();
             print(format!("{}: starting {regions} with {nodes} node(s) each", drill.name));
-            Deployment::start(drill, dir, port_base).await?
+            Deployment::start(drill, binaries.as_ref(), dir, port_base).await?
         }
         None => {
             print(format!("{}: attaching to {regions}", drill.name));
@@ -180,23 +190,35 @@ async fn run(
     };
     let result = run_with_signer(drill, &deployment, print).await;
     let names = resource_names(&deployment);
+    let upgrade = deployment.upgrade.as_ref().map(Upgrade::report);
     if let Some(dev) = deployment.dev {
         dev.stop().await;
     }
     let (history, signer) = result?;
+    let drill = &drill.with_duration(history.duration);
     let mut verdicts = verdict::check_all(drill, &history, &names);
+    verdicts.extend(upgrade.iter().flat_map(|upgrade| upgrade.verdicts(&history)));
     old_names::name_invariants(drill, &mut verdicts);
     let date = keyward_console::output::date(Some(&prost_types::Timestamp {
         seconds: RealEnv.wall_now_ms() / 1000,
         nanos: 0,
     }));
+    let options = binaries.as_ref().map(Binaries::options).unwrap_or_default();
     let commands = vec![
         format!("keyward drill check {}", file.display()),
-        format!("keyward drill run {} --report {}", file.display(), report_dir.display()),
+        format!("keyward drill run {} --report {}{options}", file.display(), report_dir.display()),
         format!("keyward drill verify {}", report_dir.display()),
     ];
-    let report = DrillReport::new(drill, ReportHeader { text, date, commands }, &history, verdicts);
+    let header = ReportHeader { text, date, commands };
+    let report = DrillReport::new(drill, header, &history, verdicts, upgrade);
     report.save(report_dir, drill, &history, &signer)?;
+    if let (Some(upgrade), Format::Table) = (&report.upgrade, format) {
+        let rows = upgrade.rows().into_iter().map(|row| row.into_iter().map(Value::from).collect());
+        let columns = upgrade.columns();
+        let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
+        outln!("");
+        print_list(format, "Versions", &columns, &rows.collect::<Vec<_>>());
+    }
     print_verdicts(format, &report.verdicts);
     print(format!("\nReport: {}", report_dir.join(report::PAGE).display()));
     Ok(report.broken())

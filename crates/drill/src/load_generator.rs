@@ -17,6 +17,7 @@ use super::ciphertext_sample::{CiphertextSample, SampledCiphertext};
 use super::definition::LoadDefinition;
 use super::deployment::{CALL_TIMEOUT, Deployment};
 use super::history::{CallRecord, NO_RESPONSE, SUCCEEDED, short_hash};
+use super::load_end::LoadEnd;
 
 /// How much longer than the client the load generator waits. A client returns the reason for its
 /// own timeout, so the generator's timeout is only for a client that hangs.
@@ -156,10 +157,13 @@ impl LoadGenerator {
     }
 
     /// Begins each call at its scheduled time, even if earlier calls have not ended.
-    pub async fn run(self: Arc<Self>, began: Duration, duration: Duration, records: CallRecords) {
+    pub async fn run(self: Arc<Self>, began: Duration, end: LoadEnd, records: CallRecords) {
         let mut rng = ChaCha8Rng::seed_from_u64(self.source as u64);
-        for (number, at) in self.schedule(duration).enumerate() {
+        for (number, at) in self.schedule(end.get()).enumerate() {
             RealEnv.sleep((began + at).saturating_sub(RealEnv.boot_now())).await;
+            if at >= end.get() {
+                return;
+            }
             let operation = self.mix.draw(&mut rng);
             let (generator, records) = (Arc::clone(&self), Arc::clone(&records));
             RealEnv.spawn(async move {

@@ -37,6 +37,7 @@ pub fn page(report: &DrillReport, drill: &Drill, history: &DrillHistory) -> Stri
     verdicts(&mut html, report);
     charts(&mut html, report, drill, history);
     steps(&mut html, report);
+    versions(&mut html, report);
     regions(&mut html, report);
     loads(&mut html, report);
     html.push_str("<h2>Run this drill again</h2><code>");
@@ -125,6 +126,17 @@ fn steps(html: &mut String, report: &DrillReport) {
             ]
         }),
     );
+}
+
+fn versions(html: &mut String, report: &DrillReport) {
+    let Some(upgrade) = &report.upgrade else { return };
+    html.push_str("<h2>Versions</h2>");
+    let (old, new) = (upgrade.binaries.old.path.display(), upgrade.binaries.new.path.display());
+    note(html, &format!("The old binary is {old}. The new binary is {new}."));
+    let columns = upgrade.columns();
+    let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
+    let escape = |row: Vec<String>| row.iter().map(|cell| escape_html(cell)).collect();
+    table(html, &columns, upgrade.rows().into_iter().map(escape));
 }
 
 fn regions(html: &mut String, report: &DrillReport) {

@@ -16,6 +16,7 @@ use tokio::process::{Child, Command};
 use super::definition::LoadDefinition;
 use super::deployment::Deployment;
 use super::history::CallRecord;
+use super::load_end::LoadEnd;
 use super::load_generator::{CallRecords, micros_since};
 
 /// The environment variable with the id of the load's key.
@@ -78,7 +79,7 @@ impl LoadProgram {
 
     /// Records the operations that the program prints, until the end of the drill. Then stops the
     /// program.
-    pub async fn run(mut self, began: Duration, duration: Duration, records: CallRecords) {
+    pub async fn run(mut self, began: Duration, end: LoadEnd, records: CallRecords) {
         let Some(stdout) = self.process.stdout.take() else { return };
         let mut lines = BufReader::new(stdout).lines();
         let read_lines = async {
@@ -90,8 +91,11 @@ impl LoadProgram {
                 }
             }
         };
-        let remaining = (began + duration).saturating_sub(RealEnv.boot_now());
-        if RealEnv.timeout(remaining, read_lines).await.is_some() {
+        let has_ended = tokio::select! {
+            () = read_lines => true,
+            () = end.wait(began) => false,
+        };
+        if has_ended {
             let outcome = match self.process.wait().await {
                 Ok(status) => format!("the program ended: {status}"),
                 Err(error) => format!("the program ended: {error}"),

@@ -18,6 +18,7 @@ use tokio::process::{Child, Command};
 use super::definition::{Action, Drill, FileDefinition, KeyDefinition, duration_of};
 use super::deployment::{COMMAND_TIMEOUT, Deployment, DrillPrincipal};
 use super::region_access::{CredentialFiles, RegionAccess};
+use super::upgrade::{Binaries, Upgrade};
 
 /// How long a new key or principal may take to reach all its Regions.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -126,12 +127,19 @@ impl DevProcess {
 impl Deployment {
     /// Starts the Regions of a drill, and creates its keys, principals and files. `dir` is a new
     /// directory.
-    pub async fn start(drill: &Drill, dir: &Path, port_base: u16) -> Result<Self, Failure> {
+    pub async fn start(
+        drill: &Drill,
+        binaries: Option<&Binaries>,
+        dir: &Path,
+        port_base: u16,
+    ) -> Result<Self, Failure> {
         let program = std::env::current_exe().map_err(|e| Failure::new(e.to_string()))?;
         // Steps run in `work`, beside `regions`. They can use the files of the Regions, for example
         // `../regions/us-east-1`.
         let data = dir.join("regions");
-        let dev = DevProcess::start(drill, &data, &program, port_base).await?;
+        // In an upgrade, the Regions have the old binary's Region version and configuration files.
+        let creator = binaries.map_or(&program, |binaries| &binaries.old.path);
+        let dev = DevProcess::start(drill, &data, creator, port_base).await?;
         let regions = drill.regions().into_iter().map(|region| {
             let environment = dev.regions.region(&data, &region)?.environment();
             Ok(RegionAccess::new(&region, environment))
@@ -144,6 +152,7 @@ impl Deployment {
             keys: BTreeMap::new(),
             principals: BTreeMap::new(),
             dev: Some(dev),
+            upgrade: None,
         };
         for key in &drill.key {
             let id = deployment.create_key(key).await?;
@@ -155,7 +164,30 @@ impl Deployment {
         for file in &drill.file {
             create_file(&deployment.work_dir, file)?;
         }
+        if let Some(binaries) = binaries {
+            deployment.prepare_upgrade(drill, binaries, port_base).await?;
+        }
         Ok(deployment)
+    }
+
+    /// Restarts the Regions with this program as their supervisor, because it can change the binary
+    /// of a node. The nodes still run the old binary.
+    async fn prepare_upgrade(
+        &mut self,
+        drill: &Drill,
+        binaries: &Binaries,
+        port_base: u16,
+    ) -> Result<(), Failure> {
+        let Some(old) = self.dev.take() else { return Ok(()) };
+        let data = old.dir.clone();
+        old.stop().await;
+        let upgrade = Upgrade::new(binaries, &data)?;
+        self.dev = Some(DevProcess::start(drill, &data, &self.program, port_base).await?);
+        for region in drill.regions() {
+            upgrade.record_start(&region).await.map_err(Failure::new)?;
+        }
+        self.upgrade = Some(upgrade);
+        Ok(())
     }
 
     /// Creates a key in its Regions, and waits until it can be used there. Returns its id.

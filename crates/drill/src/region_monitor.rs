@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::deployment::Deployment;
 use super::history::RegionSample;
+use super::load_end::LoadEnd;
 use super::load_generator::micros_since;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,17 +31,17 @@ pub type RegionSamples = Arc<Mutex<Vec<RegionSample>>>;
 pub fn start(
     deployment: &Deployment,
     began: Duration,
-    duration: Duration,
+    end: &LoadEnd,
     samples: &RegionSamples,
 ) -> Result<(), Failure> {
     for region in &deployment.regions {
         let operator = region.operator_client(SAMPLE_TIMEOUT)?;
-        let (region, samples) = (region.name.clone(), Arc::clone(samples));
+        let (region, samples, end) = (region.name.clone(), Arc::clone(samples), end.clone());
         RealEnv.spawn(async move {
-            let mut next = began;
-            while next < began + duration {
+            let (mut next, mut contact_ms) = (began, 0);
+            while next < began + end.get() {
                 RealEnv.sleep(next.saturating_sub(RealEnv.boot_now())).await;
-                let sample = take_sample(&operator, &region, began);
+                let sample = take_sample(&operator, &region, began, &mut contact_ms);
                 let sample = RealEnv.timeout(SAMPLE_TIMEOUT, sample).await;
                 samples.lock().extend(sample.flatten());
                 next += SAMPLE_INTERVAL;
@@ -50,7 +51,14 @@ pub fn start(
     Ok(())
 }
 
-async fn take_sample(operator: &Client, region: &str, began: Duration) -> Option<RegionSample> {
+/// `contact_ms` is when the Region last had contact with all others, from the beginning of the
+/// drill. A new leader does not know that.
+async fn take_sample(
+    operator: &Client,
+    region: &str,
+    began: Duration,
+    contact_ms: &mut u64,
+) -> Option<RegionSample> {
     let at_us = micros_since(began);
     let request = v1::DescribeRegionsRequest { change: None };
     let links = operator
@@ -58,7 +66,12 @@ async fn take_sample(operator: &Client, region: &str, began: Duration) -> Option
         .await
         .ok()?
         .links;
-    let lag_ms = links.iter().map(|link| link_lag_ms(link, at_us / 1000)).max().unwrap_or(0);
+    let at_ms = at_us / 1000;
+    let since_contact_ms = at_ms.saturating_sub(*contact_ms);
+    let lag_ms = links.iter().map(|link| link_lag_ms(link, since_contact_ms)).max().unwrap_or(0);
+    let silences = links.iter().map(|link| link.last_contact_milliseconds);
+    let silence_ms = silences.map(|ms| ms.unwrap_or(since_contact_ms)).max().unwrap_or(0);
+    *contact_ms = at_ms.saturating_sub(silence_ms);
     let request = v1::GetQuotaUsageRequest {};
     let usage = operator
         .quota(Retry::Safe, request, |mut c, r| async move { c.get_quota_usage(r).await })
@@ -70,9 +83,9 @@ async fn take_sample(operator: &Client, region: &str, began: Duration) -> Option
 }
 
 /// Returns the replication lag behind another Region. While the link is down, that is the time
-/// since the last contact, or since the drill began.
-fn link_lag_ms(link: &v1::RegionLink, since_began_ms: u64) -> u64 {
-    let last_contact = link.last_contact_milliseconds.unwrap_or(since_began_ms);
+/// since the last contact: as the Region reports it, or else `since_contact_ms`.
+fn link_lag_ms(link: &v1::RegionLink, since_contact_ms: u64) -> u64 {
+    let last_contact = link.last_contact_milliseconds.unwrap_or(since_contact_ms);
     let downtime = if last_contact > CONTACT_TIMEOUT_MS { last_contact } else { 0 };
     link.behind_milliseconds.unwrap_or(0).max(downtime)
 }

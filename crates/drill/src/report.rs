@@ -16,6 +16,7 @@ use super::limits::longest_outage;
 use super::old_names::{history_csv, invariant_class};
 use super::page::page;
 use super::sign::ReportSigner;
+use super::upgrade::UpgradeReport;
 use super::verdict::Verdict;
 
 /// The file with the HTML page.
@@ -80,6 +81,9 @@ pub struct DrillReport {
     pub regions: Vec<RegionResult>,
     pub loads: Vec<LoadResult>,
     pub steps: Vec<StepRecord>,
+    /// The binaries of an upgrade, and what each node ran.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeReport>,
     /// The SHA-256 of the drill's file.
     pub drill_sha256: String,
     /// The SHA-256 of [`HISTORY`].
@@ -163,6 +167,7 @@ impl DrillReport {
         header: ReportHeader,
         history: &DrillHistory,
         verdicts: Vec<Verdict>,
+        upgrade: Option<UpgradeReport>,
     ) -> Self {
         let loads = history
             .sources
@@ -181,6 +186,7 @@ impl DrillReport {
                 .map(|load| load_report(&load.name, &load.region, drill, history))
                 .collect(),
             steps: history.steps.clone(),
+            upgrade,
             drill_sha256: sha256_hex(&header.text),
             history_sha256: sha256_hex(&history_csv(drill, history)),
             commands: header.commands,

@@ -10,12 +10,13 @@ use parking_lot::Mutex;
 
 use super::change_generator::ChangeGenerator;
 use super::command_text::find_error_name;
-use super::definition::{Drill, DrillStep};
+use super::definition::{Drill, DrillStep, duration_of};
 use super::deployment::{CommandResult, Deployment};
 use super::final_checks::{self, CiphertextSamples};
 use super::history::{
     CallRecord, CallSource, DrillHistory, NO_RESPONSE, SourceKind, StepRecord, call_sources,
 };
+use super::load_end::LoadEnd;
 use super::load_generator::{CallRecords, LoadGenerator, micros, micros_since};
 use super::program::LoadProgram;
 use super::region_monitor::{self, RegionSamples};
@@ -161,7 +162,7 @@ struct ProgressReporter<'a> {
 
 impl ProgressReporter<'_> {
     /// Prints one line per second, and one line for each executed step.
-    async fn run(&self, began: Duration, mut print: impl FnMut(String)) {
+    async fn run(&self, began: Duration, end: &LoadEnd, mut print: impl FnMut(String)) {
         let (mut calls_reported, mut steps_reported) = (0, 0);
         for second in 1.. {
             let at = Duration::from_secs(second);
@@ -180,7 +181,7 @@ impl ProgressReporter<'_> {
             }
             lines.push(self.format_second(second, &new_calls));
             print(lines.join("\n"));
-            if at >= self.drill.load_duration() {
+            if at >= end.get() {
                 return;
             }
         }
@@ -228,24 +229,31 @@ pub async fn run(
     let (records, samples) = (CallRecords::default(), RegionSamples::default());
     final_checks::create_initial_ciphertexts(deployment, &sources, &ciphertexts, &records).await?;
     let generators = Generators::new(drill, deployment, &ciphertexts)?;
-    let scheduled = generators.scheduled_calls(duration, drill);
+    let mut scheduled = generators.scheduled_calls(duration, drill);
+    let end = LoadEnd::new(duration);
     let began = RealEnv.boot_now();
-    region_monitor::start(deployment, began, duration, &samples)?;
+    region_monitor::start(deployment, began, &end, &samples)?;
     for load in generators.loads {
-        RealEnv.spawn(load.run(began, duration, Arc::clone(&records)));
+        RealEnv.spawn(load.run(began, end.clone(), Arc::clone(&records)));
     }
     for changes in generators.changes {
-        RealEnv.spawn(changes.run(began, duration, Arc::clone(&records)));
+        RealEnv.spawn(changes.run(began, end.clone(), Arc::clone(&records)));
     }
     let programs = generators
         .programs
         .into_iter()
-        .map(|program| program.run(began, duration, Arc::clone(&records)));
+        .map(|program| program.run(began, end.clone(), Arc::clone(&records)));
     let step_records = Mutex::new(Vec::new());
     let steps = async {
-        for step in drill.steps() {
+        for (number, step) in (1..).zip(drill.steps()) {
             let record = run_step(deployment, &step, began).await;
             step_records.lock().push(record);
+            if let Some(upgrade) = &deployment.upgrade {
+                upgrade.record(&step.region, number).await;
+            }
+        }
+        if let Some(after) = &drill.after_last_step {
+            end.shorten(RealEnv.boot_now().saturating_sub(began) + duration_of(after));
         }
     };
     let progress = ProgressReporter {
@@ -256,14 +264,17 @@ pub async fn run(
         steps: &step_records,
     };
     let programs = futures_util::future::join_all(programs);
-    futures_util::future::join3(steps, progress.run(began, print), programs).await;
+    futures_util::future::join3(steps, progress.run(began, &end, print), programs).await;
+    let duration = end.get();
+    scheduled.retain(|(_, at_us)| *at_us < micros(duration));
     wait_for_calls(&scheduled, &records).await;
     let unfinished = unfinished_calls(&scheduled, &records, began);
     final_checks::run(deployment, &sources, &ciphertexts, began, &records).await?;
     let mut calls = std::mem::take(&mut *records.lock());
     calls.extend(unfinished);
     let samples = std::mem::take(&mut *samples.lock());
-    let mut history = DrillHistory { calls, steps: step_records.into_inner(), samples, sources };
+    let steps = step_records.into_inner();
+    let mut history = DrillHistory { calls, steps, samples, sources, duration };
     history.sort();
     Ok(history)
 }

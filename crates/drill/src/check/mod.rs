@@ -5,6 +5,7 @@ mod promises;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -136,6 +137,9 @@ impl DrillChecker<'_> {
         if self.duration < Duration::from_secs(1) {
             let message = format!("{} is too short for a drill", drill.duration.get_ref());
             self.error(&drill.duration, message, Some("at least 1s".to_owned()));
+        }
+        if let Some(after) = &drill.after_last_step {
+            self.check_duration(after);
         }
         for region in drill.region_names() {
             if region.get_ref().parse::<keyward_model::Region>().is_err() {

@@ -53,17 +53,20 @@ impl DrillChecker<'_> {
         if let Some(file) = &step.save_stdout {
             self.check_file_name(file);
         }
-        match (&step.run, &step.command, &step.metric) {
-            (Some(run), None, None) => self.check_run(run),
-            (None, Some(name), None) => self.check_custom_command(name),
-            (None, None, Some(metric)) if self.drill.attach.is_some() => {
+        self.check_upgrade_step(step);
+        let upgrades = [step.upgrade.is_some(), step.downgrade.is_some(), step.finalize];
+        let upgrades = upgrades.into_iter().filter(|is_set| *is_set).count();
+        match (&step.run, &step.command, &step.metric, upgrades) {
+            (Some(run), None, None, 0) => self.check_run(run),
+            (None, Some(name), None, 0) => self.check_custom_command(name),
+            (None, None, Some(metric), 0) if self.drill.attach.is_some() => {
                 let help = "use a custom command that reads the metric".to_owned();
                 let message = "metric is not available in an existing deployment";
                 self.error(metric, message, Some(help));
             }
-            (None, None, Some(_)) => {}
+            (None, None, Some(_), 0) | (None, None, None, 1) => {}
             _ => {
-                let help = "run, command or metric".to_owned();
+                let help = "run, command, metric, upgrade, downgrade or finalize".to_owned();
                 self.error(&step.at, "a step needs exactly one action", Some(help));
             }
         }

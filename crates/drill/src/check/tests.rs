@@ -92,6 +92,22 @@ fn orders_the_steps_of_a_valid_drill_by_time() {
 }
 
 #[test]
+fn errors_in_the_steps_of_an_upgrade() {
+    let run = "run = \"dev fault kill us-east-1/{leader}\"";
+    check_errors(
+        VALID,
+        &[
+            (run, "upgrade = 4", "15:11: us-east-1 has no node 4"),
+            (run, "upgrade = 1\ndowngrade = 2", "a step needs exactly one action"),
+            (run, "run = \"key list\"\nfinalize = true", "a step needs exactly one action"),
+            (run, "finalize = true\nkill = true", "kill needs upgrade or downgrade"),
+            ("duration =", "after_last_step = \"soon\"\nduration =", "3:19:"),
+        ],
+    );
+    check_errors(ATTACHED, &[("command = \"pull-plug\"", "upgrade = 1", "cannot upgrade")]);
+}
+
+#[test]
 fn errors_have_a_position_and_a_fix() {
     check_errors(
         VALID,

@@ -41,7 +41,7 @@ pub fn check_all(history: &DrillHistory, names: &ResourceNames) -> Vec<Verdict> 
 
 /// Returns the verdict on an invariant. `violations` describes each violation. `measured` is the
 /// result if there is none.
-fn verdict(name: &str, promised: &str, measured: &str, violations: &[String]) -> Verdict {
+pub fn verdict(name: &str, promised: &str, measured: &str, violations: &[String]) -> Verdict {
     let measured = match violations {
         [] => measured.to_owned(),
         some => {
