@@ -20,6 +20,7 @@ Examples:
   keyward-sim --seed 31 --shrink                   the faults that a failure needs
   keyward-sim --regions --seeds 0..50              50 seeds with three Regions each
   keyward-sim --access --seeds 0..50               50 seeds that also give and revoke access
+  keyward-sim --upgrade --seeds 0..50              50 seeds with nodes of mixed versions
   keyward-sim --scene unreachable-holder           200 seeds of one scene
   keyward-sim --seed 31 --without stale-disks,4    without stale disks and fault 4
 
@@ -54,6 +55,9 @@ struct Arguments {
     /// Also gives and revokes access: by key policy, IAM policy, grant, session and access key.
     #[arg(long, conflicts_with_all = ["regions", "scene"])]
     access: bool,
+    /// Starts each Region on old binaries. An operator upgrades nodes, goes back, and finalizes.
+    #[arg(long, conflicts_with = "scene")]
+    upgrade: bool,
     /// Plays one scene, without other faults.
     #[arg(long, value_name = "NAME", value_parser = parse_scene, conflicts_with_all = ["regions", "growing", "faults", "without", "shrink"])]
     scene: Option<Scene>,
@@ -213,6 +217,7 @@ pub fn main() -> ExitCode {
         without: arguments.without.unwrap_or_default(),
         regions: arguments.regions,
         access: arguments.access,
+        upgrade: arguments.upgrade,
         scene: arguments.scene,
         limits: Some(Limits::new(faults, arguments.jobs)),
     };
@@ -289,6 +294,9 @@ pub(crate) fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
     }
     if options.access {
         command += " --access";
+    }
+    if options.upgrade {
+        command += " --upgrade";
     }
     if let Some(scene) = options.scene {
         command += &format!(" --scene {}", scene.name());

@@ -17,7 +17,7 @@ use keyward_hsm::{
     ARENA_BYTES_MIN, ArenaConfig, EnvClock, Hsm, HsmConfig, RootId, RootWatchConfig,
 };
 use keyward_model::{NodeId, Region};
-use keyward_raft::{BoxFuture, Node, NodeConfig, SnapshotConfig, StartError};
+use keyward_raft::{BoxFuture, Node, NodeConfig, SnapshotConfig, StartError, Transport};
 use keyward_service::{Kms, Stack, stack};
 use keyward_state::{MemStore, Purpose, Timers};
 use parking_lot::Mutex;
@@ -30,13 +30,15 @@ use crate::regions::InterRegionNetwork;
 use crate::rng::{RngStream, SimRng};
 use crate::roots::{CrashPoint, RootDevices, SimRoots, recorded_roots};
 use crate::runtime::{ClockId, ProcessId, SimRuntime, World};
+use crate::upgrade::{Edge, SharedUpgrade, Upgrade};
 use crate::wall_clocks::WallClocks;
 use keyward_check::Step;
 
 use audit_disks::after_power_cut;
 pub use disks::{DiskCopy, Rejection};
 pub use operator::{
-    access_caller, client, cross_region_caller, expired_client, operator, quota_caller,
+    access_caller, client, cross_region_caller, expired_client, fixed_signing_request, operator,
+    quota_caller,
 };
 
 /// The number of machines that a Region starts with, unless the plan has fewer.
@@ -124,6 +126,8 @@ pub struct Cluster {
     pub network: Arc<SimNetwork>,
     /// The machines' wall clocks.
     pub wall_clocks: Arc<WallClocks>,
+    /// The upgrade of the Region, if it starts on old binaries.
+    pub upgrade: Option<SharedUpgrade>,
     seed: u64,
     region: Region,
     /// The network to other Regions, if there are any.
@@ -149,7 +153,7 @@ fn start_node<E: Env>(
     env: E,
     log: MemStore,
     state: MemStore,
-    transport: Arc<SimTransport>,
+    transport: Arc<dyn Transport>,
 ) -> BoxFuture<'static, Result<Arc<Node<E>>, StartError>> {
     Box::pin(Node::start(config, env, Arc::new(log), Arc::new(state), transport))
 }
@@ -220,6 +224,7 @@ impl Cluster {
                 Arc::clone(world),
                 plan.clocks.iter().map(|(_, error_ms)| *error_ms),
             ),
+            upgrade: plan.upgrade.then(|| Upgrade::shared(plan.clocks.len())),
             seed,
             region,
             inter_region,
@@ -367,6 +372,7 @@ impl Cluster {
         for store in [&log, &state] {
             store.check().map_err(|error| Rejection::Storage(error.to_string()))?;
         }
+        let edge = Edge::start(self, index)?;
         let record_store = self.record_store(index);
         // The name decides which root the device holds. Recorded seeds depend on it.
         let first = format!("first of node {id}");
@@ -387,6 +393,7 @@ impl Cluster {
         let mut config = NodeConfig::new(id, address_of(index), self.timers_of(index));
         config.snapshots = self.snapshots;
         let transport = SimTransport::new(Arc::clone(&self.network), id, process);
+        let transport = edge.peer_transport(transport);
         let node = start_node(config, env, log, state, transport).await.map_err(Rejection::from)?;
         let region = self.region.clone();
         let audit = self
@@ -397,11 +404,12 @@ impl Cluster {
         self.note_running(index);
         let kms = Kms::new(Arc::clone(&node), hsm, root_store, audit, true);
         if let Some(inter_region) = &self.inter_region {
-            kms.set_region_transport(inter_region.transport(&self.region, index, process));
-            inter_region.register(&self.region, index, process, &kms);
+            let transport = inter_region.transport(&self.region, index, process);
+            kms.set_region_transport(edge.link_transport(transport));
+            inter_region.register(&self.region, index, process, (&kms, &edge));
         }
         kms.start();
-        self.network.register(id, process, raft_handler(node));
+        self.network.register(id, process, edge.peer_handler(raft_handler(node)));
         Ok(Running { process, stack: Arc::new(stack(Arc::clone(&kms))), kms })
     }
 

@@ -131,6 +131,26 @@ pub struct Counters {
     pub region_links_cut: u64,
     /// Times that all nodes of a Region stopped.
     pub region_stops: u64,
+    /// Nodes that were restarted on the new binary.
+    pub upgraded_nodes: u64,
+    /// Nodes that were restarted on the old binary.
+    pub downgraded_nodes: u64,
+    /// Old binaries that did not start, because a row had a new schema.
+    pub old_starts_rejected: u64,
+    /// Messages that an old binary could not read.
+    pub new_records_rejected: u64,
+    /// Calls to finalize that failed because a member was old or down.
+    pub finalizing_rejected: u64,
+    /// Upgrades that were finalized.
+    pub finalized: u64,
+    /// Certificates that were issued, renewed or revoked during an upgrade.
+    pub certificate_changes: u64,
+    /// Attempts to renew a certificate of a revoked family.
+    pub revoked_renewals: u64,
+    /// Pairs of Regions that ended an upgrade with different versions.
+    pub mixed_links: u64,
+    /// Pairs of Regions that both ended an upgrade with the new version.
+    pub finalized_links: u64,
     /// Delivered messages.
     pub messages: u64,
     /// Simulated time, in milliseconds.
@@ -206,6 +226,16 @@ impl Counters {
         self.decrypted_elsewhere += other.decrypted_elsewhere;
         self.region_links_cut += other.region_links_cut;
         self.region_stops += other.region_stops;
+        self.upgraded_nodes += other.upgraded_nodes;
+        self.downgraded_nodes += other.downgraded_nodes;
+        self.old_starts_rejected += other.old_starts_rejected;
+        self.new_records_rejected += other.new_records_rejected;
+        self.finalizing_rejected += other.finalizing_rejected;
+        self.finalized += other.finalized;
+        self.certificate_changes += other.certificate_changes;
+        self.revoked_renewals += other.revoked_renewals;
+        self.mixed_links += other.mixed_links;
+        self.finalized_links += other.finalized_links;
         self.messages += other.messages;
         self.simulated_ms += other.simulated_ms;
         self.steps += other.steps;

@@ -23,6 +23,7 @@ mod regions;
 pub mod regions_agree;
 mod revoked_access;
 mod roots;
+pub mod versions;
 
 use std::time::Duration;
 

@@ -35,6 +35,7 @@ mod scenes;
 mod shrink;
 mod simulation;
 mod streams;
+mod upgrade;
 mod wall_clocks;
 
 use std::future::Future;
@@ -76,4 +77,5 @@ mod tests {
     mod known_bugs;
     mod limits;
     mod seeded;
+    mod upgrades;
 }

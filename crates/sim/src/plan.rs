@@ -74,6 +74,8 @@ pub struct Plan {
     /// How many members are removed after all machines have joined. `None`: the Region has three
     /// machines, and no member joins or leaves.
     pub growing: Option<u32>,
+    /// Whether the Region starts on old binaries, and is upgraded.
+    pub upgrade: bool,
 }
 
 /// Machines of a Region that grows.
@@ -191,6 +193,7 @@ impl Plan {
                 SnapshotConfig { logs_since_last: 25, logs_to_keep: 0 },
             ]),
             growing,
+            upgrade: false,
             transfer_faults: SimRng::new(seed, RngStream::LeadershipTransfers).permille(300),
             link_faults: SimRng::new(seed, RngStream::Links).permille(300),
             planned_stops: SimRng::new(seed, RngStream::PlannedStops).permille(200),
@@ -223,6 +226,7 @@ impl Plan {
             disk_faults: false,
             snapshots: SnapshotConfig::default(),
             growing: None,
+            upgrade: false,
             transfer_faults: false,
             link_faults: false,
             planned_stops: false,

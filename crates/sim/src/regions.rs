@@ -12,6 +12,7 @@ mod reference_model;
 mod scenes;
 #[cfg(test)]
 pub mod steps;
+mod upgrades;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -72,10 +73,11 @@ pub struct Regions {
 /// Runs one seed with several Regions.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    let (scene, plan) = match options.scene {
+    let (scene, mut plan) = match options.scene {
         Some(Scene::Regions(scene)) => (Some(scene), scene.plan(seed)),
         _ => (None, RegionsPlan::new(seed, options.faults)),
     };
+    plan.regions.iter_mut().for_each(|(_, plan)| plan.upgrade = options.upgrade);
     let world = World::new(seed, plan.stall_permille);
     let regions =
         Regions::new(seed, &plan, &world, FaultSchedule::without(options.without.clone()));
@@ -86,7 +88,10 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     model.counters.steps = steps;
     model.counters.messages = messages + regions.inter_region.network.delivered();
     model.counters.simulated_ms = u64::try_from(world.now().as_millis()).unwrap_or(u64::MAX);
-    let (counters, violations) = (model.counters, std::mem::take(&mut model.violations));
+    let (mut counters, mut violations) = (model.counters, std::mem::take(&mut model.violations));
+    for cluster in &regions.clusters {
+        cluster.report_upgrade(&mut counters, &mut violations);
+    }
     Outcome { seed, trace_hash, counters, violations, faults: regions.schedule.take() }
 }
 
@@ -193,6 +198,7 @@ impl Regions {
         self.rules.lock().check_final(self);
         final_checks::all_decrypt(self).await;
         final_checks::must_agree(self).await;
+        self.count_upgraded_links();
         let failures = self.clusters.iter().flat_map(|cluster| cluster.failures());
         failures.for_each(|failure| self.add_violation(format!("A NODE FAILED: {failure}")));
     }
@@ -205,7 +211,7 @@ impl Regions {
         plan: &RegionsPlan,
         ended: &Arc<AtomicBool>,
     ) -> Vec<JoinHandle<()>> {
-        let mut callers = Vec::new();
+        let mut callers = self.start_upgrades(seed, plan);
         if plan.cross_region_callers {
             let access = SimRng::new(seed, RngStream::Client(100));
             let changes =

@@ -59,6 +59,8 @@ pub enum RngStream {
     InvalidRequests,
     /// Operators that request invalid quotas.
     InvalidQuotas,
+    /// Upgrades, and the certificates that change meanwhile.
+    Upgrades,
     /// The entropy of a node: the index of its machine, and the number of its boot.
     Entropy(u32, u32),
     /// A client, by number.
@@ -94,6 +96,7 @@ impl RngStream {
             Self::Scene => 25,
             Self::InvalidRequests => 21,
             Self::InvalidQuotas => 22,
+            Self::Upgrades => 29,
             Self::Region(number) => (1 << 34) | number as u64,
             Self::Client(client) => (1 << 32) | client as u64,
             Self::Entropy(node, boot) => (1 << 63) | ((node as u64) << 32) | boot as u64,

@@ -26,6 +26,7 @@ use crate::runtime::{HARNESS, JoinHandle, Limits, World};
 use crate::scenes::Scene;
 use crate::simulation::Simulation;
 use crate::sleep;
+use crate::upgrade::{self, Course, Run};
 
 /// Clients that change keys and aliases.
 const CLIENTS: u32 = 2;
@@ -35,6 +36,14 @@ const ALIASES: usize = 3;
 const KEYS_FIRST: usize = 4;
 /// How long a client's last change may take.
 const CLIENTS_END_WITHIN: Duration = Duration::from_secs(40);
+/// What the operator of an upgrade may intend.
+const COURSES: &[Course] = &[
+    Course::Finalizes,
+    Course::Finalizes,
+    Course::Finalizes,
+    Course::GoesBack,
+    Course::StaysMixed,
+];
 
 /// Options of a run, in addition to its seed.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +56,8 @@ pub struct Options {
     pub regions: bool,
     /// Adds callers whose access is given and revoked.
     pub access: bool,
+    /// Starts each Region on old binaries, and upgrades it.
+    pub upgrade: bool,
     /// Plays one scene, without other faults.
     pub scene: Option<Scene>,
     /// The limits of the run. The default fits `faults`, in a process with few other runs.
@@ -84,7 +95,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     }
     let plan = match options.scene {
         Some(scene) => scene.plan(seed),
-        None => Plan::new(seed, options.faults),
+        None => Plan { upgrade: options.upgrade, ..Plan::new(seed, options.faults) },
     };
     let world = World::new(seed, plan.stall_permille);
     let cluster = Cluster::new(seed, &plan, &world);
@@ -104,7 +115,8 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     model.counters.snapshots = sim.cluster.installed_snapshots();
     model.counters.messages = sim.cluster.network.delivered();
     model.counters.simulated_ms = u64::try_from(world.now().as_millis()).unwrap_or(u64::MAX);
-    let (counters, violations) = (model.counters, model.violations.clone());
+    let (mut counters, mut violations) = (model.counters, model.violations.clone());
+    sim.cluster.report_upgrade(&mut counters, &mut violations);
     Outcome { seed, trace_hash, counters, violations, faults: sim.schedule.take() }
 }
 
@@ -284,7 +296,8 @@ async fn inject_faults(sim: &Arc<Simulation>, seed: u64, plan: &Plan) {
         drop(world.spawn_in(HARNESS, streams));
     }
     // These operators must be able to finish what they have begun, after the last fault.
-    let mut operators = Vec::new();
+    let rng = SimRng::new(seed, RngStream::Upgrades);
+    let mut operators = upgrade::start(Arc::<Simulation>::clone(sim), rng, COURSES, plan.faults);
     if let Some(leaving) = plan.growing
         && is_enabled(FaultKind::Members)
     {
@@ -301,6 +314,20 @@ async fn inject_faults(sim: &Arc<Simulation>, seed: u64, plan: &Plan) {
     heal(sim);
     for work in operators {
         final_checks::must_complete(sim, work).await;
+    }
+}
+
+impl Run for Simulation {
+    fn clusters(&self) -> &[Arc<Cluster>] {
+        std::slice::from_ref(&self.cluster)
+    }
+
+    fn is_healed(&self) -> bool {
+        self.healed.load(Ordering::Relaxed)
+    }
+
+    fn check_nodes(&self) {
+        self.invariants.check(&self.cluster, &mut self.model.lock());
     }
 }
 

@@ -44,6 +44,8 @@ pub enum Rejection {
     RootsUnavailable,
     /// The audit trail cannot be written. The process is restarted until it can.
     AuditTrailUnavailable(String),
+    /// The binary is too old for the stores. The process is restarted on the new one.
+    NewerSchema,
     /// Another reason.
     Other(String),
 }
@@ -149,6 +151,9 @@ impl Cluster {
     /// Wipes the machine and assigns it to a new node.
     pub fn reset_machine(self: &Arc<Self>, index: usize, id: NodeId) {
         self.swap_disks(index, None, false);
+        if let Some(upgrade) = &self.upgrade {
+            upgrade.lock().prepare_join(index, id);
+        }
         let machine = &mut self.machines.lock()[index];
         machine.id = id;
         machine.role = MachineRole::Member;
@@ -160,6 +165,7 @@ impl Cluster {
 
     pub(super) fn start_failed(self: &Arc<Self>, index: usize, why: Rejection) {
         if matches!(why, Rejection::RootsUnavailable | Rejection::AuditTrailUnavailable(_))
+            || why == Rejection::NewerSchema
             || self.disk_is_broken(index)
         {
             return self.restart_soon(index, CrashKind::Kill);

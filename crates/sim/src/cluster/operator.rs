@@ -4,7 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_authority::{Issuer, fingerprint};
+use keyward_authority::{Issuer, fingerprint, signing_request_for};
 use keyward_model::{KmsError, Timestamp};
 use keyward_service::{Caller, InitializationRequest, Kms};
 
@@ -63,6 +63,11 @@ pub fn access_caller(name: &str) -> Arc<Caller> {
     caller(&format!("arn:aws:iam::111122223333:{name}"), 100, 30)
 }
 
+/// Returns a signing request for a fixed key, because serial numbers depend on the key.
+pub fn fixed_signing_request() -> Result<Vec<u8>, String> {
+    signing_request_for(CA_PRIVATE_KEY).map_err(|error| error.to_string())
+}
+
 fn caller(arn: &str, serial: u8, days: i64) -> Arc<Caller> {
     let principal = match arn.parse() {
         Ok(principal) => principal,
@@ -102,7 +107,7 @@ impl Cluster {
         }
         self.all_running().await?;
         let request = InitializationRequest {
-            version: keyward_state::RegionVersion::NEWEST,
+            version: self.newest_version(0),
             purpose: self.purpose,
             region: self.region.clone(),
             timers: self.timers,

@@ -98,20 +98,13 @@ impl<'a> Operator<'a> {
     async fn join(&mut self, invitation: InvitationId, request: &[u8]) -> bool {
         loop {
             let (request, address) = (request.to_vec(), self.sim.cluster.address(self.machine));
+            let newest = self.sim.cluster.newest_version(self.machine);
             let joined = self.try_once(move |kms| async move {
                 let state = kms.node().state();
                 if state.invitations.get(&invitation).is_some_and(|i| i.used_by_address.is_some()) {
                     return Ok(());
                 }
-                kms.join(
-                    invitation,
-                    &request,
-                    address,
-                    keyward_state::RegionVersion::NEWEST,
-                    TIMEOUT,
-                )
-                .await
-                .map(drop)
+                kms.join(invitation, &request, address, newest, TIMEOUT).await.map(drop)
             });
             match joined.await {
                 Ok(()) => return true,

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use keyward_model::{KeyId, KeyMaterialId, KeyState, PrincipalArn, Region};
 use keyward_state::{ForeignPrincipal, Key, OutsideAuthority, ReplicationState, State};
 
+use super::versions::link_differences;
 use crate::regions::Regions;
+use crate::upgrade::holder_of;
 
 /// A key as one Region has it.
 struct RegionalKey<'a> {
@@ -60,7 +62,9 @@ pub fn differences(regions: &Regions) -> Vec<String> {
         });
         Some(format!("{id}: {difference}; {:?}", rows.collect::<Vec<_>>()))
     };
-    keys.iter().filter_map(of_key).chain(principals(&states)).chain(authorities(&states)).collect()
+    let differences = keys.iter().filter_map(of_key).chain(principals(&states));
+    let links = link_differences(&regions.clusters, &states);
+    differences.chain(authorities(&states)).chain(links).collect()
 }
 
 /// Returns the external authorities on which Regions disagree.
@@ -83,6 +87,8 @@ type PrincipalId = (PrincipalArn, [u8; 16]);
 fn principals(states: &[(&Region, Arc<State>)]) -> Vec<String> {
     let known = |state: &State| -> BTreeMap<PrincipalId, ForeignPrincipal> {
         let reported = state.feed_after(0).filter_map(|fed| state.replicated_principal(&fed));
+        // What a Region knows of these depends on the version of its link.
+        let reported = reported.filter(|row| row.principal.arn != holder_of(&row.home));
         reported.map(|row| ((row.principal.arn.clone(), row.home_id), row)).collect()
     };
     let all: Vec<_> = states.iter().map(|(region, state)| (region, known(state))).collect();

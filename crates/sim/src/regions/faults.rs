@@ -83,6 +83,9 @@ impl Regions {
         let others = (0..self.clusters.len()).filter(|other| *other != number);
         let others: Vec<_> = others.filter_map(|other| self.leaders_state(other)).collect();
         self.rules.lock().forget(number);
+        if let Some(upgrade) = &self.clusters[number].upgrade {
+            upgrade.lock().forget();
+        }
         let mut model = self.model.lock();
         model.counters.old_copies += 1;
         model.restored.extend(keys);

@@ -16,6 +16,7 @@ use crate::cluster::{INITIAL_NODES, address_of};
 use crate::env::SimEnv;
 use crate::network::SimNetwork;
 use crate::runtime::{ProcessId, World};
+use crate::upgrade::Edge;
 
 /// The number of addresses of each Region.
 const ADDRESSES: u64 = 16;
@@ -78,7 +79,7 @@ impl InterRegionNetwork {
         region: &Region,
         index: usize,
         process: ProcessId,
-        kms: &Arc<Kms<SimEnv>>,
+        (kms, edge): (&Arc<Kms<SimEnv>>, &Edge),
     ) {
         let (this, kms) = (Arc::clone(self), Arc::clone(kms));
         let handler = move |from: NodeId, body: Vec<u8>| {
@@ -91,7 +92,8 @@ impl InterRegionNetwork {
             });
             response
         };
-        self.network.register(self.address(region, index), process, Arc::new(handler));
+        let handler = edge.link_handler(Arc::new(handler));
+        self.network.register(self.address(region, index), process, handler);
     }
 
     /// Unregisters a node.

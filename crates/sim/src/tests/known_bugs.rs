@@ -33,6 +33,8 @@ struct Case {
     regions: bool,
     /// Whether the bug needs callers whose access is revoked.
     access: bool,
+    /// Whether the bug needs nodes of mixed versions.
+    upgrade: bool,
     /// How long faults are injected, if the seed does not decide it.
     faults: Option<Duration>,
     /// The scene that the bug needs.
@@ -40,7 +42,15 @@ struct Case {
 }
 
 const fn case(bug: Bug, violation: &'static str) -> Case {
-    Case { bug, violation, regions: false, access: false, faults: None, scene: None }
+    Case {
+        bug,
+        violation,
+        regions: false,
+        access: false,
+        upgrade: false,
+        faults: None,
+        scene: None,
+    }
 }
 
 const fn regions(bug: Bug, violation: &'static str) -> Case {
@@ -49,6 +59,10 @@ const fn regions(bug: Bug, violation: &'static str) -> Case {
 
 const fn access(bug: Bug, violation: &'static str) -> Case {
     Case { access: true, faults: Some(Duration::from_secs(2)), ..case(bug, violation) }
+}
+
+const fn upgrade(bug: Bug, violation: &'static str) -> Case {
+    Case { upgrade: true, faults: Some(Duration::from_secs(6)), ..case(bug, violation) }
 }
 
 const fn staged(bug: Bug, scene: Scene, violation: &'static str) -> Case {
@@ -64,6 +78,7 @@ impl Case {
         Options {
             regions: self.regions,
             access: self.access,
+            upgrade: self.upgrade,
             faults: self.faults,
             scene: self.scene,
             ..Options::default()
@@ -89,6 +104,7 @@ const FOUND: &[Case] = &[
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (Grant)"),
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (Session)"),
     access(Bug::AccessNotFenced, "REVOKED ACCESS WORKS (AccessKey)"),
+    upgrade(Bug::NewFormatBeforeFinalizing, "A NEW FORMAT BEFORE FINALIZING"),
     staged(Bug::NoFenceInGrant, Scene::EarlyRequest, "STALE"),
     staged(Bug::LongSelfLease, Scene::LateAcknowledgement, "STALE"),
     staged(Bug::PipelinedAppends, Scene::LateAcknowledgement, "STALE"),
