@@ -1,4 +1,5 @@
 """The drill `rolling-upgrade`, from the binary of 0.1.0 to this build."""
+
 import itertools
 import json
 import subprocess
