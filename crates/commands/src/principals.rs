@@ -82,12 +82,13 @@ has created the principal is lost, it applies the change when it comes back.")]
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Revoke a certificate of a principal, and all others of its family: those from which it was
-    /// renewed, and their renewals
+    /// Revoke a certificate of a principal, and all others of its family. Renewals join a family
+    /// only if the Region has version 4 when they are made: revoke earlier ones one by one
     Revoke {
         /// ARN of the principal
         arn: String,
-        /// Serial number from `keyward principal list --output json`
+        /// Serial number from `keyward principal certificates ARN`, or from `keyward principal list
+        /// --output json`
         serial: String,
         #[command(flatten)]
         wait: WaitArgs,
@@ -326,7 +327,7 @@ fn print_principal(format: Format, principal: &v1::Principal) {
 }
 
 fn print_families(format: Format, families: &[v1::CertificateFamily]) {
-    let columns = ["Serial", "NotAfter", "Revoked"];
+    let columns = ["SerialNumber", "NotAfter", "Revoked"];
     let certificates = |family: &v1::CertificateFamily| -> Vec<Vec<Value>> {
         let row = |one: &v1::Certificate| {
             vec![json!(one.serial_number), json!(date(one.not_after.as_ref())), json!(one.revoked)]
@@ -350,8 +351,8 @@ fn print_families(format: Format, families: &[v1::CertificateFamily]) {
         }
     }
     let columns: &[&str] = match format {
-        Format::Json => &["Serial", "IssuedBy", "Issued", "Certificates"],
-        Format::Table => &["Serial", "NotAfter", "Revoked", "Family", "IssuedBy", "Issued"],
+        Format::Json => &["SerialNumber", "IssuedBy", "Issued", "Certificates"],
+        Format::Table => &["SerialNumber", "NotAfter", "Revoked", "Family", "IssuedBy", "Issued"],
     };
     print_list(format, "Families", columns, &rows);
 }

@@ -130,7 +130,11 @@ pub(crate) async fn upgrade(
         .operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await })
         .await?;
     if let UpgradeCommand::Finalize { yes } = command {
+        let before = Versions(&status).region();
         status.region_version = finalize(client, &Versions(&status), yes).await?;
+        if status.region_version > before && format == Format::Table {
+            outln!("The upgrade is finalized. Save a new snapshot: keyward snapshot save FILE\n");
+        }
     }
     Versions(&status).print(format);
     Ok(())
@@ -158,8 +162,8 @@ async fn finalize(client: &Client, versions: &Versions<'_>, yes: bool) -> Result
     }
     if !yes && std::io::stdin().is_terminal() {
         errln!(
-            "This raises {} from version {current} to {available}. Earlier binaries cannot run it \
-             afterwards. Type yes to continue.",
+            "This raises {} from version {current} to {available}. That cannot be undone: earlier \
+             binaries no longer run it. Type yes to continue.",
             versions.0.region
         );
         let mut line = String::new();

@@ -65,7 +65,7 @@ pub enum DrillCommand {
     /// deployment
     #[command(after_help = "Examples:
   keyward drill run deploy/drills/region-lost.toml --report region-lost
-  keyward drill run deploy/drills/rolling-upgrade.toml --old-binary /usr/local/bin/keyward
+  keyward drill run deploy/drills/rolling-upgrade.toml --old-binary /usr/bin/keyward
 
 Exit status 0 means that all promises held. The report consists of report.html, report.json (signed), junit.xml and
 history.csv, which contains every call.")]
