@@ -60,7 +60,10 @@ pub(crate) fn read_closed_store(
     let existing = DB::list_cf(&Options::default(), &path).map_err(failed)?;
     let names = tables.iter().map(|table| table.name());
     let names = names.filter(|name| existing.iter().any(|other| other == name));
-    let db = DB::open_cf_for_read_only(&Options::default(), &path, names, false).map_err(failed)?;
+    let mut options = Options::default();
+    // Without this, RocksDB crashes if the manifest names a write-ahead log.
+    options.set_track_and_verify_wals_in_manifest(true);
+    let db = DB::open_cf_for_read_only(&options, &path, names, false).map_err(failed)?;
     visit(&RocksSnapshot::of(&db))
 }
 
@@ -125,6 +128,27 @@ mod tests {
         })
         .unwrap();
         assert_eq!(found, [(b"a".to_vec(), b"1".to_vec())]);
+    }
+
+    #[test]
+    fn closed_store_is_read_or_rejected_wherever_its_manifest_ends() {
+        static TABLES: [Table; 2] = [Table::Meta, Table::Tokens];
+        let directory = tempfile::tempdir().unwrap();
+        let store = RocksStore::open(directory.path(), &TABLES).unwrap();
+        row(&store, "a", "1");
+        store.purge(&TABLES).unwrap();
+        drop(store);
+        let files = std::fs::read_dir(directory.path().join("db-1")).unwrap();
+        let mut paths = files.map(|file| file.unwrap().path());
+        let manifest = paths.find(|path| path.to_string_lossy().contains("MANIFEST-")).unwrap();
+        let whole = std::fs::read(&manifest).unwrap();
+        let mut read = Ok(());
+        for end in (0..whole.len()).step_by(7).chain([whole.len()]) {
+            std::fs::write(&manifest, &whole[..end]).unwrap();
+            read = read_closed_store(directory.path(), &TABLES, &mut |_| Ok(()));
+            assert!(read.as_ref().err().is_none_or(|error| error.to_string().contains("db-1")));
+        }
+        read.unwrap();
     }
 
     #[test]
