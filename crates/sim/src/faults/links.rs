@@ -106,11 +106,28 @@ pub async fn break_links(sim: &Arc<Simulation>, mut rng: SimRng) {
         match fault {
             // One of the two nodes at the ends of the link need not serve.
             BrokenLinks::OneLink => must_serve(sim, &members, members.len() - 1, describe).await,
+            BrokenLinks::Outbound if matches!(timing, Timing::ColdStart) => {
+                sleep(SERVES_WITHIN).await;
+                if !has_longest_log(sim, faulty, &healthy) {
+                    must_serve_now(sim, &healthy, healthy.len(), describe).await;
+                }
+            }
             _ => must_serve(sim, &healthy, healthy.len(), describe).await,
         }
         heal(sim);
         must_heal(sim).await;
     }
+}
+
+/// Returns whether `faulty` has a longer log than all `healthy` nodes. After a start of all nodes,
+/// those that have learned this vote for no shorter log, because their own disks may be stale
+/// (`docs/faults.md`). If `faulty` cannot start an election, the Region waits for it.
+fn has_longest_log(sim: &Simulation, faulty: usize, healthy: &[usize]) -> bool {
+    let log = |index: usize| {
+        let status = sim.cluster.running(index)?.kms.node().status();
+        Some((status.term, status.last_log))
+    };
+    healthy.iter().all(|index| log(*index).is_some() && log(*index) < log(faulty))
 }
 
 fn cut(sim: &Simulation, fault: BrokenLinks, faulty: usize, healthy: &[usize]) {
@@ -177,8 +194,17 @@ pub(crate) async fn must_serve(
     at_least: usize,
     fault: impl Fn() -> String,
 ) {
-    let world = &sim.cluster.world;
     sleep(SERVES_WITHIN).await;
+    must_serve_now(sim, machines, at_least, fault).await;
+}
+
+async fn must_serve_now(
+    sim: &Arc<Simulation>,
+    machines: &[usize],
+    at_least: usize,
+    fault: impl Fn() -> String,
+) {
+    let world = &sim.cluster.world;
     let end = world.now() + OBSERVED_FOR;
     let fails = |what: String| {
         let nodes = sim.cluster.describe();
