@@ -17,7 +17,9 @@
 //!   operations. `managed_keys.rs` creates AWS managed keys.
 //! * `actions/` has the handlers of IAM and STS, and `regions/` those of multi-Region keys and
 //!   links.
-//! * `renewal.rs` renews certificates, and replaces the authority.
+//! * `renewal.rs` renews certificates, and replaces the authority. `certificate_families.rs`
+//!   groups the certificates of principals.
+//! * `upgrade.rs` finalizes upgrades.
 //! * `housekeeping.rs` has the periodic work, such as rotations and deletions (`deletion.rs`).
 
 mod access_keys;
