@@ -1,5 +1,6 @@
 //! The layers of ARCHITECTURE.md: a crate depends on crates of lower layers only.
 
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
@@ -135,4 +136,48 @@ fn the_tests_of_every_crate_give_libraries_the_same_features() {
             );
         }
     }
+}
+
+/// The modules of `keyward-service`, from the bottom. Those in one line do not use each other.
+const SERVICE_MODULES: &[&[&str]] = &[
+    &["errors", "digest", "compute", "buckets", "audit"],
+    &["resolve", "messages"],
+    &["host", "access"],
+    &["searches", "quota", "certificates"],
+    &["usage", "trails", "identities"],
+    &["analysis", "links"],
+    &["keys", "cluster"],
+    // These only compose the parts, and are one unit: `Kms` holds the pipeline's counters.
+    &["kms", "pipeline", "peer", "housekeeping", "multiplex", "formats", "lib"],
+];
+
+#[test]
+fn the_parts_of_the_service_form_no_cycle() {
+    let layer = |module: &str| {
+        let found = SERVICE_MODULES.iter().position(|line| line.contains(&module));
+        found.unwrap_or_else(|| panic!("add {module} to SERVICE_MODULES"))
+    };
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../service/src");
+    let (mut paths, mut checked) = (vec![source.clone()], 0);
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths
+                .extend(path.read_dir().expect("a directory").map(|it| it.expect("a file").path()));
+            continue;
+        }
+        let name = path.strip_prefix(&source).expect("a source file").to_string_lossy();
+        let own = name.split(['/', '.']).next().expect("a module");
+        let text = std::fs::read_to_string(&path).expect("a source file");
+        for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            assert!(name.contains('/') || !line.starts_with("use super::"), "{name}: use crate::");
+            for rest in line.split("crate::").skip(1) {
+                let used = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next();
+                let used = used.expect("a module");
+                let is_top = layer(own) == SERVICE_MODULES.len() - 1;
+                assert!(is_top || used == own || layer(used) < layer(own), "{name} uses {used}");
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 100, "the sources were not read");
 }

@@ -217,9 +217,9 @@ pub async fn update_gauges(kms: Arc<Kms<RealEnv>>, alarm: Duration) {
         metrics::counter!("keyward_unsealed_misses_total").absolute(cache.misses);
         metrics::counter!("keyward_unsealed_evictions_total").absolute(cache.evictions);
         metrics::gauge!("keyward_audit_uncommitted_records")
-            .set(kms.audit().uncommitted_records() as f64);
+            .set(kms.trails.uncommitted_records() as f64);
         metrics::gauge!("keyward_audit_chain_broken")
-            .set(f64::from(u8::from(kms.audit().is_chain_broken())));
+            .set(f64::from(u8::from(kms.trails.is_chain_broken())));
         update_quota_metrics(&kms);
         update_link_gauges(&kms, alarm, &mut late);
         RealEnv.sleep(GAUGE_INTERVAL).await;
@@ -230,7 +230,7 @@ pub async fn update_gauges(kms: Arc<Kms<RealEnv>>, alarm: Duration) {
 /// metrics of their own, because there may be a hundred thousand.
 fn update_quota_metrics(kms: &Kms<RealEnv>) {
     let mut sums = std::collections::BTreeMap::<[String; 4], [u64; 4]>::new();
-    for figures in kms.quotas().stats(RealEnv.boot_now()) {
+    for figures in kms.quotas.stats(RealEnv.boot_now()) {
         let (scope, covers) = (&figures.quota.scope, &figures.quota.covers);
         let name = [
             scope.kind().to_owned(),
@@ -260,9 +260,10 @@ fn update_quota_metrics(kms: &Kms<RealEnv>) {
 /// Updates the gauges of the links with other Regions. Only the leader measures them, so they are 0
 /// on every other node.
 fn update_link_gauges(kms: &Kms<RealEnv>, alarm: Duration, late: &mut BTreeSet<Region>) {
-    metrics::gauge!("keyward_multi_region_admitted").set(f64::from(u8::from(kms.is_admitted())));
+    metrics::gauge!("keyward_multi_region_admitted")
+        .set(f64::from(u8::from(kms.links.is_admitted())));
     let leads = kms.node().leads();
-    for link in kms.link_status() {
+    for link in kms.links.link_status() {
         let region = link.region.to_string();
         let set = |name: &'static str, value: f64| {
             let value = if leads { value } else { 0.0 };

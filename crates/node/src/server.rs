@@ -270,9 +270,9 @@ async fn run_node(
     let kms = Kms::new(node, hsm, roots, audit, mode == RunMode::Serve);
     let links = Arc::new(GrpcRegionTransport::default());
     links.use_region_time(kms.node());
-    kms.set_region_transport(links);
-    kms.set_region_delays(config.regions.delays());
-    kms.set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), &config)));
+    kms.links.set_region_transport(links);
+    kms.links.set_region_delays(config.regions.delays());
+    kms.certificates.set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), &config)));
     kms.start();
     if mode == RunMode::Serve {
         RealEnv.spawn(register_queued_operator(Arc::clone(&kms), config.node.data.clone()));
@@ -321,7 +321,7 @@ async fn register_queued_operator(kms: Arc<Kms<RealEnv>>, data: PathBuf) {
         Err(error) => return tracing::error!(%error, "cannot register the queued operator"),
     };
     while !kms.node().is_stopped() {
-        match kms.register_queued_operator(&queued).await {
+        match kms.identities.register_queued_operator(&queued).await {
             Ok(()) => {
                 if let Err(error) = credentials::delete_queued_operator(&data) {
                     tracing::error!(%error, "cannot delete the queued operator; it is registered \

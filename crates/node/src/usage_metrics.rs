@@ -56,8 +56,11 @@ impl UsageMetrics {
     async fn render(&self) -> Result<String, KmsError> {
         let mut reports = Vec::new();
         for by in &self.groupings {
-            let report =
-                self.kms.usage_report(self.kms.usage_query(*by)?, CALL_TIMEOUT_DEFAULT).await?;
+            let report = self
+                .kms
+                .usage
+                .usage_report(self.kms.usage.usage_query(*by)?, CALL_TIMEOUT_DEFAULT)
+                .await?;
             reports.push((format!("{by:?}").to_lowercase(), report));
         }
         let render = move || {

@@ -17,13 +17,13 @@ use http::{HeaderMap, Method, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use keyward_api::{decode_json, encode_json};
-use keyward_audit::ConnectionInfo;
+use keyward_audit::{ConnectionInfo, Value};
 use keyward_connection::{ConnectionLimits, IdentityLimits, Reservation, Resource};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CALL_TIMEOUT_DEFAULT;
 use keyward_model::{ErrorCode, KmsError, Region};
 use keyward_service::{
-    Call, Caller, EventSource, Handler, Kms, SecretBody, SigningKey, Stack, Trace, uuid,
+    Call, Caller, EventSource, Kms, Pipeline, RejectedRequest, SecretBody, SigningKey, Trace, uuid,
 };
 use tokio::sync::Notify;
 
@@ -37,7 +37,7 @@ use crate::sigv4::{Service, SignedRequest};
 /// The services behind the server.
 pub(crate) struct Services {
     pub(crate) kms: Arc<Kms<RealEnv>>,
-    pub(crate) stack: Stack<RealEnv>,
+    pub(crate) pipeline: Pipeline<RealEnv>,
     pub(crate) region: Region,
     /// The limits of addresses and access keys.
     pub(crate) limits: ConnectionLimits,
@@ -167,7 +167,7 @@ impl Client {
             let is_secure = trace.client.as_ref().is_some_and(|client| client.is_secure);
             let forwarded = forwarded_request(self.address, is_secure, head, request.body);
             let changes = event().changes || request.service == Service::Sts;
-            let response = Box::pin(kms.forward(region, forwarded, changes)).await?;
+            let response = Box::pin(kms.links.forward(region, forwarded, changes)).await?;
             *request_id = response.request_id;
             return response.result;
         }
@@ -190,7 +190,7 @@ impl Client {
         let signed = SignedRequest::parse(head)?;
         let other_region = match (signed.region(), &body) {
             (Some(name), RequestBody::Incoming(_)) if name != region.as_str() => {
-                Box::pin(kms.find_linked_region(name)).await?
+                Box::pin(kms.links.find_linked_region(name)).await?
             }
             // A forwarded request is never forwarded again.
             _ => None,
@@ -198,12 +198,13 @@ impl Client {
         let service =
             signed.check(other_region.as_ref().unwrap_or(region), kms.node().wall_now())?;
         let access_key = kms
+            .identities
             .find_access_key(signed.access_key_id, signed.session_token())
             .await?
             .ok_or_else(|| {
-            let message = "The security token included in the request is invalid.";
-            KmsError::new(ErrorCode::UnrecognizedClientException, message)
-        })?;
+                let message = "The security token included in the request is invalid.";
+                KmsError::new(ErrorCode::UnrecognizedClientException, message)
+            })?;
         let (body, memory) = body.receive(&self.limits).await?;
 
         let known = self.signer.load_full().filter(|signer| {
@@ -252,7 +253,7 @@ impl Client {
             }
         };
         let call = Call::new(Arc::clone(&request.caller), message, CALL_TIMEOUT_DEFAULT);
-        let result = self.services.stack.handle(Call { trace, ..call }).await;
+        let result = self.services.pipeline.handle(Call { trace, ..call }).await;
         if let Err(error) = &result
             && matches!(
                 error.code,
@@ -332,12 +333,10 @@ impl Client {
         }
         self.limits.record_rejection(RealEnv.boot_now());
         let Event { source, name, changes, claimed_access_key } = event;
-        let claimed = claimed_access_key.map(|id| ("accessKeyId", id));
-        let (audit, env) = (self.services.kms.audit(), self.services.kms.node().env());
-        let claimed = claimed.as_slice();
-        let record =
-            audit.other_call(env, source, name, changes, caller, trace, claimed, Some(&error));
-        Box::pin(record).await.err().unwrap_or(error)
+        let claimed = claimed_access_key.as_deref().map(|id| ("accessKeyId", Value::Str(id)));
+        let parameters = claimed.as_slice();
+        let request = RejectedRequest { source, name, changes, caller, trace, parameters };
+        Box::pin(self.services.kms.record_rejection(request, error)).await
     }
 }
 

@@ -16,7 +16,7 @@ use hyper_util::server::conn::auto::Builder;
 use keyward_connection::{Connection, PendingHandshake, Terminator, TlsMode};
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_model::Region;
-use keyward_service::{Kms, stack_on_host};
+use keyward_service::{Kms, Pipeline};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
@@ -104,9 +104,13 @@ impl AwsServer {
         RealEnv.spawn(terminator.clone().accept_with(tls_mode, self.listener, ready));
 
         let limits = terminator.limits().clone();
-        let services =
-            Arc::new(Services { stack: stack_on_host(Arc::clone(&kms)), kms, region, limits });
-        services.kms.set_forwarded_handler(Arc::<Services>::downgrade(&services));
+        let services = Arc::new(Services {
+            pipeline: Pipeline::on_host(Arc::clone(&kms)),
+            kms,
+            region,
+            limits,
+        });
+        services.kms.links.set_forwarded_handler(Arc::<Services>::downgrade(&services));
         // Without TLS there is no ALPN, so the first bytes of a connection show its version.
         let default = if tls { http().http1_only() } else { http() };
         let http2 = http().http2_only();

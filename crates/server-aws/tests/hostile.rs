@@ -72,8 +72,12 @@ impl Server {
         let directory = tempfile::tempdir().unwrap();
         let kms = region_of_one(directory.path()).await;
         let operator = caller(OPERATOR, Issuer::Own);
-        let (id, secret) =
-            kms.create_access_key(&operator, USER, AccessKeyScope::Local, TIMEOUT).await.unwrap();
+        let (id, secret) = kms
+            .operate("CreateAccessKey", &operator, TIMEOUT, |call| {
+                kms.identities.create_access_key(call, USER, AccessKeyScope::Local)
+            })
+            .await
+            .unwrap();
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let config = AwsServerConfig {
             listen: address,
@@ -117,17 +121,29 @@ async fn an_open_connection_rejects_a_disabled_access_key_and_a_disabled_princip
     assert!(identity.contains(&format!("<Arn>{USER}</Arn>")), "{identity}");
     // Only the cache and this test have the secret. The locked memory for secrets is limited, so
     // open connections must not hold it.
-    let key = kms.find_access_key(&server.id, None).await.unwrap().unwrap();
+    let key = kms.identities.find_access_key(&server.id, None).await.unwrap().unwrap();
     assert_eq!(Arc::strong_count(&key.secret), 2);
 
-    kms.set_access_key_status(operator, server.id.clone(), "Inactive", TIMEOUT).await.unwrap();
+    kms.operate("SetAccessKeyStatus", operator, TIMEOUT, |call| {
+        kms.identities.set_access_key_status(call, server.id.clone(), "Inactive")
+    })
+    .await
+    .unwrap();
     let rejected = server.call(&mut connection, "ListKeys").await;
     assert!(rejected.contains("UnrecognizedClientException"), "{rejected}");
-    kms.set_access_key_status(operator, server.id.clone(), "Active", TIMEOUT).await.unwrap();
+    kms.operate("SetAccessKeyStatus", operator, TIMEOUT, |call| {
+        kms.identities.set_access_key_status(call, server.id.clone(), "Active")
+    })
+    .await
+    .unwrap();
     let accepted = server.call(&mut connection, "ListKeys").await;
     assert!(accepted.starts_with("HTTP/1.1 200"), "{accepted}");
 
-    kms.set_principal_disabled(operator, USER, true, TIMEOUT).await.unwrap();
+    kms.operate("DisablePrincipal", operator, TIMEOUT, |call| {
+        kms.identities.set_principal_disabled(call, USER, true)
+    })
+    .await
+    .unwrap();
     let rejected = server.call(&mut connection, "ListKeys").await;
     assert!(rejected.contains("UnrecognizedClientException"), "{rejected}");
     let rejected = server.call(&mut connection, "GetCallerIdentity").await;

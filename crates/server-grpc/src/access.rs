@@ -31,7 +31,7 @@ impl AccessService for AccessServiceHandler {
                     .await
             }
             None => {
-                kms.check_action_rate(&caller).map_err(status)?;
+                kms.identities.check_action_rate(&caller).map_err(status)?;
                 let error = KmsError::validation(format!("there is no action '{action:.64}'"));
                 Err(record_rejection(kms, rpc, Some(&caller), &trace, error).await)
             }

@@ -38,60 +38,76 @@ impl AuditService for AuditServiceHandler {
         &self,
         request: Request<v1::GetAuditHeadsRequest>,
     ) -> RpcResult<v1::GetAuditHeadsResponse> {
-        let call = self.0.begin(&request, Vec::new()).await?;
-        let result = self.0.kms.audit_heads(&call.caller, call.timeout).await.map(|chains| {
-            let chains = chains.into_iter().map(|(node, chain)| v1::AuditChain {
-                node_id: node,
-                member: self.0.kms.node().has_member(node),
-                first_sequence: chain.first,
-                heads: chain
-                    .heads
-                    .iter()
-                    .map(|head| v1::AuditHead { sequence: head.sequence, hash: head.hash.into() })
-                    .collect(),
-            });
-            v1::GetAuditHeadsResponse {
-                region: self.0.region.to_string(),
-                chains: chains.collect(),
-            }
-        });
-        call.finish(result).await
+        self.0
+            .serve(&request, Vec::new(), |call| async move {
+                self.0.kms.trails.audit_heads(call).await.map(|chains| {
+                    let chains = chains.into_iter().map(|(node, chain)| v1::AuditChain {
+                        node_id: node,
+                        member: self.0.kms.node().has_member(node),
+                        first_sequence: chain.first,
+                        heads: chain
+                            .heads
+                            .iter()
+                            .map(|head| v1::AuditHead {
+                                sequence: head.sequence,
+                                hash: head.hash.into(),
+                            })
+                            .collect(),
+                    });
+                    v1::GetAuditHeadsResponse {
+                        region: self.0.region.to_string(),
+                        chains: chains.collect(),
+                    }
+                })
+            })
+            .await
     }
 
     async fn query_audit_trail(
         &self,
         request: Request<v1::QueryAuditTrailRequest>,
     ) -> RpcResult<v1::QueryAuditTrailResponse> {
-        let node = request.get_ref().node_id;
-        let call = self.0.begin(&request, vec![("nodeId", node.to_string())]).await?;
-        let page = match filter(request.into_inner()) {
-            Ok(filter) => {
-                self.0.kms.query_audit_trail(&call.caller, node, filter, call.timeout).await
-            }
-            Err(error) => Err(error),
-        };
-        let response = page.map(|page| v1::QueryAuditTrailResponse {
-            records: page
-                .records
-                .into_iter()
-                .map(|entry| v1::AuditRecord { sequence: entry.sequence, json: entry.line })
-                .collect(),
-            damage: page.damage,
-            remaining: page
-                .remaining
-                .map(|left| v1::SequenceRange { start: left.start, end: left.end }),
-        });
-        call.finish(response).await
+        let r = request.get_ref();
+        let node = r.node_id;
+        let parameters = vec![("nodeId", node.to_string())];
+        self.0
+            .serve(&request, parameters, |call| async move {
+                let page = match filter(r.clone()) {
+                    Ok(filter) => self.0.kms.trails.query_audit_trail(call, node, filter).await,
+                    Err(error) => Err(error),
+                };
+
+                page.map(|page| v1::QueryAuditTrailResponse {
+                    records: page
+                        .records
+                        .into_iter()
+                        .map(|entry| v1::AuditRecord { sequence: entry.sequence, json: entry.line })
+                        .collect(),
+                    damage: page.damage,
+                    remaining: page
+                        .remaining
+                        .map(|left| v1::SequenceRange { start: left.start, end: left.end }),
+                })
+            })
+            .await
     }
 
     async fn verify_audit_trail(
         &self,
         request: Request<v1::VerifyAuditTrailRequest>,
     ) -> RpcResult<v1::VerifyAuditTrailResponse> {
-        let (node, previous) = (request.get_ref().node_id, request.get_ref().previous.as_deref());
-        let call = self.0.begin(&request, vec![("nodeId", node.to_string())]).await?;
-        let result =
-            self.0.kms.verify_audit_trail(&call.caller, node, previous, call.timeout).await;
-        call.finish(result.map(|json| v1::VerifyAuditTrailResponse { json })).await
+        let r = request.get_ref();
+        let (node, previous) = (r.node_id, r.previous.as_deref());
+        let parameters = vec![("nodeId", node.to_string())];
+        self.0
+            .serve(&request, parameters, |call| async move {
+                self.0
+                    .kms
+                    .trails
+                    .verify_audit_trail(call, node, previous)
+                    .await
+                    .map(|json| v1::VerifyAuditTrailResponse { json })
+            })
+            .await
     }
 }

@@ -1,4 +1,4 @@
-//! What the gRPC services share: the caller, the deadline, the audit record, timestamps.
+//! What the gRPC services share: the caller, the deadline, timestamps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,11 +6,10 @@ use std::time::Duration;
 use http::header::USER_AGENT;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use keyward_api::Rpc;
-use keyward_env::{Env, RealEnv};
+use keyward_env::RealEnv;
 use keyward_model::limits::{CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX};
 use keyward_model::{ErrorCode, KmsError};
-use keyward_service::{Caller, EventSource, Kms, Trace};
-use tokio::sync::oneshot;
+use keyward_service::{Caller, EventSource, Kms, OperatorRequest, RejectedRequest, Trace, sha256};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Request, Response, Status};
 
@@ -153,15 +152,13 @@ pub(crate) async fn record_rejection(
     trace: &Trace,
     error: KmsError,
 ) -> KmsError {
-    let (audit, env) = (kms.audit(), kms.node().env());
     let source = match rpc.service {
         "KeyService" | "DataPlane" => EventSource::Kms,
         _ => EventSource::Operator,
     };
-    let recorded = audit
-        .other_call(env, source, rpc.name, rpc.changes, caller, trace, &[], Some(&error))
-        .await;
-    recorded.err().unwrap_or(error)
+    let (name, changes) = (rpc.name, rpc.changes);
+    let request = RejectedRequest { source, name, changes, caller, trace, parameters: &[] };
+    kms.record_rejection(request, error).await
 }
 
 /// Returns a response that carries the request id.
@@ -197,83 +194,19 @@ pub(crate) fn request_id_header(request_id: [u8; 16]) -> (HeaderName, HeaderValu
 /// The request parameters that the audit trail records.
 pub(crate) type Parameters = Vec<(&'static str, String)>;
 
-/// The audit record of a call to another service than the key service. It is written when the call
-/// ends.
-///
-/// If the caller disconnects earlier, the call ends too. But a change that the call began may still
-/// take effect, so the record then says that the outcome is unknown.
-pub(crate) struct PendingAuditRecord {
-    kms: Arc<Kms<RealEnv>>,
-    /// None once the record is written.
-    call: Option<RecordedCall>,
-}
-
-struct RecordedCall {
-    rpc: &'static Rpc,
-    caller: Option<Arc<Caller>>,
-    trace: Trace,
+/// Describes the request of an operator or an invited machine for the pipeline.
+pub(crate) fn operator_request(
+    kms: &Kms<RealEnv>,
+    request: &Request<impl prost::Message>,
     parameters: Parameters,
-}
-
-impl RecordedCall {
-    async fn write(self, kms: &Kms<RealEnv>, error: Option<&KmsError>) -> Result<(), KmsError> {
-        let Self { rpc, caller, trace, parameters } = self;
-        let (audit, env) = (kms.audit(), kms.node().env());
-        let (source, caller) = (EventSource::Operator, caller.as_deref());
-        audit
-            .other_call(env, source, rpc.name, rpc.changes, caller, &trace, &parameters, error)
-            .await
-    }
-}
-
-impl PendingAuditRecord {
-    pub(crate) fn new(
-        kms: &Arc<Kms<RealEnv>>,
-        rpc: &'static Rpc,
-        trace: Trace,
-        parameters: Parameters,
-    ) -> Self {
-        let call = RecordedCall { rpc, caller: None, trace, parameters };
-        Self { kms: Arc::clone(kms), call: Some(call) }
-    }
-
-    /// Adds the caller to the record.
-    pub(crate) fn with_caller(mut self, caller: Arc<Caller>) -> Self {
-        if let Some(call) = &mut self.call {
-            call.caller = Some(caller);
-        }
-        self
-    }
-
-    /// Writes the record, then returns the response.
-    pub(crate) async fn finish<T>(mut self, result: Result<T, KmsError>) -> RpcResult<T> {
-        let request_id = self.call.as_ref().map(|call| call.trace.request_id).unwrap_or_default();
-        let written = self.write(result.as_ref().err().cloned()).await.unwrap_or(Ok(()));
-        respond(written.and(result), request_id)
-    }
-
-    /// Writes the record, once, on a task of its own: it is written even if nobody awaits the
-    /// result.
-    fn write(&mut self, error: Option<KmsError>) -> oneshot::Receiver<Result<(), KmsError>> {
-        let (done, written) = oneshot::channel();
-        if let Some(call) = self.call.take() {
-            let kms = Arc::clone(&self.kms);
-            RealEnv.spawn(async move {
-                let result = call.write(&kms, error.as_ref()).await;
-                if let Err(Err(error)) = done.send(result) {
-                    tracing::error!(%error, "failed to record a call whose caller disconnected");
-                }
-            });
-        }
-        written
-    }
-}
-
-impl Drop for PendingAuditRecord {
-    fn drop(&mut self) {
-        let error = KmsError::unknown_outcome("the caller disconnected before the call ended");
-        drop(self.write(Some(error)));
-    }
+) -> Result<OperatorRequest, Status> {
+    Ok(OperatorRequest {
+        rpc: rpc(request)?,
+        parameters,
+        sha256: sha256(&zeroize::Zeroizing::new(request.get_ref().encode_to_vec())),
+        trace: trace(request, kms.audit().next_request_id()),
+        timeout: timeout(request),
+    })
 }
 
 /// Returns how long the caller waits: the `grpc-timeout` of the request, minus a margin in which a

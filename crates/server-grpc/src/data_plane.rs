@@ -14,7 +14,7 @@ use keyward_proto::v1;
 use keyward_proto::v1::data_plane_server::DataPlane;
 use keyward_proto::v1::stream_request::Call as RequestMessage;
 use keyward_proto::v1::stream_response::Outcome;
-use keyward_service::{Call, Caller, Kms, Multiplex, Stack, StreamCall, Trace};
+use keyward_service::{Call, Caller, Kms, Multiplex, Pipeline, StreamCall, Trace};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -23,7 +23,7 @@ use crate::errors::detail;
 
 /// The data plane on one node.
 pub(crate) struct DataPlaneHandler {
-    pub(crate) stack: Stack<RealEnv>,
+    pub(crate) pipeline: Pipeline<RealEnv>,
     pub(crate) kms: Arc<Kms<RealEnv>>,
     /// Becomes true when the node stops. Then streams accept no further calls.
     pub(crate) stopping: watch::Receiver<bool>,
@@ -74,7 +74,7 @@ impl DataPlane for DataPlaneHandler {
             .filter_map(|message| std::future::ready(message.ok()))
             .map(move |message| numbered_call(&kms, &caller, &origin, message))
             .take_until(Box::pin(stopped));
-        let replies = Multiplex::new(self.stack.clone(), calls).map(move |(call, result)| {
+        let replies = Multiplex::new(self.pipeline.clone(), calls).map(move |(call, result)| {
             if let (Err(error), Some(connection)) = (&result, &connection) {
                 connection.record_error(rpc, error.code);
             }

@@ -1,5 +1,5 @@
 //! `keyward.v1.KeyService` and HTTP/2: decodes the request of any operation, passes it to the
-//! [`stack`](keyward_service::stack), and encodes the response.
+//! [`Pipeline`], and encodes the response.
 //!
 //! The server that tonic generates would do the same. But for a small call, its routing, buffers
 //! and header maps cost more than Keyward's own part (`docs/decisions/0016-unary-fast-path.md`).
@@ -21,7 +21,7 @@ use keyward_api::{Operation, Request as Message, Response as KmsResponse, Rpc};
 use keyward_env::RealEnv;
 use keyward_model::{ErrorCode, KmsError};
 use keyward_raft::BoxFuture;
-use keyward_service::{Call, Handler, Kms, Stack};
+use keyward_service::{Call, Kms, Pipeline, ResponseFuture};
 use tonic::Status;
 
 use crate::common::{
@@ -39,7 +39,7 @@ const OK: HeaderValue = HeaderValue::from_static("0");
 
 /// The key service on one node.
 pub(crate) struct KeyService {
-    pub(crate) stack: Stack<RealEnv>,
+    pub(crate) pipeline: Pipeline<RealEnv>,
     pub(crate) kms: Arc<Kms<RealEnv>>,
 }
 
@@ -66,11 +66,11 @@ pub(crate) struct CallFuture {
 enum Step {
     Receiving(Operation, RequestBody),
     Serving {
-        message: <Stack<RealEnv> as Handler>::Future,
+        message: ResponseFuture,
         /// Counts a large request until it has its response.
         _large: Option<Reservation>,
     },
-    /// Writes the audit record of a request that does not reach the stack.
+    /// Writes the audit record of a request that does not reach the pipeline.
     Rejecting(BoxFuture<'static, KmsError>),
 }
 
@@ -127,7 +127,7 @@ impl CallFuture {
             Ok((caller, message, large)) => {
                 let call = Call::new(caller, message, timeout(&head));
                 let trace = trace(&head, self.request_id);
-                let message = self.service.stack.handle(Call { trace, ..call });
+                let message = self.service.pipeline.handle(Call { trace, ..call });
                 Step::Serving { message, _large: large }
             }
             Err(error) => self.reject(error),

@@ -76,7 +76,8 @@ impl LinkService for LinkServiceHandler {
                 )));
             }
         };
-        let body = self.kms.handle_region_request(region, id, body_of(request.into_inner())).await;
+        let body =
+            self.kms.links.handle_region_request(region, id, body_of(request.into_inner())).await;
         body.map(|body| Response::new(frame(body))).map_err(status)
     }
 }

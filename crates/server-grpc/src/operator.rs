@@ -11,14 +11,14 @@ use keyward_model::{EntityKind, ErrorCode, KmsError, Region};
 use keyward_proto::v1;
 use keyward_proto::v1::operator_service_server::OperatorService;
 use keyward_service::{
-    AccessKeyScope, AuthorityInfo, Caller, InitializationRequest, Kms, RootCommand, RootResponse,
-    RootShare,
+    AccessKeyScope, AuthorityInfo, InitializationRequest, Kms, OperatorCall, RootCommand,
+    RootResponse, RootShare,
 };
 use keyward_state::{AccessKey, CertificateRecord, Principal, Purpose, RegionVersion, Timers};
-use tonic::{Request, Status};
+use tonic::Request;
+use zeroize::Zeroize;
 
-use crate::common::{Parameters, PendingAuditRecord, RpcResult, caller, rpc, timeout, trace};
-use crate::errors::status;
+use crate::common::{Parameters, RpcResult, caller, operator_request, record_rejection, respond};
 use keyward_connection::Terminator;
 
 /// The default validity of an invitation.
@@ -34,54 +34,28 @@ pub struct OperatorServiceHandler {
     pub(crate) terminator: Terminator,
 }
 
-/// An operator's call in progress. The audit record is written when the call ends, even if the
-/// caller disconnects.
-pub(crate) struct OperatorCall {
-    pub(crate) caller: Arc<Caller>,
-    pub(crate) timeout: Duration,
-    record: PendingAuditRecord,
-}
-
 impl OperatorServiceHandler {
-    /// Begins a call. Fails if the audit trail cannot record the call, or if the caller has lost its
-    /// permission since the router authorized it: a client can delay the body of its request. Also
-    /// fails if the call lacks the approval of a second person.
-    pub(crate) async fn begin<T: prost::Message>(
+    /// Passes an RPC to the pipeline. The audit record and approvers see the `parameters`.
+    pub(crate) async fn serve<T: Send, F: Future<Output = Result<T, KmsError>> + Send>(
         &self,
-        request: &Request<T>,
+        request: &Request<impl prost::Message>,
         parameters: Parameters,
-    ) -> Result<OperatorCall, Status> {
-        let rpc = rpc(request)?;
-        let trace = trace(request, self.kms.audit().next_request_id());
-        self.kms.audit().check().map_err(status)?;
-        let mut record = PendingAuditRecord::new(&self.kms, rpc, trace, parameters.clone());
-        let timeout = timeout(request);
-        let authorized = match caller(request) {
-            Ok(caller) => {
-                record = record.with_caller(Arc::clone(&caller));
-                let checks = async {
-                    self.kms.authorize(rpc, &caller, timeout).await?;
-                    let message = || request.get_ref().encode_to_vec();
-                    self.kms
-                        .require_approval_of_rpc(rpc, &caller, &parameters, message, timeout)
-                        .await
-                };
-                checks.await.map(|()| caller)
-            }
-            Err(error) => Err(error),
-        };
-        match authorized {
-            Ok(caller) => Ok(OperatorCall { caller, timeout, record }),
+        handler: impl FnOnce(OperatorCall) -> F + Clone + Send + Sync,
+    ) -> RpcResult<T> {
+        let call = operator_request(&self.kms, request, parameters)?;
+        let id = call.trace.request_id;
+        let result = match caller(request) {
+            Ok(caller) => self.kms.call_operator(call, &caller, handler).await,
             Err(error) => {
-                let rejected = record.finish(Err::<(), _>(error)).await;
-                rejected.map(|_| unreachable!("an error is not a response"))
+                Err(record_rejection(&self.kms, call.rpc, None, &call.trace, error).await)
             }
-        }
+        };
+        respond(result, id)
     }
 
     fn initialization_request(
         &self,
-        request: v1::InitializeRegionRequest,
+        request: &v1::InitializeRegionRequest,
     ) -> Result<InitializationRequest, KmsError> {
         // A node without a Region accepts callers with a certificate of the authority in its
         // configuration, so also principals of an existing Region. Only the holder of that
@@ -114,18 +88,11 @@ impl OperatorServiceHandler {
             timers: self.timers,
             purpose,
             operator,
-            ca_certificate: request.ca_certificate,
-            ca_private_key: zeroize::Zeroizing::new(request.ca_private_key),
-            outside_authorities: request.outside_authorities,
+            ca_certificate: request.ca_certificate.clone(),
+            ca_private_key: zeroize::Zeroizing::new(request.ca_private_key.clone()),
+            outside_authorities: request.outside_authorities.clone(),
             version: RegionVersion::NEWEST,
         })
-    }
-}
-
-impl OperatorCall {
-    /// Writes the audit record, then returns the response.
-    pub(crate) async fn finish<T>(self, result: Result<T, KmsError>) -> RpcResult<T> {
-        self.record.finish(result).await
     }
 }
 
@@ -219,24 +186,24 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::InitializeRegionRequest>,
     ) -> RpcResult<v1::InitializeRegionResponse> {
-        let arn = vec![("operatorArn", request.get_ref().operator_arn.clone())];
-        let call = self.begin(&request, arn).await?;
-        let initialized = match self.initialization_request(request.into_inner()) {
-            Ok(request) => self.kms.initialize_region(&call.caller, request, call.timeout).await,
-            Err(error) => Err(error),
-        };
-        call.finish(initialized.map(|region_id| v1::InitializeRegionResponse { region_id })).await
+        let r = request.get_ref();
+        let parameters = vec![("operatorArn", r.operator_arn.clone())];
+        let response = self.serve(&request, parameters, |call| async move {
+            let region_id =
+                self.kms.cluster.initialize_region(call, self.initialization_request(r)?).await?;
+            Ok(v1::InitializeRegionResponse { region_id })
+        });
+        let response = response.await;
+        request.into_inner().ca_private_key.zeroize();
+        response
     }
 
     async fn cluster_status(
         &self,
         request: Request<v1::ClusterStatusRequest>,
     ) -> RpcResult<v1::ClusterStatusResponse> {
-        let call = self.begin(&request, Vec::new()).await?;
-        let caller = Arc::clone(&call.caller);
-        let status = self.kms.cluster_status(&caller).await;
-        call.finish(status.map(|cluster| {
-            v1::ClusterStatusResponse {
+        self.serve(&request, Vec::new(), |call| async move {
+            self.kms.cluster.cluster_status(call).await.map(|cluster| v1::ClusterStatusResponse {
                 region: cluster.region,
                 region_id: cluster.region_id,
                 leader_id: cluster.leader,
@@ -278,25 +245,27 @@ impl OperatorService for OperatorServiceHandler {
                 voters_change: cluster.voters_change,
                 operators_not_after: cluster.operators_expire.map(date),
                 region_version: cluster.version.number().into(),
-            }
-        }))
+            })
+        })
         .await
     }
 
     async fn invite(&self, request: Request<v1::InviteRequest>) -> RpcResult<v1::InviteResponse> {
-        let call = self.begin(&request, Vec::new()).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let seconds = request.into_inner().valid_seconds.unwrap_or(INVITATION_SECONDS_DEFAULT);
-        let invited = self.kms.invite(&caller, i64::from(seconds) * 1000, timeout).await;
-        call.finish(invited.map(|invited| v1::InviteResponse {
-            region: invited.region,
-            node_id: invited.node,
-            expires: Some(date(invited.expires)),
-            endpoints: invited.endpoints,
-            ca_certificate: invited.authority,
-            certificate: invited.certificate,
-            private_key: invited.private_key.to_vec(),
-        }))
+        let r = request.get_ref();
+        self.serve(&request, Vec::new(), |call| async move {
+            let seconds = r.valid_seconds.unwrap_or(INVITATION_SECONDS_DEFAULT);
+            self.kms.cluster.invite(call, i64::from(seconds) * 1000).await.map(|invited| {
+                v1::InviteResponse {
+                    region: invited.region,
+                    node_id: invited.node,
+                    expires: Some(date(invited.expires)),
+                    endpoints: invited.endpoints,
+                    ca_certificate: invited.authority,
+                    certificate: invited.certificate,
+                    private_key: invited.private_key.to_vec(),
+                }
+            })
+        })
         .await
     }
 
@@ -304,80 +273,89 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::AddNodeRequest>,
     ) -> RpcResult<v1::AddNodeResponse> {
-        let call = self
-            .begin(
-                &request,
-                vec![
-                    ("nodeId", request.get_ref().node_id.to_string()),
-                    ("address", request.get_ref().address.clone()),
-                ],
-            )
-            .await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let added = self.kms.add_node(&caller, r.node_id, r.address, r.learner, timeout).await;
-        call.finish(added.map(|()| v1::AddNodeResponse {})).await
+        let r = request.get_ref();
+        let parameters = vec![("nodeId", r.node_id.to_string()), ("address", r.address.clone())];
+        self.serve(&request, parameters, |call| async move {
+            self.kms
+                .cluster
+                .add_node(call, r.node_id, r.address.clone(), r.learner)
+                .await
+                .map(|()| v1::AddNodeResponse {})
+        })
+        .await
     }
 
     async fn remove_node(
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> RpcResult<v1::RemoveNodeResponse> {
-        let call =
-            self.begin(&request, vec![("nodeId", request.get_ref().node_id.to_string())]).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let removed = self.kms.remove_node(&caller, request.into_inner().node_id, timeout).await;
-        call.finish(removed.map(|()| v1::RemoveNodeResponse {})).await
+        let r = request.get_ref();
+        let parameters = vec![("nodeId", r.node_id.to_string())];
+        self.serve(&request, parameters, |call| async move {
+            self.kms.cluster.remove_node(call, r.node_id).await.map(|()| v1::RemoveNodeResponse {})
+        })
+        .await
     }
 
     async fn transfer_leadership(
         &self,
         request: Request<v1::TransferLeadershipRequest>,
     ) -> RpcResult<v1::TransferLeadershipResponse> {
-        let call = self
-            .begin(&request, request.get_ref().to.iter().map(|to| ("to", to.to_string())).collect())
-            .await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let to = request.into_inner().to;
-        let transferred = self.kms.transfer_leadership(&caller, to, timeout).await;
-        call.finish(transferred.map(|leader_id| v1::TransferLeadershipResponse { leader_id })).await
+        let r = request.get_ref();
+        let parameters = r.to.iter().map(|to| ("to", to.to_string())).collect();
+        self.serve(&request, parameters, |call| async move {
+            let to = r.to;
+            self.kms
+                .cluster
+                .transfer_leadership(call, to)
+                .await
+                .map(|leader_id| v1::TransferLeadershipResponse { leader_id })
+        })
+        .await
     }
 
     async fn finalize_upgrade(
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,
     ) -> RpcResult<v1::FinalizeUpgradeResponse> {
-        let version = request.get_ref().region_version;
-        let call = self.begin(&request, vec![("regionVersion", version.to_string())]).await?;
-        let finalized = self.kms.finalize_upgrade(&call.caller, version, call.timeout).await;
-        let response = |version: RegionVersion| v1::FinalizeUpgradeResponse {
-            region_version: version.number().into(),
-        };
-        call.finish(finalized.map(response)).await
+        let r = request.get_ref();
+        let version = r.region_version;
+        let parameters = vec![("regionVersion", version.to_string())];
+        self.serve(&request, parameters, |call| async move {
+            let finalized = self.kms.cluster.finalize_upgrade(call, version).await;
+            let response = |version: RegionVersion| v1::FinalizeUpgradeResponse {
+                region_version: version.number().into(),
+            };
+            finalized.map(response)
+        })
+        .await
     }
 
     async fn rotate_domain_key(
         &self,
         request: Request<v1::RotateDomainKeyRequest>,
     ) -> RpcResult<v1::RotateDomainKeyResponse> {
-        let call = self.begin(&request, Vec::new()).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let rotated = self.kms.rotate_domain_key(&caller, timeout).await;
-        call.finish(rotated.map(|domain_key_id| v1::RotateDomainKeyResponse { domain_key_id }))
-            .await
+        self.serve(&request, Vec::new(), |call| async move {
+            self.kms
+                .cluster
+                .rotate_domain_key(call)
+                .await
+                .map(|domain_key_id| v1::RotateDomainKeyResponse { domain_key_id })
+        })
+        .await
     }
 
     async fn list_roots(
         &self,
         request: Request<v1::ListRootsRequest>,
     ) -> RpcResult<v1::ListRootsResponse> {
-        let call = self.begin(&request, Vec::new()).await?;
-        let caller = Arc::clone(&call.caller);
-        let (listed, shares) =
-            tokio::join!(self.kms.all_roots(&caller), self.kms.all_shares(&caller));
-        call.finish(listed.map(|nodes| {
+        self.serve(&request, Vec::new(), |call| async move {
+            let (nodes, shares) = tokio::join!(
+                self.kms.cluster.all_roots(call.clone()),
+                self.kms.cluster.all_shares(call)
+            );
             let missing = nodes.iter().filter(|(_, roots)| roots.is_none()).map(|(n, _)| *n);
-            v1::ListRootsResponse {
+            Ok(v1::ListRootsResponse {
                 missing_nodes: missing.collect(),
                 roots: nodes
                     .iter()
@@ -399,8 +377,8 @@ impl OperatorService for OperatorServiceHandler {
                             .collect(),
                     })
                     .collect(),
-            }
-        }))
+            })
+        })
         .await
     }
 
@@ -408,101 +386,85 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::AddRootRequest>,
     ) -> RpcResult<v1::AddRootResponse> {
-        let mut parameters = vec![
-            ("nodeId", request.get_ref().node_id.to_string()),
-            ("spec", request.get_ref().spec.clone()),
-        ];
-        if !request.get_ref().keepers.is_empty() {
-            parameters.push(("keepers", request.get_ref().keepers.join(",")));
+        let r = request.get_ref();
+        let mut parameters = vec![("nodeId", r.node_id.to_string()), ("spec", r.spec.clone())];
+        if !r.keepers.is_empty() {
+            parameters.push(("keepers", r.keepers.join(",")));
         }
-        let call = self.begin(&request, parameters).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let added = self.kms.add_root(&caller, r.node_id, r.spec, &r.keepers, timeout).await;
-        call.finish(added.map(|id| v1::AddRootResponse { root_id: id.to_string() })).await
+        self.serve(&request, parameters, |call| async move {
+            self.kms
+                .cluster
+                .add_root(call, r.node_id, r.spec.clone(), &r.keepers)
+                .await
+                .map(|id| v1::AddRootResponse { root_id: id.to_string() })
+        })
+        .await
     }
 
     async fn remove_root(
         &self,
         request: Request<v1::RemoveRootRequest>,
     ) -> RpcResult<v1::RemoveRootResponse> {
-        let call = self
-            .begin(
-                &request,
-                vec![
-                    ("nodeId", request.get_ref().node_id.to_string()),
-                    ("rootId", request.get_ref().root_id.clone()),
-                ],
-            )
-            .await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let root_id = match parse_root_id(&r.root_id) {
-            Ok(id) => id,
-            Err(error) => return call.finish(Err(error)).await,
-        };
-        let command = RootCommand::Remove { root: root_id };
-        let result = match self.kms.send_root_command(&caller, r.node_id, command, timeout).await {
-            Ok(RootResponse::Done) => Ok(v1::RemoveRootResponse {}),
-            other => root_error(other),
-        };
-        call.finish(result).await
+        let r = request.get_ref();
+        let parameters = vec![("nodeId", r.node_id.to_string()), ("rootId", r.root_id.clone())];
+        self.serve(&request, parameters, |call| async move {
+            let root_id = match parse_root_id(&r.root_id) {
+                Ok(id) => id,
+                Err(error) => return Err(error),
+            };
+            let command = RootCommand::Remove { root: root_id };
+
+            match self.kms.cluster.send_root_command(call, r.node_id, command).await {
+                Ok(RootResponse::Done) => Ok(v1::RemoveRootResponse {}),
+                other => root_error(other),
+            }
+        })
+        .await
     }
 
     async fn submit_share(
         &self,
         request: Request<v1::SubmitShareRequest>,
     ) -> RpcResult<v1::SubmitShareResponse> {
-        let call = self
-            .begin(
-                &request,
-                vec![
-                    ("nodeId", request.get_ref().node_id.to_string()),
-                    ("rootId", request.get_ref().root_id.clone()),
-                ],
-            )
-            .await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let root_id = match parse_root_id(&r.root_id) {
-            Ok(id) => id,
-            Err(error) => return call.finish(Err(error)).await,
-        };
-        let command = RootCommand::SubmitShare { root: root_id, share: r.share };
-        let result = match self.kms.send_root_command(&caller, r.node_id, command, timeout).await {
-            Ok(RootResponse::Progress(given, needed)) => {
-                Ok(v1::SubmitShareResponse { given: u32::from(given), needed: u32::from(needed) })
+        let r = request.get_ref();
+        let parameters = vec![("nodeId", r.node_id.to_string()), ("rootId", r.root_id.clone())];
+        self.serve(&request, parameters, |call| async move {
+            let root_id = match parse_root_id(&r.root_id) {
+                Ok(id) => id,
+                Err(error) => return Err(error),
+            };
+            let command = RootCommand::SubmitShare { root: root_id, share: r.share.clone() };
+
+            match self.kms.cluster.send_root_command(call, r.node_id, command).await {
+                Ok(RootResponse::Progress(given, needed)) => Ok(v1::SubmitShareResponse {
+                    given: u32::from(given),
+                    needed: u32::from(needed),
+                }),
+                other => root_error(other),
             }
-            other => root_error(other),
-        };
-        call.finish(result).await
+        })
+        .await
     }
 
     async fn take_share(
         &self,
         request: Request<v1::TakeShareRequest>,
     ) -> RpcResult<v1::TakeShareResponse> {
-        let call = self
-            .begin(
-                &request,
-                vec![
-                    ("nodeId", request.get_ref().node_id.to_string()),
-                    ("rootId", request.get_ref().root_id.clone()),
-                ],
+        let r = request.get_ref();
+        let parameters = vec![("nodeId", r.node_id.to_string()), ("rootId", r.root_id.clone())];
+        self.serve(&request, parameters, |call| async move {
+            let root_id = match parse_root_id(&r.root_id) {
+                Ok(id) => id,
+                Err(error) => return Err(error),
+            };
+            self.kms.cluster.take_share(call, r.node_id, root_id).await.map(
+                |(index, share, left)| v1::TakeShareResponse {
+                    index: u32::from(index),
+                    share,
+                    left: u32::from(left),
+                },
             )
-            .await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let root_id = match parse_root_id(&r.root_id) {
-            Ok(id) => id,
-            Err(error) => return call.finish(Err(error)).await,
-        };
-        let taken = self.kms.take_share(&caller, r.node_id, root_id, timeout).await;
-        call.finish(taken.map(|(index, share, left)| v1::TakeShareResponse {
-            index: u32::from(index),
-            share,
-            left: u32::from(left),
-        }))
+        })
         .await
     }
 
@@ -510,54 +472,45 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::AdvanceClockRequest>,
     ) -> RpcResult<v1::AdvanceClockResponse> {
-        let call = self
-            .begin(&request, vec![("milliseconds", request.get_ref().milliseconds.to_string())])
-            .await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let milliseconds = request.into_inner().milliseconds;
-        let advanced = self.kms.advance_clock(&caller, milliseconds, timeout).await;
-        call.finish(advanced.map(|offset| v1::AdvanceClockResponse { offset_milliseconds: offset }))
-            .await
+        let r = request.get_ref();
+        let parameters = vec![("milliseconds", r.milliseconds.to_string())];
+        self.serve(&request, parameters, |call| async move {
+            let milliseconds = r.milliseconds;
+            self.kms
+                .cluster
+                .advance_clock(call, milliseconds)
+                .await
+                .map(|offset| v1::AdvanceClockResponse { offset_milliseconds: offset })
+        })
+        .await
     }
 
     async fn create_principal(
         &self,
         request: Request<v1::CreatePrincipalRequest>,
     ) -> RpcResult<v1::CreatePrincipalResponse> {
-        let call = self
-            .begin(
-                &request,
-                vec![
-                    ("arn", request.get_ref().arn.clone()),
-                    ("kinds", request.get_ref().kinds.join(",")),
-                    (
-                        "validityInDays",
-                        request
-                            .get_ref()
-                            .validity_in_days
-                            .unwrap_or(CERTIFICATE_DAYS_DEFAULT)
-                            .to_string(),
-                    ),
-                ],
-            )
-            .await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let created = self
-            .kms
-            .create_principal(
-                &caller,
-                &r.arn,
-                &r.kinds,
-                r.certificate_signing_request.as_deref(),
-                r.validity_in_days,
-                timeout,
-            )
-            .await;
-        call.finish(created.map(|(created, certificate)| v1::CreatePrincipalResponse {
-            principal: Some(principal_message(&created, None)),
-            certificate,
-        }))
+        let r = request.get_ref();
+        let parameters = vec![
+            ("arn", r.arn.clone()),
+            ("kinds", r.kinds.join(",")),
+            ("validityInDays", r.validity_in_days.unwrap_or(CERTIFICATE_DAYS_DEFAULT).to_string()),
+        ];
+        self.serve(&request, parameters, |call| async move {
+            self.kms
+                .identities
+                .create_principal(
+                    call,
+                    &r.arn,
+                    &r.kinds,
+                    r.certificate_signing_request.as_deref(),
+                    r.validity_in_days,
+                )
+                .await
+                .map(|(created, certificate)| v1::CreatePrincipalResponse {
+                    principal: Some(principal_message(&created, None)),
+                    certificate,
+                })
+        })
         .await
     }
 
@@ -565,33 +518,22 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::IssueCertificateRequest>,
     ) -> RpcResult<v1::IssueCertificateResponse> {
-        let call = self
-            .begin(
-                &request,
-                vec![
-                    ("arn", request.get_ref().arn.clone()),
-                    (
-                        "validityInDays",
-                        request
-                            .get_ref()
-                            .validity_in_days
-                            .unwrap_or(CERTIFICATE_DAYS_DEFAULT)
-                            .to_string(),
-                    ),
-                ],
-            )
-            .await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let signing_request = &r.certificate_signing_request;
-        let issued = self
-            .kms
-            .issue_certificate(&caller, &r.arn, signing_request, r.validity_in_days, timeout)
-            .await;
-        call.finish(issued.map(|issued| v1::IssueCertificateResponse {
-            serial_number: hex::encode(&issued.serial),
-            certificate: issued.certificate,
-        }))
+        let r = request.get_ref();
+        let parameters = vec![
+            ("arn", r.arn.clone()),
+            ("validityInDays", r.validity_in_days.unwrap_or(CERTIFICATE_DAYS_DEFAULT).to_string()),
+        ];
+        self.serve(&request, parameters, |call| async move {
+            let signing_request = &r.certificate_signing_request;
+            self.kms
+                .identities
+                .issue_certificate(call, &r.arn, signing_request, r.validity_in_days)
+                .await
+                .map(|issued| v1::IssueCertificateResponse {
+                    serial_number: hex::encode(&issued.serial),
+                    certificate: issued.certificate,
+                })
+        })
         .await
     }
 
@@ -599,18 +541,19 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::RenewCertificateRequest>,
     ) -> RpcResult<v1::RenewCertificateResponse> {
-        let call = self.begin(&request, Vec::new()).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let seconds = r.validity_in_seconds.unwrap_or(CERTIFICATE_DAYS_DEFAULT * 86_400);
-        let validity = Duration::from_secs(seconds.into());
-        let signing_request = &r.certificate_signing_request;
-        let issued = self.kms.renew_certificate(&caller, signing_request, validity, timeout).await;
-        call.finish(issued.map(|(issued, ca_certificate)| v1::RenewCertificateResponse {
-            certificate: issued.certificate,
-            not_after: Some(date(issued.not_after)),
-            ca_certificate,
-        }))
+        let r = request.get_ref();
+        self.serve(&request, Vec::new(), |call| async move {
+            let seconds = r.validity_in_seconds.unwrap_or(CERTIFICATE_DAYS_DEFAULT * 86_400);
+            let validity = Duration::from_secs(seconds.into());
+            let signing_request = &r.certificate_signing_request;
+            self.kms.certificates.renew_certificate(call, signing_request, validity).await.map(
+                |(issued, ca_certificate)| v1::RenewCertificateResponse {
+                    certificate: issued.certificate,
+                    not_after: Some(date(issued.not_after)),
+                    ca_certificate,
+                },
+            )
+        })
         .await
     }
 
@@ -618,23 +561,22 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::ListPrincipalsRequest>,
     ) -> RpcResult<v1::ListPrincipalsResponse> {
-        let call = self.begin(&request, Vec::new()).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let listed = self.kms.list_principals(&caller, r.limit, r.marker.as_deref(), timeout).await;
-        call.finish(listed.map(|(principals, next_marker)| {
-            v1::ListPrincipalsResponse {
-                principals: principals
-                    .iter()
-                    .map(|listed| {
-                        let home = listed.home.as_ref().map(|(home, _)| home);
-                        principal_message(&listed.principal, home)
-                    })
-                    .collect(),
-                truncated: next_marker.is_some(),
-                next_marker,
-            }
-        }))
+        let r = request.get_ref();
+        self.serve(&request, Vec::new(), |call| async move {
+            self.kms.identities.list_principals(call, r.limit, r.marker.as_deref()).await.map(
+                |(principals, next_marker)| v1::ListPrincipalsResponse {
+                    principals: principals
+                        .iter()
+                        .map(|listed| {
+                            let home = listed.home.as_ref().map(|(home, _)| home);
+                            principal_message(&listed.principal, home)
+                        })
+                        .collect(),
+                    truncated: next_marker.is_some(),
+                    next_marker,
+                },
+            )
+        })
         .await
     }
 
@@ -642,34 +584,50 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::DisablePrincipalRequest>,
     ) -> RpcResult<v1::DisablePrincipalResponse> {
-        let call = self.begin(&request, vec![("arn", request.get_ref().arn.clone())]).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let arn = request.into_inner().arn;
-        let change_token = self.kms.set_principal_disabled(&caller, &arn, true, timeout).await;
-        call.finish(change_token.map(|change| v1::DisablePrincipalResponse { change })).await
+        let r = request.get_ref();
+        let parameters = vec![("arn", r.arn.clone())];
+        self.serve(&request, parameters, |call| async move {
+            let arn = r.arn.clone();
+            self.kms
+                .identities
+                .set_principal_disabled(call, &arn, true)
+                .await
+                .map(|change| v1::DisablePrincipalResponse { change })
+        })
+        .await
     }
 
     async fn enable_principal(
         &self,
         request: Request<v1::EnablePrincipalRequest>,
     ) -> RpcResult<v1::EnablePrincipalResponse> {
-        let call = self.begin(&request, vec![("arn", request.get_ref().arn.clone())]).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let arn = request.into_inner().arn;
-        let change_token = self.kms.set_principal_disabled(&caller, &arn, false, timeout).await;
-        call.finish(change_token.map(|change| v1::EnablePrincipalResponse { change })).await
+        let r = request.get_ref();
+        let parameters = vec![("arn", r.arn.clone())];
+        self.serve(&request, parameters, |call| async move {
+            let arn = r.arn.clone();
+            self.kms
+                .identities
+                .set_principal_disabled(call, &arn, false)
+                .await
+                .map(|change| v1::EnablePrincipalResponse { change })
+        })
+        .await
     }
 
     async fn list_certificate_families(
         &self,
         request: Request<v1::ListCertificateFamiliesRequest>,
     ) -> RpcResult<v1::ListCertificateFamiliesResponse> {
-        let arn = &request.get_ref().arn;
-        let call = self.begin(&request, vec![("arn", arn.clone())]).await?;
-        let listed = self.kms.list_certificate_families(&call.caller, arn, call.timeout).await;
-        call.finish(listed.map(|families| v1::ListCertificateFamiliesResponse {
-            families: families.iter().map(family_message).collect(),
-        }))
+        let r = request.get_ref();
+        let arn = &r.arn;
+        let parameters = vec![("arn", arn.clone())];
+        self.serve(&request, parameters, |call| async move {
+            self.kms.certificates.list_certificate_families(call, arn).await.map(|families| {
+                v1::ListCertificateFamiliesResponse {
+                    families: families.iter().map(family_message).collect(),
+                }
+            })
+        })
         .await
     }
 
@@ -677,35 +635,34 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::RevokeCertificateRequest>,
     ) -> RpcResult<v1::RevokeCertificateResponse> {
-        let call = self
-            .begin(
-                &request,
-                vec![
-                    ("arn", request.get_ref().arn.clone()),
-                    ("serialNumber", request.get_ref().serial_number.clone()),
-                ],
-            )
-            .await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let change_token =
-            self.kms.revoke_certificate(&caller, &r.arn, &r.serial_number, timeout).await;
-        call.finish(change_token.map(|change| v1::RevokeCertificateResponse { change })).await
+        let r = request.get_ref();
+        let parameters = vec![("arn", r.arn.clone()), ("serialNumber", r.serial_number.clone())];
+        self.serve(&request, parameters, |call| async move {
+            self.kms
+                .identities
+                .revoke_certificate(call, &r.arn, &r.serial_number)
+                .await
+                .map(|change| v1::RevokeCertificateResponse { change })
+        })
+        .await
     }
 
     async fn create_access_key(
         &self,
         request: Request<v1::CreateAccessKeyRequest>,
     ) -> RpcResult<v1::CreateAccessKeyResponse> {
-        let v1::CreateAccessKeyRequest { arn, local } = request.get_ref().clone();
+        let r = request.get_ref();
+        let v1::CreateAccessKeyRequest { arn, local } = r.clone();
         let parameters = vec![("arn", arn.clone()), ("local", local.to_string())];
-        let call = self.begin(&request, parameters).await?;
-        let scope = if local { AccessKeyScope::Local } else { AccessKeyScope::LinkedRegions };
-        let created = self.kms.create_access_key(&call.caller, &arn, scope, call.timeout).await;
-        call.finish(created.map(|(id, mut secret)| v1::CreateAccessKeyResponse {
-            access_key_id: id,
-            secret_access_key: std::mem::take(&mut *secret),
-        }))
+        self.serve(&request, parameters, |call| async move {
+            let scope = if local { AccessKeyScope::Local } else { AccessKeyScope::LinkedRegions };
+            self.kms.identities.create_access_key(call, &arn, scope).await.map(
+                |(id, mut secret)| v1::CreateAccessKeyResponse {
+                    access_key_id: id,
+                    secret_access_key: std::mem::take(&mut *secret),
+                },
+            )
+        })
         .await
     }
 
@@ -713,15 +670,16 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::ListAccessKeysRequest>,
     ) -> RpcResult<v1::ListAccessKeysResponse> {
-        let call = self.begin(&request, Vec::new()).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let (arn, marker) = (r.arn.as_deref(), r.marker.as_deref());
-        let listed = self.kms.list_access_keys(&caller, arn, marker, timeout).await;
-        call.finish(listed.map(|(keys, next_marker)| v1::ListAccessKeysResponse {
-            access_keys: keys.iter().map(|key| access_key_message(key)).collect(),
-            next_marker,
-        }))
+        let r = request.get_ref();
+        self.serve(&request, Vec::new(), |call| async move {
+            let (arn, marker) = (r.arn.as_deref(), r.marker.as_deref());
+            self.kms.identities.list_access_keys(call, arn, marker).await.map(
+                |(keys, next_marker)| v1::ListAccessKeysResponse {
+                    access_keys: keys.iter().map(|key| access_key_message(key)).collect(),
+                    next_marker,
+                },
+            )
+        })
         .await
     }
 
@@ -729,44 +687,52 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::SetAccessKeyStatusRequest>,
     ) -> RpcResult<v1::SetAccessKeyStatusResponse> {
-        let parameters = vec![
-            ("accessKeyId", request.get_ref().access_key_id.clone()),
-            ("status", request.get_ref().status.clone()),
-        ];
-        let call = self.begin(&request, parameters).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let r = request.into_inner();
-        let changed =
-            self.kms.set_access_key_status(&caller, r.access_key_id, &r.status, timeout).await;
-        call.finish(changed.map(|()| v1::SetAccessKeyStatusResponse {})).await
+        let r = request.get_ref();
+        let parameters =
+            vec![("accessKeyId", r.access_key_id.clone()), ("status", r.status.clone())];
+        self.serve(&request, parameters, |call| async move {
+            self.kms
+                .identities
+                .set_access_key_status(call, r.access_key_id.clone(), &r.status)
+                .await
+                .map(|()| v1::SetAccessKeyStatusResponse {})
+        })
+        .await
     }
 
     async fn delete_access_key(
         &self,
         request: Request<v1::DeleteAccessKeyRequest>,
     ) -> RpcResult<v1::DeleteAccessKeyResponse> {
-        let parameters = vec![("accessKeyId", request.get_ref().access_key_id.clone())];
-        let call = self.begin(&request, parameters).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let id = request.into_inner().access_key_id;
-        let deleted = self.kms.delete_access_key(&caller, id, timeout).await;
-        call.finish(deleted.map(|()| v1::DeleteAccessKeyResponse {})).await
+        let r = request.get_ref();
+        let parameters = vec![("accessKeyId", r.access_key_id.clone())];
+        self.serve(&request, parameters, |call| async move {
+            let id = r.access_key_id.clone();
+            self.kms
+                .identities
+                .delete_access_key(call, id)
+                .await
+                .map(|()| v1::DeleteAccessKeyResponse {})
+        })
+        .await
     }
 
     async fn add_authority(
         &self,
         request: Request<v1::AddAuthorityRequest>,
     ) -> RpcResult<v1::AddAuthorityResponse> {
-        let fingerprint = hex::encode(fingerprint(&request.get_ref().certificate));
+        let r = request.get_ref();
+        let fingerprint = hex::encode(fingerprint(&r.certificate));
         let parameters = vec![("fingerprint", fingerprint)];
-        let call = self.begin(&request, parameters).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let certificate = request.into_inner().certificate;
-        let added = self.kms.add_authority(&caller, certificate, timeout).await;
-        call.finish(added.map(|(fingerprint, change_token)| v1::AddAuthorityResponse {
-            fingerprint: hex::encode(fingerprint),
-            change: change_token,
-        }))
+        self.serve(&request, parameters, |call| async move {
+            let certificate = r.certificate.clone();
+            self.kms.certificates.add_authority(call, certificate).await.map(
+                |(fingerprint, change_token)| v1::AddAuthorityResponse {
+                    fingerprint: hex::encode(fingerprint),
+                    change: change_token,
+                },
+            )
+        })
         .await
     }
 
@@ -774,24 +740,30 @@ impl OperatorService for OperatorServiceHandler {
         &self,
         request: Request<v1::RemoveAuthorityRequest>,
     ) -> RpcResult<v1::RemoveAuthorityResponse> {
-        let parameters = vec![("fingerprint", request.get_ref().fingerprint.clone())];
-        let call = self.begin(&request, parameters).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let fingerprint = request.into_inner().fingerprint;
-        let change_token = self.kms.remove_authority(&caller, &fingerprint, timeout).await;
-        call.finish(change_token.map(|change| v1::RemoveAuthorityResponse { change })).await
+        let r = request.get_ref();
+        let parameters = vec![("fingerprint", r.fingerprint.clone())];
+        self.serve(&request, parameters, |call| async move {
+            let fingerprint = r.fingerprint.clone();
+            self.kms
+                .certificates
+                .remove_authority(call, &fingerprint)
+                .await
+                .map(|change| v1::RemoveAuthorityResponse { change })
+        })
+        .await
     }
 
     async fn list_authorities(
         &self,
         request: Request<v1::ListAuthoritiesRequest>,
     ) -> RpcResult<v1::ListAuthoritiesResponse> {
-        let call = self.begin(&request, Vec::new()).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let listed = self.kms.list_authorities(&caller, timeout).await;
-        call.finish(listed.map(|authorities| v1::ListAuthoritiesResponse {
-            authorities: authorities.iter().map(authority_message).collect(),
-        }))
+        self.serve(&request, Vec::new(), |call| async move {
+            self.kms.certificates.list_authorities(call).await.map(|authorities| {
+                v1::ListAuthoritiesResponse {
+                    authorities: authorities.iter().map(authority_message).collect(),
+                }
+            })
+        })
         .await
     }
 }

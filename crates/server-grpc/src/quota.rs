@@ -99,14 +99,17 @@ impl QuotaService for QuotaServiceHandler {
         &self,
         request: Request<v1::SetQuotaRequest>,
     ) -> RpcResult<v1::SetQuotaResponse> {
-        let mut parameters = name_parameters(request.get_ref().name.as_ref());
-        parameters.push(("limits", limits_parameter(request.get_ref())));
-        let call = self.0.begin(&request, parameters).await?;
-        let set = match parse_quota(request.into_inner()) {
-            Ok(quota) => self.0.kms.put_quota(&call.caller, quota, call.timeout).await,
-            Err(error) => Err(error),
-        };
-        call.finish(set.map(|quota| v1::SetQuotaResponse { quota: Some(quota_message(&quota)) }))
+        let r = request.get_ref();
+        let mut parameters = name_parameters(r.name.as_ref());
+        parameters.push(("limits", limits_parameter(r)));
+        self.0
+            .serve(&request, parameters, |call| async move {
+                match parse_quota(r.clone()) {
+                    Ok(quota) => self.0.kms.quotas.put_quota(call, quota).await,
+                    Err(error) => Err(error),
+                }
+                .map(|quota| v1::SetQuotaResponse { quota: Some(quota_message(&quota)) })
+            })
             .await
     }
 
@@ -114,68 +117,83 @@ impl QuotaService for QuotaServiceHandler {
         &self,
         request: Request<v1::DeleteQuotaRequest>,
     ) -> RpcResult<v1::DeleteQuotaResponse> {
-        let parameters = name_parameters(request.get_ref().name.as_ref());
-        let call = self.0.begin(&request, parameters).await?;
-        let deleted = match parse_name(request.into_inner().name) {
-            Ok(name) => self.0.kms.delete_quota(&call.caller, name, call.timeout).await,
-            Err(error) => Err(error),
-        };
-        call.finish(deleted.map(|()| v1::DeleteQuotaResponse {})).await
+        let r = request.get_ref();
+        let parameters = name_parameters(r.name.as_ref());
+        self.0
+            .serve(&request, parameters, |call| async move {
+                match parse_name(r.name.clone()) {
+                    Ok(name) => self.0.kms.quotas.delete_quota(call, name).await,
+                    Err(error) => Err(error),
+                }
+                .map(|()| v1::DeleteQuotaResponse {})
+            })
+            .await
     }
 
     async fn list_quotas(
         &self,
         request: Request<v1::ListQuotasRequest>,
     ) -> RpcResult<v1::ListQuotasResponse> {
-        let call = self.0.begin(&request, Vec::new()).await?;
-        let listed = self.0.kms.list_quotas(&call.caller, call.timeout).await;
-        call.finish(listed.map(|quotas| v1::ListQuotasResponse {
-            quotas: quotas.iter().map(quota_message).collect(),
-        }))
-        .await
+        self.0
+            .serve(&request, Vec::new(), |call| async move {
+                self.0.kms.quotas.list_quotas(call).await.map(|quotas| v1::ListQuotasResponse {
+                    quotas: quotas.iter().map(quota_message).collect(),
+                })
+            })
+            .await
     }
 
     async fn apply_quota_profile(
         &self,
         request: Request<v1::ApplyQuotaProfileRequest>,
     ) -> RpcResult<v1::ApplyQuotaProfileResponse> {
-        let profile = request.get_ref().profile.clone();
+        let r = request.get_ref();
+        let profile = r.profile.clone();
         let parameters = vec![("profile", profile.clone())];
-        let call = self.0.begin(&request, parameters).await?;
-        let applied = self.0.kms.apply_quota_profile(&call.caller, &profile, call.timeout).await;
-        call.finish(applied.map(|count| v1::ApplyQuotaProfileResponse {
-            quotas: u32::try_from(count).unwrap_or(u32::MAX),
-        }))
-        .await
+        self.0
+            .serve(&request, parameters, |call| async move {
+                self.0.kms.quotas.apply_quota_profile(call, &profile).await.map(|count| {
+                    v1::ApplyQuotaProfileResponse {
+                        quotas: u32::try_from(count).unwrap_or(u32::MAX),
+                    }
+                })
+            })
+            .await
     }
 
     async fn list_quota_profiles(
         &self,
         request: Request<v1::ListQuotaProfilesRequest>,
     ) -> RpcResult<v1::ListQuotaProfilesResponse> {
-        let call = self.0.begin(&request, Vec::new()).await?;
-        // The profiles are constants. Listing the quotas checks that the caller is an operator.
-        let listed = self.0.kms.list_quotas(&call.caller, call.timeout).await.map(|_| {
-            let profiles = Profile::all().map(|profile| v1::QuotaProfile {
-                name: profile.name,
-                symmetric_per_second: profile.symmetric,
-                as_of: PROFILES_AS_OF.to_owned(),
-            });
-            v1::ListQuotaProfilesResponse { profiles: profiles.collect() }
-        });
-        call.finish(listed).await
+        self.0
+            .serve(&request, Vec::new(), |call| async move {
+                // The profiles are constants. Listing the quotas checks that the caller is an operator.
+
+                self.0.kms.quotas.list_quotas(call).await.map(|_| {
+                    let profiles = Profile::all().map(|profile| v1::QuotaProfile {
+                        name: profile.name,
+                        symmetric_per_second: profile.symmetric,
+                        as_of: PROFILES_AS_OF.to_owned(),
+                    });
+                    v1::ListQuotaProfilesResponse { profiles: profiles.collect() }
+                })
+            })
+            .await
     }
 
     async fn get_quota_usage(
         &self,
         request: Request<v1::GetQuotaUsageRequest>,
     ) -> RpcResult<v1::GetQuotaUsageResponse> {
-        let call = self.0.begin(&request, Vec::new()).await?;
-        let usage = self.0.kms.quota_usage(&call.caller, call.timeout).await;
-        call.finish(usage.map(|QuotaUsage { buckets, missing }| v1::GetQuotaUsageResponse {
-            buckets: buckets.iter().map(usage_message).collect(),
-            missing_nodes: missing,
-        }))
-        .await
+        self.0
+            .serve(&request, Vec::new(), |call| async move {
+                self.0.kms.quotas.quota_usage(call).await.map(|QuotaUsage { buckets, missing }| {
+                    v1::GetQuotaUsageResponse {
+                        buckets: buckets.iter().map(usage_message).collect(),
+                        missing_nodes: missing,
+                    }
+                })
+            })
+            .await
     }
 }

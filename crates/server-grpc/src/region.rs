@@ -70,145 +70,177 @@ impl RegionService for RegionServiceHandler {
         &self,
         request: Request<v1::GetPeerBundleRequest>,
     ) -> RpcResult<v1::GetPeerBundleResponse> {
-        let call = self.0.begin(&request, Vec::new()).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let bundle = self.0.kms.peer_bundle(&caller, timeout).await;
-        call.finish(bundle.map(|bundle| v1::GetPeerBundleResponse {
-            region: bundle.region.to_string(),
-            region_id: hex::encode(bundle.region_id),
-            peer_bundle: Some(v1::PeerBundle {
-                ca_certificate: bundle.ca_certificate,
-                attestation: bundle.attestation,
-                endpoints: bundle.endpoints,
-            }),
-        }))
-        .await
+        self.0
+            .serve(&request, Vec::new(), |call| async move {
+                self.0.kms.links.peer_bundle(call).await.map(|bundle| v1::GetPeerBundleResponse {
+                    region: bundle.region.to_string(),
+                    region_id: hex::encode(bundle.region_id),
+                    peer_bundle: Some(v1::PeerBundle {
+                        ca_certificate: bundle.ca_certificate,
+                        attestation: bundle.attestation,
+                        endpoints: bundle.endpoints,
+                    }),
+                })
+            })
+            .await
     }
 
     async fn add_region(
         &self,
         request: Request<v1::AddRegionRequest>,
     ) -> RpcResult<v1::AddRegionResponse> {
-        let bundle = request.get_ref().peer_bundle.clone().unwrap_or_default();
+        let r = request.get_ref();
+        let bundle = r.peer_bundle.clone().unwrap_or_default();
         let parameters = vec![
             ("endpoints", bundle.endpoints.join(",")),
             ("authority", hex::encode(keyward_authority::fingerprint(&bundle.ca_certificate))),
         ];
-        let call = self.0.begin(&request, parameters).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let added = self.0.kms.add_region(
-            &caller,
-            bundle.ca_certificate,
-            &bundle.attestation,
-            bundle.endpoints,
-            timeout,
-        );
-        let added = added.await;
-        call.finish(added.map(|(region, id)| v1::AddRegionResponse {
-            region: region.to_string(),
-            region_id: hex::encode(id),
-        }))
-        .await
+        self.0
+            .serve(&request, parameters, |call| async move {
+                let added = self.0.kms.links.add_region(
+                    call,
+                    bundle.ca_certificate,
+                    &bundle.attestation,
+                    bundle.endpoints,
+                );
+                added.await.map(|(region, id)| v1::AddRegionResponse {
+                    region: region.to_string(),
+                    region_id: hex::encode(id),
+                })
+            })
+            .await
     }
 
     async fn forget_region(
         &self,
         request: Request<v1::ForgetRegionRequest>,
     ) -> RpcResult<v1::ForgetRegionResponse> {
-        let region = request.get_ref().region.clone();
+        let r = request.get_ref();
+        let region = r.region.clone();
         let parameters = vec![("region", region.clone())];
-        let call = self.0.begin(&request, parameters).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let result = self.0.kms.forget_region(&caller, &region, timeout).await;
-        call.finish(result.map(|()| v1::ForgetRegionResponse {})).await
+        self.0
+            .serve(&request, parameters, |call| async move {
+                self.0
+                    .kms
+                    .links
+                    .forget_region(call, &region)
+                    .await
+                    .map(|()| v1::ForgetRegionResponse {})
+            })
+            .await
     }
 
     async fn describe_regions(
         &self,
         request: Request<v1::DescribeRegionsRequest>,
     ) -> RpcResult<v1::DescribeRegionsResponse> {
-        let call = self.0.begin(&request, Vec::new()).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let change = request.into_inner().change;
-        let status = self.0.kms.regions_status(&caller, change.as_deref(), timeout).await;
-        call.finish(status.map(regions_message)).await
+        let r = request.get_ref();
+        self.0
+            .serve(&request, Vec::new(), |call| async move {
+                let change = r.change.clone();
+                self.0.kms.links.regions_status(call, change.as_deref()).await.map(regions_message)
+            })
+            .await
     }
 
     async fn promote_region(
         &self,
         request: Request<v1::PromoteRegionRequest>,
     ) -> RpcResult<v1::PromoteRegionResponse> {
-        let r = request.get_ref().clone();
+        let r = request.get_ref();
+
         let parameters = vec![("lost", r.lost.clone()), ("force", r.force.to_string())];
-        let call = self.0.begin(&request, parameters).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let keys = self.0.kms.promote_region(&caller, &r.lost, r.force, timeout).await;
-        call.finish(keys.map(|keys| v1::PromoteRegionResponse { keys })).await
+        self.0
+            .serve(&request, parameters, |call| async move {
+                self.0
+                    .kms
+                    .links
+                    .promote_region(call, &r.lost, r.force)
+                    .await
+                    .map(|keys| v1::PromoteRegionResponse { keys })
+            })
+            .await
     }
 
     async fn fail_over_region(
         &self,
         request: Request<v1::FailOverRegionRequest>,
     ) -> RpcResult<v1::FailOverRegionResponse> {
-        let to = request.get_ref().to.clone();
-        let call = self.0.begin(&request, vec![("to", to.clone())]).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let keys = self.0.kms.fail_over(&caller, &to, timeout).await;
-        call.finish(keys.map(|keys| v1::FailOverRegionResponse { keys })).await
+        let r = request.get_ref();
+        let to = r.to.clone();
+        let parameters = vec![("to", to.clone())];
+        self.0
+            .serve(&request, parameters, |call| async move {
+                self.0
+                    .kms
+                    .links
+                    .fail_over(call, &to)
+                    .await
+                    .map(|keys| v1::FailOverRegionResponse { keys })
+            })
+            .await
     }
 
     async fn admit_region(
         &self,
         request: Request<v1::AdmitRegionRequest>,
     ) -> RpcResult<v1::AdmitRegionResponse> {
-        let call = self.0.begin(&request, Vec::new()).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let admitted = self.0.kms.admit_region(&caller, timeout).await;
-        call.finish(admitted.map(|()| v1::AdmitRegionResponse {})).await
+        self.0
+            .serve(&request, Vec::new(), |call| async move {
+                self.0.kms.links.admit_region(call).await.map(|()| v1::AdmitRegionResponse {})
+            })
+            .await
     }
 
     async fn list_reconciliations(
         &self,
         request: Request<v1::ListReconciliationsRequest>,
     ) -> RpcResult<v1::ListReconciliationsResponse> {
-        let call = self.0.begin(&request, Vec::new()).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let entries = self.0.kms.reconciliations(&caller, timeout).await;
-        call.finish(entries.map(|entries| v1::ListReconciliationsResponse {
-            reconciliations: entries.iter().map(|entry| reconciliation_message(entry)).collect(),
-        }))
-        .await
+        self.0
+            .serve(&request, Vec::new(), |call| async move {
+                self.0.kms.links.reconciliations(call).await.map(|entries| {
+                    v1::ListReconciliationsResponse {
+                        reconciliations: entries
+                            .iter()
+                            .map(|entry| reconciliation_message(entry))
+                            .collect(),
+                    }
+                })
+            })
+            .await
     }
 
     async fn reconcile(
         &self,
         request: Request<v1::ReconcileRequest>,
     ) -> RpcResult<v1::ReconcileResponse> {
-        let r = request.get_ref().clone();
+        let r = request.get_ref();
+
         let mut parameters = vec![("keyId", r.key_id.clone()), ("decision", r.decision.clone())];
         parameters.extend(r.epoch.map(|epoch| ("epoch", epoch.to_string())));
-        let call = self.0.begin(&request, parameters).await?;
-        let (caller, timeout) = (Arc::clone(&call.caller), call.timeout);
-        let decision = match r.decision.as_str() {
-            "discard" => Ok(Decision::Discard),
-            "apply" => Ok(Decision::Apply),
-            "separate" => Ok(Decision::Separate),
-            other => Err(KmsError::constraint_on(
-                "decision",
-                other,
-                "Member must satisfy enum value set: [discard, apply, separate]",
-            )),
-        };
-        let reconciled = match decision {
-            Ok(decision) => {
-                let kms = &self.0.kms;
-                kms.reconcile(&caller, &r.key_id, r.epoch, decision, timeout).await
-            }
-            Err(error) => Err(error),
-        };
-        call.finish(reconciled.map(|separate| v1::ReconcileResponse {
-            separate_key_id: separate.map(|key| key.to_string()),
-        }))
-        .await
+        self.0
+            .serve(&request, parameters, |call| async move {
+                let decision = match r.decision.as_str() {
+                    "discard" => Ok(Decision::Discard),
+                    "apply" => Ok(Decision::Apply),
+                    "separate" => Ok(Decision::Separate),
+                    other => Err(KmsError::constraint_on(
+                        "decision",
+                        other,
+                        "Member must satisfy enum value set: [discard, apply, separate]",
+                    )),
+                };
+                let reconciled = match decision {
+                    Ok(decision) => {
+                        let kms = &self.0.kms;
+                        kms.links.reconcile(call, &r.key_id, r.epoch, decision).await
+                    }
+                    Err(error) => Err(error),
+                };
+                reconciled.map(|separate| v1::ReconcileResponse {
+                    separate_key_id: separate.map(|key| key.to_string()),
+                })
+            })
+            .await
     }
 }

@@ -19,7 +19,7 @@ use keyward_proto::v1::peer_service_server::PeerServiceServer;
 use keyward_proto::v1::quota_service_server::QuotaServiceServer;
 use keyward_proto::v1::region_service_server::RegionServiceServer;
 use keyward_proto::v1::snapshot_service_server::SnapshotServiceServer;
-use keyward_service::{Kms, stack_on_host};
+use keyward_service::{Kms, Pipeline};
 use keyward_state::Timers;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -125,7 +125,7 @@ impl GrpcServer {
         RealEnv.spawn(update_trust(self.terminator.clone(), Arc::clone(&kms)));
         RealEnv.spawn(self.terminator.clone().accept(self.listener, connections));
 
-        let stack = stack_on_host(Arc::clone(&kms));
+        let pipeline = Pipeline::on_host(Arc::clone(&kms));
         let (stop_streams, stopping) = watch::channel(false);
         let terminator = self.terminator.clone();
         let stop = async move {
@@ -134,12 +134,12 @@ impl GrpcServer {
             stop_streams.send_replace(true);
         };
         let data_plane = DataPlaneServer::new(DataPlaneHandler {
-            stack: stack.clone(),
+            pipeline: pipeline.clone(),
             kms: Arc::clone(&kms),
             stopping,
         })
         .max_decoding_message_size(REQUEST_BYTES_MAX);
-        let key_service = Arc::new(KeyService { stack, kms: Arc::clone(&kms) });
+        let key_service = Arc::new(KeyService { pipeline, kms: Arc::clone(&kms) });
         let operator_service = Arc::new(OperatorServiceHandler {
             kms: Arc::clone(&kms),
             region: self.config.region,

@@ -44,31 +44,30 @@ impl SnapshotService for SnapshotServiceHandler {
         &self,
         request: Request<v1::SaveSnapshotRequest>,
     ) -> Result<Response<SnapshotStream>, Status> {
-        let call = self.operator.begin(&request, Vec::new()).await?;
-        let snapshotting = self.operator.kms.begin_snapshot(&call.caller, call.timeout).await;
-        let stream = match snapshotting {
-            Ok(snapshotting) => spool(snapshotting, &self.spool).await,
-            Err(error) => Err(error),
+        let prepare = |call| async move {
+            let job = self.operator.kms.cluster.begin_snapshot(call).await?;
+            Ok((job, create_spool(&self.spool).await?))
         };
         // The audit record is written before the first byte is sent.
-        call.finish(stream).await
+        let prepared = self.operator.serve(&request, Vec::new(), prepare).await?;
+        Ok(prepared.map(|(job, file)| spool(job, file, &self.spool)))
     }
 }
 
-/// Begins to write a snapshot to a file, and returns a stream that sends the file while it grows.
-async fn spool(
-    snapshotting: SnapshotJob<RealEnv>,
-    directory: &Path,
-) -> Result<SnapshotStream, KmsError> {
+async fn create_spool(directory: &Path) -> Result<File, KmsError> {
     let path = directory.to_owned();
-    let file = RealEnv.blocking(move || unlinked_file(&path)).await.map_err(|error| {
+    RealEnv.blocking(move || unlinked_file(&path)).await.map_err(|error| {
         KmsError::new(
             ErrorCode::KMSInternalException,
             format!(
                 "cannot write a snapshot to this node's data directory: {error}; try another node"
             ),
         )
-    })?;
+    })
+}
+
+/// Begins to write a snapshot to a file, and returns a stream that sends the file while it grows.
+fn spool(snapshotting: SnapshotJob<RealEnv>, file: File, directory: &Path) -> SnapshotStream {
     let file = Arc::new(file);
     let (length, written) = watch::channel(0);
     let (done, ended) = oneshot::channel();
@@ -79,7 +78,7 @@ async fn spool(
     });
     let last_backup = directory.join(LAST_BACKUP_FILE);
     let reader = SpoolReader { file, sent: 0, written, ended: Some(ended), last_backup };
-    Ok(Box::pin(stream::unfold(reader, SpoolReader::next)))
+    Box::pin(stream::unfold(reader, SpoolReader::next))
 }
 
 /// Creates a file and unlinks it. The file system frees its space when it is closed.

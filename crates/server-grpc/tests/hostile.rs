@@ -141,7 +141,7 @@ impl Server {
         let config = TrailConfig::new(directory.path().join("audit"), 1, region.clone());
         let (trail, _) = Trail::open(&RealEnv, Arc::new(RealFiles), config).unwrap();
         let kms = Kms::new(node, hsm, roots, Audit::new(Some(trail), region, *b"hostile."), true);
-        kms.set_credentials(Arc::new(FixedCertificate(own.certificate)));
+        kms.certificates.set_credentials(Arc::new(FixedCertificate(own.certificate)));
         kms.start();
         let (stop, stopped) = oneshot::channel::<()>();
         let served = server.serve(Arc::clone(&kms), Box::pin(async { drop(stopped.await) }));
@@ -160,18 +160,30 @@ impl Server {
             ca_private_key: authority.private_key(),
             outside_authorities: Vec::new(),
         };
-        kms.initialize_region(&operator, request, TIMEOUT).await.unwrap();
+        kms.operate("InitializeRegion", &operator, TIMEOUT, |call| {
+            kms.cluster.initialize_region(call, request)
+        })
+        .await
+        .unwrap();
         let (private_key, request) = signing_request().unwrap();
         let kinds = ["administrator".to_owned(), "user".to_owned()];
-        let created =
-            kms.create_principal(&operator, USER, &kinds, Some(&request), None, TIMEOUT).await;
+        let created = kms
+            .operate("CreatePrincipal", &operator, TIMEOUT, |call| {
+                kms.identities.create_principal(call, USER, &kinds, Some(&request), None)
+            })
+            .await;
         let certificate = created.unwrap().1.unwrap();
         let user = Credentials { certificate, private_key: private_key.to_vec() };
         Self { kms, authority, operator, user, adding_root, port, stop: Some(stop), directory }
     }
 
     async fn disable_user(&self) {
-        self.kms.set_principal_disabled(&self.operator, USER, true, TIMEOUT).await.unwrap();
+        self.kms
+            .operate("DisablePrincipal", &self.operator, TIMEOUT, |call| {
+                self.kms.identities.set_principal_disabled(call, USER, true)
+            })
+            .await
+            .unwrap();
     }
 
     /// Returns a channel that connects when it is first used.
@@ -239,7 +251,13 @@ async fn a_disabled_principal_is_rejected_before_its_request_has_arrived() {
         assert_eq!(status.expect("a response").as_deref(), Some("16"), "{path}");
     }
     // Others can send large requests, and slowly.
-    server.kms.set_principal_disabled(&server.operator, USER, false, TIMEOUT).await.unwrap();
+    server
+        .kms
+        .operate("EnablePrincipal", &server.operator, TIMEOUT, |call| {
+            server.kms.identities.set_principal_disabled(call, USER, false)
+        })
+        .await
+        .unwrap();
     let channel = server.channel(&server.user);
     let slow = send_unfinished(&channel, "/keyward.v1.KeyService/CreateKey", 200_000);
     assert!(RealEnv.timeout(Duration::from_secs(1), slow).await.is_none());
@@ -323,7 +341,13 @@ async fn rejected_calls_do_not_fill_the_audit_trail() {
     assert!(before.0 < after.0);
 
     // Once the principal is enabled again, its calls succeed at once.
-    server.kms.set_principal_disabled(&server.operator, USER, false, TIMEOUT).await.unwrap();
+    server
+        .kms
+        .operate("EnablePrincipal", &server.operator, TIMEOUT, |call| {
+            server.kms.identities.set_principal_disabled(call, USER, false)
+        })
+        .await
+        .unwrap();
     let mut keys = KeyServiceClient::new(server.channel(&server.user));
     keys.encrypt(encrypt(&key, 10)).await.expect("it is enabled");
 }
@@ -339,7 +363,13 @@ async fn clients_can_connect_whatever_the_names_of_outside_authorities_are() {
         let name = format!("{number}{}", "n".repeat(7_000));
         params.distinguished_name.push(rcgen::DnType::OrganizationName, name);
         let certificate = params.self_signed(&key).unwrap().der().to_vec();
-        server.kms.add_authority(&server.operator, certificate, TIMEOUT).await.unwrap();
+        server
+            .kms
+            .operate("AddAuthority", &server.operator, TIMEOUT, |call| {
+                server.kms.certificates.add_authority(call, certificate)
+            })
+            .await
+            .unwrap();
     }
     RealEnv.sleep(Duration::from_millis(500)).await;
     let mut keys = KeyServiceClient::new(server.channel(&server.user));
@@ -351,7 +381,13 @@ async fn a_removed_node_may_only_ask_whether_it_is_a_member() {
     let server = Server::start().await;
     let old = node_credentials(&server.authority, 2);
     server.kms.node().add_learner(2, "127.0.0.1:2", TIMEOUT).await.unwrap();
-    server.kms.remove_node(&server.operator, 2, TIMEOUT).await.unwrap();
+    server
+        .kms
+        .operate("RemoveNode", &server.operator, TIMEOUT, |call| {
+            server.kms.cluster.remove_node(call, 2)
+        })
+        .await
+        .unwrap();
     RealEnv.sleep(Duration::from_millis(500)).await;
     let call = async |credentials: &Credentials, body: &[u8]| {
         let mut request = Request::new(v1::PeerFrame { body: body.to_vec() });
@@ -453,8 +489,9 @@ async fn an_operator_that_resets_its_stream_leaves_an_audit_record() {
     let server = Server::start().await;
     let (private_key, request) = signing_request().unwrap();
     let (arn, kinds) = ("arn:aws:iam::111122223333:user/hostile", ["operator".to_owned()]);
-    let created =
-        server.kms.create_principal(&server.operator, arn, &kinds, Some(&request), None, TIMEOUT);
+    let created = server.kms.operate("CreatePrincipal", &server.operator, TIMEOUT, |call| {
+        server.kms.identities.create_principal(call, arn, &kinds, Some(&request), None)
+    });
     let certificate = created.await.unwrap().1.unwrap();
     let credentials = Credentials { certificate, private_key: private_key.to_vec() };
     let mut client = OperatorServiceClient::new(server.channel(&credentials));

@@ -1,33 +1,14 @@
-//! The audit trail as the service uses it, and the layer that records every call.
-//!
-//! Every call is recorded before its response is sent, including rejected calls and calls whose
-//! caller disconnected. If the record cannot be written, the call fails. If a change was already
-//! made by then, the error says that its outcome is unknown.
+//! Writes this node's audit trail.
 
-mod action;
-mod commits;
-mod events;
-mod layer;
-mod operator;
-mod parameters;
+pub(crate) mod events;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use keyward_audit::{
-    AuditError, ClientDetails, EventSource, Health, Pair, Record, Trail, UserIdentity, Value,
-};
+use keyward_audit::{AuditError, ClientDetails, Health, Pair, Record, Trail, Value};
 use keyward_env::{Env, LogLimit};
 use keyward_model::{ErrorCode, KmsError, Region, Timestamp};
-use parking_lot::Mutex;
-
-use crate::call::Caller;
-pub(crate) use action::PendingActionRecord;
-pub(crate) use events::{CommandEvent, RecordedChanges};
-pub(crate) use layer::AuditLayer;
-pub use layer::AuditService;
-pub(crate) use operator::{TrailRequest, TrailResponse};
 
 /// Maximum time to close the audit trail when the node stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,22 +54,20 @@ pub fn uuid(id: [u8; 16]) -> String {
 /// The audit trail of one node.
 pub struct Audit {
     pub(crate) trail: Option<Arc<Trail>>,
-    region: Region,
+    pub(crate) region: Region,
     /// The upper half of all request ids. Random for each start of the node.
-    boot: [u8; 8],
+    pub(crate) boot: [u8; 8],
     requests: AtomicU64,
-    /// `None` until the node has compared its files with the committed heads.
-    chain: Mutex<Option<commits::ChainProgress>>,
     /// Limits the records of requests that reach a service without a valid signature.
-    strangers: LogLimit,
+    pub(crate) strangers: LogLimit,
 }
 
 /// Returns whether a change with this error, or without one, may have taken effect.
-fn may_have_changed(failure: Option<&KmsError>) -> bool {
+pub(crate) fn may_have_changed(failure: Option<&KmsError>) -> bool {
     failure.is_none_or(|failure| failure.outcome_unknown)
 }
 
-fn audit_failed(error: &AuditError, changed: bool) -> KmsError {
+pub(crate) fn audit_failed(error: &AuditError, changed: bool) -> KmsError {
     let why = format!("this node cannot write its audit trail: {error}");
     if changed {
         return KmsError::unknown_outcome(format!("{why}, and the change may have taken effect"));
@@ -106,7 +85,6 @@ impl Audit {
             region,
             boot,
             requests: AtomicU64::new(0),
-            chain: Mutex::default(),
             strangers: LogLimit::new(),
         }
     }
@@ -155,7 +133,7 @@ impl Audit {
     }
 
     /// Writes a record. Returns once the operating system has it, so that the response can be sent.
-    async fn put<E: Env>(
+    pub(crate) async fn put<E: Env>(
         &self,
         env: &E,
         record: &Record<'_>,
@@ -192,41 +170,6 @@ impl Audit {
         let record = Record::service_event("ExportAccessKeys", now, &self.region, &details);
         self.put(env, &record, false).await
     }
-
-    /// Records a call to another service than the key service, or a call to the key service that
-    /// failed before its request was decoded. `changes` says whether the call can change something.
-    #[expect(clippy::too_many_arguments, reason = "what a record holds")]
-    pub async fn other_call<E: Env>(
-        &self,
-        env: &E,
-        source: EventSource,
-        name: &str,
-        changes: bool,
-        caller: Option<&Caller>,
-        trace: &Trace,
-        parameters: &[(&'static str, String)],
-        failure: Option<&KmsError>,
-    ) -> Result<(), KmsError> {
-        let pairs: Vec<Pair<'_>> =
-            parameters.iter().map(|(name, value)| (*name, Value::Str(value))).collect();
-        let now = Timestamp(env.wall_now_ms());
-        let record = Record::operator_call(name, !changes, now, &self.region, identity(caller));
-        let record = Record {
-            source,
-            parameters: (!pairs.is_empty()).then_some(&pairs),
-            failure,
-            ..traced(record, trace)
-        };
-        self.put(env, &record, changes && may_have_changed(failure)).await
-    }
-}
-
-fn identity(caller: Option<&Caller>) -> UserIdentity<'_> {
-    caller.map_or(UserIdentity::Unknown, |caller| UserIdentity::Principal(&caller.actor))
-}
-
-fn traced<'a>(record: Record<'a>, trace: &'a Trace) -> Record<'a> {
-    Record { client: trace.client.as_deref(), request_id: Some(trace.request_id), ..record }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ mod golden;
 
 use keyward_state::codec;
 
-use crate::peer::{AppRequest, AppResponse};
+use crate::messages::{AppRequest, AppResponse};
 
 #[test]
 fn messages_between_service_layers_keep_their_bytes() {

@@ -1,400 +1,101 @@
-//! Operations on keys, aliases and tags.
+//! The operations of KMS. `crypto` has the data plane; the other files have the control plane.
 
-use keyward_api::{
-    AliasListEntry, CancelKeyDeletionRequest, CancelKeyDeletionResponse, CreateAliasRequest,
-    CreateAliasResponse, CreateKeyRequest, CreateKeyResponse, DeleteAliasRequest,
-    DeleteAliasResponse, DescribeKeyRequest, DescribeKeyResponse, DisableKeyRequest,
-    DisableKeyResponse, EnableKeyRequest, EnableKeyResponse, KeyListEntry, KeyMetadata, KeyName,
-    ListAliasesRequest, ListAliasesResponse, ListKeysRequest, ListKeysResponse,
-    ListResourceTagsRequest, ListResourceTagsResponse, ScheduleKeyDeletionRequest,
-    ScheduleKeyDeletionResponse, Tag, TagResourceRequest, TagResourceResponse,
-    UntagResourceRequest, UntagResourceResponse, UpdateAliasRequest, UpdateAliasResponse,
-    UpdateKeyDescriptionRequest, UpdateKeyDescriptionResponse, date,
-};
+pub(crate) mod context;
+pub(crate) mod crypto;
+pub(crate) mod deletion;
+pub(crate) mod grants;
+pub(crate) mod import;
+pub(crate) mod last_uses;
+pub(crate) mod managed;
+pub(crate) mod material;
+pub(crate) mod metadata;
+pub(crate) mod multi_region;
+pub(crate) mod permissions;
+pub(crate) mod policy;
+pub(crate) mod rotation;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use keyward_api::{Plane, check_state, check_usage};
 use keyward_env::Env;
-use keyward_model::limits::{PAGE_ALIASES, PAGE_KEYS, PAGE_TAGS, PENDING_WINDOW_DAYS_DEFAULT};
-use keyward_model::{
-    AliasName, ErrorCode, KeyId, KeySpec, KeyState, KeyType, KeyUsage, KmsError, Origin, Region,
-    key_arn,
-};
-use keyward_state::{Command, Key, Reply, State};
+use keyward_model::{KeyState, KmsError};
 
-use crate::import::expiration_model;
-use crate::kms::{CallContext, Kms, hsm_error, internal_error};
-use crate::regions::configuration;
-use crate::resolve;
+use crate::compute::Compute;
+use crate::host::Host;
+use crate::links::RegionLinks;
+use crate::trails::Trails;
+use context::{CallContext, PermittedKey};
+use deletion::PendingDeletionAlarm;
+use last_uses::KeyUses;
+use multi_region::withdraws_offer;
 
-/// Returns the type of the key that a request creates.
-pub(crate) fn key_type(request: &CreateKeyRequest) -> Result<KeyType, KmsError> {
-    let spec = match (&request.key_spec, &request.customer_master_key_spec) {
-        (Some(_), Some(_)) => {
-            return Err(KmsError::validation(
-                "You cannot specify KeySpec and CustomerMasterKeySpec in the same request. \
-                 CustomerMasterKeySpec is deprecated.",
-            ));
-        }
-        (Some(name), None) | (None, Some(name)) => {
-            resolve::supported("KeySpec", name, KeySpec::named)?
-        }
-        (None, None) => KeySpec::SymmetricDefault,
-    };
-    let usage = match &request.key_usage {
-        Some(name) => resolve::supported("KeyUsage", name, KeyUsage::named)?,
-        None if spec == KeySpec::SymmetricDefault => KeyUsage::EncryptDecrypt,
-        None => {
-            return Err(KmsError::validation(
-                "You must specify a KeyUsage value for all KMS keys except for symmetric \
-                 encryption keys.",
-            ));
-        }
-    };
-    if spec.algorithms(usage).is_empty() {
-        return Err(KmsError::validation(format!(
-            "KeyUsage {usage} is not compatible with KeySpec {spec}"
-        )));
-    }
-    let origin = match &request.origin {
-        Some(name) => resolve::supported("Origin", name, Origin::named)?,
-        None => Origin::Generated,
-    };
-    Ok(KeyType { spec, usage, origin })
+/// The keys on one node.
+pub(crate) struct Keys<E: Env> {
+    host: Arc<Host<E>>,
+    links: Arc<RegionLinks<E>>,
+    trails: Arc<Trails<E>>,
+    compute: Compute,
+    alarm: PendingDeletionAlarm,
+    /// The number of the last deletion whose unsealed key material was evicted from memory.
+    last_evicted_deletion: AtomicU64,
+    key_uses: KeyUses,
 }
 
-impl<E: Env> Kms<E> {
-    pub(crate) async fn create_key(
-        &self,
-        ctx: &CallContext<'_>,
-        request: &CreateKeyRequest,
-    ) -> Result<CreateKeyResponse, KmsError> {
-        let description = request.description.clone().unwrap_or_default();
-        let tags = resolve::tags(&request.tags)?;
-        let key_type = key_type(request)?;
-
-        let domain_key = self.active_domain_key(ctx.state).await?;
-        let mut bytes = [0; 16];
-        self.entropy.fill(&mut bytes);
-        let key = match request.multi_region {
-            Some(true) => KeyId::from_parts(true, bytes),
-            _ => KeyId::from_random(bytes),
-        };
-        let account = ctx.requester.account();
-        let policy = request
-            .policy
-            .as_deref()
-            .map(|text| {
-                ctx.new_key_policy(
-                    text,
-                    request.bypass_policy_lockout_safety_check,
-                    (ctx.region, key),
-                    &tags,
-                )
-            })
-            .transpose()?;
-        let command = if key_type.is_external() {
-            Command::CreateExternalKey { key, account, description, tags, key_type, policy }
-        } else {
-            let sealed = match key_type.spec {
-                KeySpec::SymmetricDefault => self.hsm.generate_backing_key(domain_key, key),
-                spec => self.hsm.seal_material(domain_key, key, &self.generate(spec).await?),
-            };
-            let (material, token) = sealed.map_err(|e| hsm_error(&e))?;
-            Command::CreateKey {
-                key,
-                account,
-                description,
-                tags,
-                material,
-                token,
-                key_type,
-                policy,
-            }
-        };
-        self.change(ctx.deadline, command).await?;
-        // The change is acknowledged, so this node has applied it, or will do so within a moment.
-        let state = self.state_with(ctx, |state| state.key(&key).is_some()).await;
-        let created = state.key(&key).ok_or_else(|| {
-            KmsError::unknown_outcome(format!(
-                "key {key} was created, but this node has not applied the change yet"
-            ))
-        })?;
-        Ok(CreateKeyResponse { key_metadata: Some(metadata(&state, ctx.region, created)) })
-    }
-
-    /// Returns this node's state once `condition` holds, or at the deadline.
-    pub(crate) async fn state_with(
-        &self,
-        ctx: &CallContext<'_>,
-        condition: impl Fn(&keyward_state::State) -> bool,
-    ) -> std::sync::Arc<keyward_state::State> {
-        let env = self.node.env();
-        loop {
-            let state = self.node.state();
-            if condition(&state) || env.boot_now() >= ctx.deadline {
-                return state;
-            }
-            env.sleep(std::time::Duration::from_millis(2)).await;
-        }
-    }
-
-    pub(crate) async fn describe_key(
-        &self,
-        ctx: &CallContext<'_>,
-        _: &DescribeKeyRequest,
-    ) -> Result<DescribeKeyResponse, KmsError> {
-        let key = &ctx.key()?.key;
-        Ok(DescribeKeyResponse { key_metadata: Some(metadata(ctx.state, ctx.region, key)) })
-    }
-
-    pub(crate) async fn list_keys(
-        &self,
-        ctx: &CallContext<'_>,
-        request: &ListKeysRequest,
-    ) -> Result<ListKeysResponse, KmsError> {
-        let limit = resolve::limit(request.limit, PAGE_KEYS);
-        let after = resolve::marker::<KeyId>('k', request.marker.as_deref())?;
-        let account = ctx.requester.account();
-        let page = ctx.state.list_keys(account, after, limit);
-        let last = page.items.last().copied();
-        let next_marker = match (page.truncated, last) {
-            (true, Some(last)) => Some(resolve::marker_of('k', &last.to_string())),
-            _ => None,
-        };
-        let entry = |id: KeyId| KeyListEntry {
-            key_id: id.to_string(),
-            key_arn: key_arn(ctx.region, account, id),
-        };
-        Ok(ListKeysResponse {
-            keys: page.items.into_iter().map(entry).collect(),
-            truncated: next_marker.is_some(),
-            next_marker,
+impl<E: Env> Keys<E> {
+    pub(crate) fn new(
+        host: &Arc<Host<E>>,
+        links: &Arc<RegionLinks<E>>,
+        trails: &Arc<Trails<E>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            links: Arc::clone(links),
+            trails: Arc::clone(trails),
+            compute: Compute::default(),
+            alarm: PendingDeletionAlarm::default(),
+            last_evicted_deletion: AtomicU64::new(0),
+            key_uses: KeyUses::default(),
         })
     }
 
-    pub(crate) async fn update_key_description(
+    /// Checks that the key's usage and state allow the operation.
+    ///
+    /// If a key that is pending deletion is still used, its owner must learn that while the
+    /// deletion can be cancelled. So such a use is counted and logged. (AWS recommends an alarm on
+    /// the audit record of the same error.)
+    pub(crate) fn check_state(
         &self,
         ctx: &CallContext<'_>,
-        request: &UpdateKeyDescriptionRequest,
-    ) -> Result<UpdateKeyDescriptionResponse, KmsError> {
-        let key = ctx.key()?.key.id;
-        let command = Command::SetDescription { key, description: request.description.clone() };
-        self.change(ctx.deadline, command).await?;
-        Ok(UpdateKeyDescriptionResponse {})
-    }
-
-    pub(crate) async fn enable_key(
-        &self,
-        ctx: &CallContext<'_>,
-        _: &EnableKeyRequest,
-    ) -> Result<EnableKeyResponse, KmsError> {
-        let key = ctx.key()?.key.id;
-        self.change(ctx.deadline, Command::SetEnabled { key, enabled: true }).await?;
-        Ok(EnableKeyResponse {})
-    }
-
-    pub(crate) async fn disable_key(
-        &self,
-        ctx: &CallContext<'_>,
-        _: &DisableKeyRequest,
-    ) -> Result<DisableKeyResponse, KmsError> {
-        let key = ctx.key()?.key.id;
-        self.change(ctx.deadline, Command::SetEnabled { key, enabled: false }).await?;
-        Ok(DisableKeyResponse {})
-    }
-
-    pub(crate) async fn schedule_key_deletion(
-        &self,
-        ctx: &CallContext<'_>,
-        request: &ScheduleKeyDeletionRequest,
-    ) -> Result<ScheduleKeyDeletionResponse, KmsError> {
-        let window_days = request.pending_window_in_days.unwrap_or(PENDING_WINDOW_DAYS_DEFAULT);
-        let permitted = ctx.key()?;
-        let command = Command::ScheduleDeletion {
-            key: permitted.key.id,
-            window_days: window_days.unsigned_abs(),
-        };
-        let (state, deletion_date) = match self.change(ctx.deadline, command).await? {
-            Reply::DeletionDate(time) => (KeyState::PendingDeletion, Some(date(time))),
-            Reply::WaitsForReplicas => (KeyState::PendingReplicaDeletion, None),
-            other => return Err(internal_error("unexpected response type", &format!("{other:?}"))),
-        };
-        Ok(ScheduleKeyDeletionResponse {
-            key_id: permitted.arn.as_str().to_owned(),
-            deletion_date,
-            key_state: state.name().to_owned(),
-            pending_window_in_days: window_days,
-        })
-    }
-
-    pub(crate) async fn cancel_key_deletion(
-        &self,
-        ctx: &CallContext<'_>,
-        _: &CancelKeyDeletionRequest,
-    ) -> Result<CancelKeyDeletionResponse, KmsError> {
-        let permitted = ctx.key()?;
-        self.change(ctx.deadline, Command::CancelDeletion { key: permitted.key.id }).await?;
-        Ok(CancelKeyDeletionResponse { key_id: permitted.arn.as_str().to_owned() })
-    }
-
-    pub(crate) async fn create_alias(
-        &self,
-        ctx: &CallContext<'_>,
-        request: &CreateAliasRequest,
-    ) -> Result<CreateAliasResponse, KmsError> {
-        let name = resolve::alias_name(&request.alias_name)?;
-        if name.is_reserved() {
-            return Err(KmsError::new(
-                ErrorCode::InvalidAliasNameException,
-                "alias names that begin with alias/aws/ are reserved: choose another",
-            ));
+        permitted: &PermittedKey,
+    ) -> Result<(), KmsError> {
+        // The operation only reads, or concerns an alias or permissions.
+        if ctx.operation.states().is_empty() {
+            return Ok(());
         }
-        let target = &ctx.key()?.key;
-        let command = Command::CreateAlias { account: target.account, name, target: target.id };
-        self.change(ctx.deadline, command).await?;
-        Ok(CreateAliasResponse {})
-    }
-
-    pub(crate) async fn update_alias(
-        &self,
-        ctx: &CallContext<'_>,
-        request: &UpdateAliasRequest,
-    ) -> Result<UpdateAliasResponse, KmsError> {
-        let name = resolve::alias_name(&request.alias_name)?;
-        let target = &ctx.key()?.key;
-        let command = Command::UpdateAlias { account: target.account, name, target: target.id };
-        self.change(ctx.deadline, command).await?;
-        Ok(UpdateAliasResponse {})
-    }
-
-    pub(crate) async fn delete_alias(
-        &self,
-        ctx: &CallContext<'_>,
-        request: &DeleteAliasRequest,
-    ) -> Result<DeleteAliasResponse, KmsError> {
-        let name = resolve::alias_name(&request.alias_name)?;
-        let account = ctx.requester.account();
-        self.change(ctx.deadline, Command::DeleteAlias { account, name }).await?;
-        Ok(DeleteAliasResponse {})
-    }
-
-    pub(crate) async fn list_aliases(
-        &self,
-        ctx: &CallContext<'_>,
-        request: &ListAliasesRequest,
-    ) -> Result<ListAliasesResponse, KmsError> {
-        let limit = resolve::limit(request.limit, PAGE_ALIASES);
-        let after = resolve::marker::<AliasName>('a', request.marker.as_deref())?;
-        let resolver = ctx.resolver();
-        let target = match &request.key_id {
-            Some(text) => {
-                Some(resolver.own_key(&KeyName { text, member: "keyId", alias: false })?.id)
-            }
-            None => None,
-        };
-        let page = ctx.state.list_aliases(resolver.account, target, after.as_ref(), limit);
-        let next_marker = match (page.truncated, page.items.last()) {
-            (true, Some(last)) => Some(resolve::marker_of('a', last.name.as_str())),
-            _ => None,
-        };
-        let entry = |alias: &keyward_state::Alias| AliasListEntry {
-            alias_name: alias.name.to_string(),
-            alias_arn: keyward_model::alias_arn(ctx.region, alias.account, &alias.name),
-            target_key_id: alias.target.to_string(),
-            creation_date: Some(date(alias.created)),
-            last_updated_date: Some(date(alias.updated)),
-        };
-        Ok(ListAliasesResponse {
-            aliases: page.items.iter().map(|alias| entry(alias)).collect(),
-            truncated: next_marker.is_some(),
-            next_marker,
-        })
-    }
-
-    pub(crate) async fn tag_resource(
-        &self,
-        ctx: &CallContext<'_>,
-        request: &TagResourceRequest,
-    ) -> Result<TagResourceResponse, KmsError> {
-        let tags = resolve::tags(&request.tags)?;
-        let key = ctx.key()?.key.id;
-        self.change(ctx.deadline, Command::Tag { key, tags }).await?;
-        Ok(TagResourceResponse {})
-    }
-
-    pub(crate) async fn untag_resource(
-        &self,
-        ctx: &CallContext<'_>,
-        request: &UntagResourceRequest,
-    ) -> Result<UntagResourceResponse, KmsError> {
-        request.tag_keys.iter().try_for_each(|tag| resolve::tag_key(tag))?;
-        let key = ctx.key()?.key.id;
-        self.change(ctx.deadline, Command::Untag { key, tag_keys: request.tag_keys.clone() })
-            .await?;
-        Ok(UntagResourceResponse {})
-    }
-
-    pub(crate) async fn list_resource_tags(
-        &self,
-        ctx: &CallContext<'_>,
-        request: &ListResourceTagsRequest,
-    ) -> Result<ListResourceTagsResponse, KmsError> {
-        let limit = resolve::limit(request.limit, PAGE_TAGS);
-        let after = resolve::marker::<String>('t', request.marker.as_deref())?;
-        let key = &ctx.key()?.key;
-        let mut rest = key
-            .tags
-            .iter()
-            .filter(|(tag, _)| after.as_ref().is_none_or(|after| *tag > after))
-            .map(|(key, value)| Tag { tag_key: key.clone(), tag_value: value.clone() });
-        let tags: Vec<Tag> = rest.by_ref().take(limit).collect();
-        let next_marker = match (rest.next(), tags.last()) {
-            (Some(_), Some(last)) => Some(resolve::marker_of('t', &last.tag_key)),
-            _ => None,
-        };
-        Ok(ListResourceTagsResponse { tags, truncated: next_marker.is_some(), next_marker })
-    }
-}
-
-/// Returns the names of a key's algorithms if the key has this usage, and nothing otherwise.
-pub(crate) fn algorithms(key_type: KeyType, usage: KeyUsage) -> Vec<String> {
-    let algorithms = if key_type.usage == usage { key_type.algorithms() } else { &[] };
-    algorithms.iter().map(ToString::to_string).collect()
-}
-
-/// Returns what DescribeKey shows of a key.
-pub(crate) fn metadata(state: &State, region: &Region, key: &Key) -> KeyMetadata {
-    let multi_region = state.multi_region(&key.id).and_then(|row| row.replication.as_ref());
-    let key_type = key.key_type;
-    let has_material_id = key_type.is_symmetric_encryption() && !key.materials.is_empty();
-    let is_imported = key_type.is_external() && !key.needs_import();
-    KeyMetadata {
-        aws_account_id: key.account.to_string(),
-        key_id: key.id.to_string(),
-        arn: key_arn(region, key.account, key.id),
-        creation_date: Some(date(key.created)),
-        enabled: key.state == KeyState::Enabled,
-        description: key.description.clone(),
-        key_usage: key_type.usage.to_string(),
-        key_state: key.state.name().to_owned(),
-        deletion_date: key.deletion_date.map(date),
-        origin: key_type.origin.to_string(),
-        key_manager: if state.is_aws_managed(key) { "AWS" } else { "CUSTOMER" }.to_owned(),
-        key_spec: key_type.spec.to_string(),
-        customer_master_key_spec: key_type.spec.to_string(),
-        encryption_algorithms: algorithms(key_type, KeyUsage::EncryptDecrypt),
-        signing_algorithms: algorithms(key_type, KeyUsage::SignVerify),
-        mac_algorithms: algorithms(key_type, KeyUsage::GenerateVerifyMac),
-        key_agreement_algorithms: algorithms(key_type, KeyUsage::KeyAgreement),
-        encapsulation_algorithms: algorithms(key_type, KeyUsage::EncapsulateDecapsulate),
-        expiration_model: is_imported.then(|| expiration_model(key.valid_to())),
-        valid_to: key.valid_to().filter(|_| is_imported).map(date),
-        multi_region: multi_region.is_some(),
-        current_key_material_id: match has_material_id {
-            true => key.current_material().id.to_string(),
-            false => String::new(),
-        },
-        multi_region_configuration: configuration(state, region, key),
-        pending_deletion_window_in_days: multi_region
-            .and_then(|here| here.window_days)
-            .map(|days| i32::try_from(days).unwrap_or(i32::MAX)),
+        self.links.check_admitted(&permitted.key.id)?;
+        let PermittedKey { key, arn } = permitted;
+        if withdraws_offer(ctx, ctx.request, &key.id) {
+            return Ok(());
+        }
+        check_usage(ctx.operation, key.key_type.usage, arn.as_str())?;
+        // Expired material must not be used, even if the leader has not deleted it yet.
+        if ctx.operation.plane() == Plane::Use
+            && key.valid_to().is_some_and(|date| date <= self.host.node.region_now())
+        {
+            return check_state(ctx.operation, KeyState::PendingImport, arn.as_str());
+        }
+        let allowed = check_state(ctx.operation, key.state, arn.as_str());
+        if allowed.is_err()
+            && ctx.operation.plane() == Plane::Use
+            && permitted.key.state == KeyState::PendingDeletion
+        {
+            self.alarm.record_use(
+                permitted.arn.as_str(),
+                ctx.requester.identity.arn(),
+                self.host.boot_now(),
+            );
+        }
+        allowed
     }
 }

@@ -1,81 +1,77 @@
-//! The operations of the key service. Each API translates its protocol into a [`Call`] and passes
-//! it to the [`stack`]. [`Kms::serve`] shows every step of a call.
+//! The key service. Each protocol translates a request into a call, and passes it to the pipeline.
 //!
 //! **Invariant:** no wire formats. A data-plane call writes no Raft entry, and waits for no disk
 //! once its key is unsealed. The only lock that all calls share is that of the audit trail. A
 //! control-plane call is exactly one Raft command (two for a rotation), and one more to use an
 //! approval.
 //!
-//! # Files
-//! * Calls take one of three paths: `stack.rs` and `kms.rs` for KMS, `actions.rs` for IAM and STS,
-//!   and `operator.rs` for operators.
-//! * `authenticate.rs` identifies the caller, `quota/` throttles it, `authorize/` checks its
-//!   permissions, and `audit/` records the call. `usage.rs` counts it.
-//! * `crypto/` has the data-plane operations. `compute.rs` keeps slow cryptography off the async
-//!   threads.
-//! * `keys.rs`, `key_policy.rs`, `grants.rs`, `import.rs` and `rotation.rs` have the control-plane
-//!   operations. `managed_keys.rs` creates AWS managed keys.
-//! * `actions/` has the handlers of IAM and STS, and `regions/` those of multi-Region keys and
-//!   links.
-//! * `renewal.rs` renews certificates, and replaces the authority. `certificate_families.rs`
-//!   groups the certificates of principals.
-//! * `upgrade.rs` finalizes upgrades.
-//! * `housekeeping.rs` has the periodic work, such as rotations and deletions (`deletion.rs`).
+//! # Modules
+//! A module uses only those that are listed before it. `tests/layers.rs` checks that.
+//! * `errors`, `digest`, `resolve`, `compute`, `buckets`, `messages`, `audit`: shared helpers and types.
+//! * `host`: the node, the HSM and the audit trail, which all parts use.
+//! * `access`: authentication and authorization.
+//! * The parts, each with its own state: `searches`, `quota`, `usage`, `trails`, `certificates`,
+//!   `identities`, `analysis`, `links`, `keys`, `cluster`.
+//! * [`Kms`] composes the parts. `pipeline` serves calls with them, `peer` the requests of other
+//!   nodes, and `housekeeping` does their periodic work. `multiplex` serves streams of calls.
 
-mod access_keys;
-mod actions;
+mod access;
+mod analysis;
 mod audit;
-mod authenticate;
-mod authorize;
-mod call;
-mod certificate_families;
+mod buckets;
+mod certificates;
+mod cluster;
 mod compute;
-mod crypto;
-mod deletion;
+mod digest;
+mod errors;
 #[cfg(test)]
 mod formats;
-mod grants;
+mod host;
 mod housekeeping;
-mod import;
-mod joining;
-mod key_policy;
-mod key_uses;
+mod identities;
 mod keys;
 mod kms;
-mod managed_keys;
+mod links;
+mod messages;
 mod multiplex;
-mod operator;
-mod outside_authorities;
 mod peer;
+mod pipeline;
 mod quota;
-mod regions;
-mod renewal;
 mod resolve;
-mod roots;
-mod rotation;
-mod snapshot;
-mod stack;
-mod upgrade;
+mod searches;
+mod trails;
 mod usage;
 
-pub use access_keys::{AccessKeyScope, AccessKeyUse, SecretKey, SigningKey};
-pub use audit::{Audit, AuditService, Trace, uuid};
-pub use call::{Call, CallRequest, Caller};
-pub use certificate_families::ListedFamily;
-pub use joining::{InvitationBundle, JoinedNode};
+pub use access::call::{Call, CallRequest, Caller, OperatorCall};
+pub use audit::{Audit, Trace, uuid};
+pub use buckets::bucket::BucketStats;
+pub use certificates::Certificates;
+pub use certificates::authority::open_authority;
+pub use certificates::expiry::operators_expire;
+pub use certificates::families::ListedFamily;
+pub use certificates::node_certificate::NodeCredentials;
+pub use certificates::outside::AuthorityInfo;
+pub use cluster::joining::{InvitationBundle, JoinedNode};
+pub use cluster::roots::{RootStore, StoredRoot};
+pub use cluster::snapshot::{SnapshotJob, snapshot_error};
+pub use cluster::status::{ClusterStatus, MemberStatus};
+pub use cluster::{Cluster, InitializationRequest};
+pub use digest::sha256;
+pub use identities::Identities;
+pub use identities::access_keys::{AccessKeyScope, AccessKeyUse, SecretKey, SigningKey};
+pub use identities::principals::QueuedOperator;
 pub use keyward_audit::{ClientDetails, EventSource};
 pub use keyward_regions::{ForwardedRequest, ForwardedResponse, SecretBody};
 pub use kms::Kms;
+pub use links::forwarding::ForwardedHandler;
+pub use links::{Decision, LinkInfo, PeerBundle, RegionDelays, RegionLinks, RegionsStatus};
+pub use messages::roots::{RootCommand, RootInfo, RootResponse, RootShare, ShareState};
 pub use multiplex::{Multiplex, STREAM_CALLS_MAX, StreamCall};
-pub use operator::{
-    ClusterStatus, InitializationRequest, MemberStatus, node_hosts, open_authority,
-};
-pub use outside_authorities::AuthorityInfo;
-pub use quota::{BucketStats, BucketUsage, NodeBucketUsage, NodeLossImpact, QuotaUsage, Quotas};
-pub use regions::{Decision, ForwardedHandler, LinkInfo, PeerBundle, RegionDelays, RegionsStatus};
-pub use renewal::{NodeCredentials, QueuedOperator, operators_expire};
-pub use roots::{
-    RootCommand, RootInfo, RootResponse, RootShare, RootStore, ShareState, StoredRoot,
-};
-pub use snapshot::{SnapshotJob, snapshot_error};
-pub use stack::{Deadline, Handler, LoadShed, Measure, Serve, Stack, stack, stack_on_host};
+pub use pipeline::kms_call::{Pipeline, ResponseFuture};
+pub use pipeline::operator_call::{Credential, OperatorRequest};
+pub use pipeline::record::RejectedRequest;
+pub use quota::Quotas;
+pub use quota::operator::{BucketUsage, NodeBucketUsage, NodeLossImpact, QuotaUsage};
+pub use resolve::node_hosts;
+pub use trails::Trails;
+pub use usage::Usage;

@@ -1,20 +1,21 @@
 //! Serves many calls on one stream. Each call has an id, and responses are sent in the order in
 //! which they are ready.
 //!
-//! A call on a stream passes through the same [`stack`](crate::stack()) as any other call, with its
+//! A call on a stream passes through the same [pipeline](crate::Pipeline) as any other call, with its
 //! own deadline, authorization, quotas and audit record. It only saves the cost of an RPC.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::Stream;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use keyward_api::Response;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{ErrorCode, KmsError};
 use tower::Service;
 
-use crate::call::Call;
+use crate::access::call::Call;
 
 /// Maximum number of calls in flight on one stream. At the limit, the next call is read when
 /// another one completes.
@@ -28,7 +29,7 @@ pub type StreamCall<Id> = (Id, Result<Call, KmsError>);
 /// it reads no further calls. Dropping the stream drops the calls in flight, as when a client
 /// disconnects.
 pub struct Multiplex<Id, S: Service<Call>, In> {
-    stack: S,
+    pipeline: S,
     /// None once no more calls are read.
     calls: Option<In>,
     pending: FuturesUnordered<PendingCall<Id, S::Future>>,
@@ -55,9 +56,9 @@ where
     S: Service<Call, Response = Response, Error = KmsError, Future: Unpin>,
     In: Stream<Item = StreamCall<Id>> + Unpin,
 {
-    /// Serves `calls` with `stack`, which must always be ready.
-    pub fn new(stack: S, calls: In) -> Self {
-        Self { stack, calls: Some(calls), pending: FuturesUnordered::new() }
+    /// Serves `calls` with `pipeline`, which must always be ready.
+    pub fn new(pipeline: S, calls: In) -> Self {
+        Self { pipeline, calls: Some(calls), pending: FuturesUnordered::new() }
     }
 }
 
@@ -120,7 +121,7 @@ where
                 }
                 Poll::Pending => return Poll::Pending,
             };
-            let mut future = this.stack.call(call);
+            let mut future = this.pipeline.call(call);
             // Most calls complete immediately.
             match Pin::new(&mut future).poll(cx) {
                 Poll::Ready(result) => return this.respond(id, result),
@@ -141,7 +142,7 @@ mod tests {
     use keyward_model::Timestamp;
 
     use super::*;
-    use crate::call::Caller;
+    use crate::access::call::Caller;
     use keyward_authority::Issuer;
 
     /// Serves this number of calls, and rejects the caller of all others.

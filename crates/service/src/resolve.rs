@@ -4,14 +4,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyward_api::{KeyName, Tag};
+use keyward_api::{CreateKeyRequest, KeyName, Tag};
 use keyward_hsm::CanonicalContext;
 use keyward_model::limits::{PageSize, TAGS_PER_KEY_MAX};
 use keyward_model::{
-    AccountId, Algorithm, AliasName, ErrorCode, KeyArn, KeyId, KeyType, KmsError, Region,
-    alias_arn, key_arn,
+    AccountId, Algorithm, AliasName, ErrorCode, KeyArn, KeyId, KeySpec, KeyType, KeyUsage,
+    KmsError, Origin, PrincipalArn, Region, alias_arn, key_arn,
 };
 use keyward_state::{Key, State};
+
+use crate::resolve;
 
 /// Resolves the keys and aliases of one caller.
 pub(crate) struct KeyResolver<'a> {
@@ -237,6 +239,81 @@ pub(crate) fn invalid_marker() -> KmsError {
 /// Returns the account in an ARN.
 pub(crate) fn account_in(arn: &str) -> Option<AccountId> {
     arn.split(':').nth(4)?.parse().ok()
+}
+
+pub(crate) fn principal_arn(text: &str) -> Result<PrincipalArn, KmsError> {
+    text.parse().map_err(|e| KmsError::validation(format!("'{text}' is {e}")))
+}
+
+/// Returns the host of an address in the form `host:port`.
+pub(crate) fn host_of(address: &str) -> Result<&str, KmsError> {
+    let parts = address
+        .rsplit_once(':')
+        .filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0));
+    parts.map(|(host, _)| host.trim_matches(['[', ']'])).ok_or_else(|| {
+        KmsError::validation(format!("'{address}' is not an address: expected host:port"))
+    })
+}
+
+/// Returns the host names and IP addresses for a node's certificate: the host of its `host:port`,
+/// and the names of the local machine.
+///
+/// # Errors
+/// Fails if the address is invalid.
+pub fn node_hosts(address: &str) -> Result<Vec<String>, KmsError> {
+    let mut hosts = vec![host_of(address)?.to_owned()];
+    for local in ["localhost", "127.0.0.1"] {
+        if !hosts.iter().any(|host| host == local) {
+            hosts.push(local.to_owned());
+        }
+    }
+    Ok(hosts)
+}
+
+pub(crate) fn region_name(text: &str) -> Result<Region, KmsError> {
+    text.parse().map_err(|e| KmsError::validation(format!("'{text}' is {e}")))
+}
+
+/// Returns the type of the key that a request creates.
+pub(crate) fn key_type(request: &CreateKeyRequest) -> Result<KeyType, KmsError> {
+    let spec = match (&request.key_spec, &request.customer_master_key_spec) {
+        (Some(_), Some(_)) => {
+            return Err(KmsError::validation(
+                "You cannot specify KeySpec and CustomerMasterKeySpec in the same request. \
+                 CustomerMasterKeySpec is deprecated.",
+            ));
+        }
+        (Some(name), None) | (None, Some(name)) => {
+            resolve::supported("KeySpec", name, KeySpec::named)?
+        }
+        (None, None) => KeySpec::SymmetricDefault,
+    };
+    let usage = match &request.key_usage {
+        Some(name) => resolve::supported("KeyUsage", name, KeyUsage::named)?,
+        None if spec == KeySpec::SymmetricDefault => KeyUsage::EncryptDecrypt,
+        None => {
+            return Err(KmsError::validation(
+                "You must specify a KeyUsage value for all KMS keys except for symmetric \
+                 encryption keys.",
+            ));
+        }
+    };
+    if spec.algorithms(usage).is_empty() {
+        return Err(KmsError::validation(format!(
+            "KeyUsage {usage} is not compatible with KeySpec {spec}"
+        )));
+    }
+    let origin = match &request.origin {
+        Some(name) => resolve::supported("Origin", name, Origin::named)?,
+        None => Origin::Generated,
+    };
+    Ok(KeyType { spec, usage, origin })
+}
+
+/// Returns `s3` for `s3.amazonaws.com`. Other names have no short form. Credential scopes and the
+/// aliases of AWS managed keys use this name.
+pub(crate) fn short_name(service: &str) -> &str {
+    service.strip_suffix(".amazonaws.com").filter(|short| !short.contains('.')).unwrap_or(service)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 mod series;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::Env;
@@ -13,8 +14,10 @@ use keyward_state::{Command, UsageBatch};
 use keyward_usage::{Counts, Grouping, Hour, Query, Report, Series};
 use parking_lot::Mutex;
 
-use crate::kms::{Kms, internal_error, not_initialized};
-use crate::peer::{AppRequest, AppResponse};
+use crate::errors::{internal_error, not_initialized};
+use crate::host::Host;
+use crate::messages::{AppRequest, AppResponse};
+use crate::searches::Searches;
 
 /// The number of maps, each with its own lock.
 const SHARDS: usize = 64;
@@ -68,11 +71,29 @@ impl UsageCounters {
     }
 }
 
-impl<E: Env> Kms<E> {
+/// The usage that one node counts and reports.
+pub struct Usage<E: Env> {
+    host: Arc<Host<E>>,
+    searches: Arc<Searches<E>>,
+    counters: UsageCounters,
+}
+
+impl<E: Env> Usage<E> {
+    pub(crate) fn new(host: &Arc<Host<E>>, searches: &Arc<Searches<E>>) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            searches: Arc::clone(searches),
+            counters: UsageCounters::default(),
+        })
+    }
+
     /// Adds the calls that this node has counted to the replicated totals.
     pub(crate) async fn flush_usage(&self, deadline: Duration) -> Result<(), KmsError> {
-        let outbox =
-            self.node.env().timeout(self.remaining(deadline), self.usage.outbox.lock()).await;
+        let outbox = self
+            .host
+            .env()
+            .timeout(self.host.remaining(deadline), self.counters.outbox.lock())
+            .await;
         let mut outbox = outbox.ok_or_else(|| {
             KmsError::new(
                 ErrorCode::DependencyTimeoutException,
@@ -81,9 +102,9 @@ impl<E: Env> Kms<E> {
         })?;
         // Without a leader, new calls stay in the shards, whose size is limited.
         self.send_usage(&mut outbox, deadline).await?;
-        for calls in self.usage.take().chunks(SERIES_PER_COMMAND) {
+        for calls in self.counters.take().chunks(SERIES_PER_COMMAND) {
             if outbox.last_number == 0 {
-                self.entropy.fill(&mut outbox.sender);
+                self.host.entropy.fill(&mut outbox.sender);
             }
             outbox.last_number += 1;
             let batch = UsageBatch {
@@ -98,7 +119,7 @@ impl<E: Env> Kms<E> {
 
     async fn send_usage(&self, outbox: &mut Outbox, deadline: Duration) -> Result<(), KmsError> {
         while let Some(batch) = outbox.batches.front() {
-            self.change(deadline, Command::RecordUsage(batch.clone())).await?;
+            self.host.change(deadline, Command::RecordUsage(batch.clone())).await?;
             outbox.batches.pop_front();
         }
         Ok(())
@@ -107,24 +128,25 @@ impl<E: Env> Kms<E> {
     /// Has every node flush its calls. Returns the nodes that did not do so within `timeout`.
     pub(crate) async fn flush_usage_of_all_nodes(&self, timeout: Duration) -> Vec<NodeId> {
         let flush = |Member { node, address, .. }| async move {
-            let is_flushed = match node == self.node.id() {
-                true => self.flush_usage(self.node.env().boot_now() + timeout).await.is_ok(),
+            let is_flushed = match node == self.host.node.id() {
+                true => self.flush_usage(self.host.boot_now() + timeout).await.is_ok(),
                 false => matches!(
-                    self.call_peer(node, &address, &AppRequest::FlushUsage, timeout).await,
+                    self.host.call_peer(node, &address, &AppRequest::FlushUsage, timeout).await,
                     Ok(AppResponse::UsageFlushed(true))
                 ),
             };
             (!is_flushed).then_some(node)
         };
-        let missing = futures_util::future::join_all(self.node.members().into_iter().map(flush));
+        let missing =
+            futures_util::future::join_all(self.host.node.members().into_iter().map(flush));
         missing.await.into_iter().flatten().collect()
     }
 
     /// Returns the query for all accounts in the current month.
     pub fn usage_query(&self, by: Grouping) -> Result<Query, KmsError> {
-        let state = self.node.state();
+        let state = self.host.node.state();
         let region = state.region.as_ref().ok_or_else(not_initialized)?.region.clone();
-        let now = Hour::of(self.node.region_now().max(state.time));
+        let now = Hour::of(self.host.node.region_now().max(state.time));
         let hours = now.month().start..now.next();
         Ok(Query {
             region,
@@ -139,9 +161,9 @@ impl<E: Env> Kms<E> {
 
     /// Computes a report from this node's copy of the totals. It checks no permission.
     pub async fn usage_report(&self, query: Query, timeout: Duration) -> Result<Report, KmsError> {
-        let permit = self.search_permit(timeout).await?;
-        let state = self.node.state();
-        let report = self.node.read_consistent(move |rows, _| {
+        let permit = self.searches.search_permit(timeout).await?;
+        let state = self.host.node.state();
+        let report = self.host.node.read_consistent(move |rows, _| {
             let _permit = permit;
             state.usage_report(rows, query)
         });

@@ -90,13 +90,18 @@ impl AccessChange {
                 }
                 Self::CreateAccessKey { principal } => {
                     let scope = AccessKeyScope::Local;
-                    kms.create_access_key(&operator(), &principal, scope, timeout)
-                        .await
-                        .map(|(id, _)| id)
+                    kms.operate("CreateAccessKey", &operator(), timeout, |call| {
+                        kms.identities.create_access_key(call, &principal, scope)
+                    })
+                    .await
+                    .map(|(id, _)| id)
                 }
-                Self::EndSession { id } => {
-                    kms.delete_access_key(&operator(), id, timeout).await.map(|()| String::new())
-                }
+                Self::EndSession { id } => kms
+                    .operate("DeleteAccessKey", &operator(), timeout, |call| {
+                        kms.identities.delete_access_key(call, id)
+                    })
+                    .await
+                    .map(|()| String::new()),
             })
         };
         sim.cluster.world.spawn_in(process, call).await.ok().flatten()

@@ -18,7 +18,7 @@ use keyward_hsm::{
 };
 use keyward_model::{NodeId, Region};
 use keyward_raft::{BoxFuture, Node, NodeConfig, SnapshotConfig, StartError, Transport};
-use keyward_service::{Kms, Stack, stack};
+use keyward_service::{Kms, Pipeline};
 use keyward_state::{MemStore, Purpose, Timers};
 use parking_lot::Mutex;
 
@@ -71,7 +71,7 @@ pub struct Running {
     /// The service of the node.
     pub kms: Arc<Kms<SimEnv>>,
     /// The layers that the gRPC server calls in production.
-    pub stack: Arc<Stack<SimEnv>>,
+    pub pipeline: Arc<Pipeline<SimEnv>>,
 }
 
 /// The role of a machine in the Region.
@@ -405,12 +405,12 @@ impl Cluster {
         let kms = Kms::new(Arc::clone(&node), hsm, root_store, audit, true);
         if let Some(inter_region) = &self.inter_region {
             let transport = inter_region.transport(&self.region, index, process);
-            kms.set_region_transport(edge.link_transport(transport));
+            kms.links.set_region_transport(edge.link_transport(transport));
             inter_region.register(&self.region, index, process, (&kms, &edge));
         }
         kms.start();
         self.network.register(id, process, edge.peer_handler(raft_handler(node)));
-        Ok(Running { process, stack: Arc::new(stack(Arc::clone(&kms))), kms })
+        Ok(Running { process, pipeline: Arc::new(Pipeline::new(Arc::clone(&kms))), kms })
     }
 
     /// Ends the process of machine `index`, if it has one.

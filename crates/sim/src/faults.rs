@@ -241,6 +241,10 @@ fn transfer_leadership(sim: &Arc<Simulation>, rng: &mut SimRng) {
     let kms = running.kms;
     drop(sim.cluster.world.spawn_in(running.process, async move {
         // The call may fail, like any operator's call during faults.
-        let _ = kms.transfer_leadership(&operator(), None, Duration::from_secs(3)).await;
+        let _ = kms
+            .operate("TransferLeadership", &operator(), Duration::from_secs(3), |call| {
+                kms.cluster.transfer_leadership(call, None)
+            })
+            .await;
     }));
 }

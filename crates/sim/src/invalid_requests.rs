@@ -137,12 +137,26 @@ enum QuotaCall {
 impl QuotaCall {
     async fn send(self, kms: &Kms<SimEnv>) -> Result<(), KmsError> {
         match self {
-            Self::Put(quota) => kms.put_quota(&operator(), quota, TIMEOUT).await.map(drop),
-            Self::PutByClient(quota) => kms.put_quota(&client(), quota, TIMEOUT).await.map(drop),
-            Self::Delete(name) => kms.delete_quota(&operator(), name, TIMEOUT).await,
-            Self::Profile(name) => {
-                kms.apply_quota_profile(&operator(), name, TIMEOUT).await.map(drop)
+            Self::Put(quota) => kms
+                .operate("SetQuota", &operator(), TIMEOUT, |call| kms.quotas.put_quota(call, quota))
+                .await
+                .map(drop),
+            Self::PutByClient(quota) => kms
+                .operate("SetQuota", &client(), TIMEOUT, |call| kms.quotas.put_quota(call, quota))
+                .await
+                .map(drop),
+            Self::Delete(name) => {
+                kms.operate("DeleteQuota", &operator(), TIMEOUT, |call| {
+                    kms.quotas.delete_quota(call, name)
+                })
+                .await
             }
+            Self::Profile(name) => kms
+                .operate("ApplyQuotaProfile", &operator(), TIMEOUT, |call| {
+                    kms.quotas.apply_quota_profile(call, name)
+                })
+                .await
+                .map(drop),
         }
     }
 }

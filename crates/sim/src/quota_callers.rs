@@ -106,7 +106,8 @@ fn quota(kind: QuotaKind, caller: &Caller, limit: Limit) -> Result<Quota, String
 
 async fn put(cluster: &Cluster, index: usize, quota: Quota) -> Result<(), String> {
     let put = move |kms: Arc<keyward_service::Kms<crate::env::SimEnv>>| async move {
-        kms.put_quota(&operator(), quota, TIMEOUT).await
+        kms.operate("SetQuota", &operator(), TIMEOUT, |call| kms.quotas.put_quota(call, quota))
+            .await
     };
     cluster.operate(index, put).await.map(drop)
 }
@@ -127,7 +128,10 @@ impl QuotaCallers {
             let arn = caller.principal.to_string();
             let create = move |kms: Arc<keyward_service::Kms<crate::env::SimEnv>>| async move {
                 let kinds = ["administrator".to_owned(), "user".to_owned()];
-                kms.create_principal(&operator(), &arn, &kinds, None, None, TIMEOUT).await
+                kms.operate("CreatePrincipal", &operator(), TIMEOUT, |call| {
+                    kms.identities.create_principal(call, &arn, &kinds, None, None)
+                })
+                .await
             };
             cluster.operate(0, create).await?;
             let limit = kind.limit(quota_settings);

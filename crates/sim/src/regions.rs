@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use keyward_api::{Request, Response};
 use keyward_model::{KeyId, KmsError, Region};
-use keyward_service::{Call, Caller, Stack};
+use keyward_service::{Call, Caller, Pipeline};
 use keyward_state::State;
 use parking_lot::Mutex;
 use tower::ServiceExt;
@@ -251,8 +251,12 @@ impl Regions {
             cluster.set_up().await?;
         }
         for (number, cluster) in self.clusters.iter().enumerate() {
-            let bundle = cluster
-                .operate(0, |kms| async move { kms.peer_bundle(&operator(), SETUP_TIMEOUT).await });
+            let bundle = cluster.operate(0, |kms| async move {
+                kms.operate("GetPeerBundle", &operator(), SETUP_TIMEOUT, |call| {
+                    kms.links.peer_bundle(call)
+                })
+                .await
+            });
             let bundle = bundle.await?;
             self.inter_region.set_id(&bundle.region, bundle.region_id);
             for (_, other) in self.clusters.iter().enumerate().filter(|(at, _)| *at != number) {
@@ -260,7 +264,10 @@ impl Regions {
                 let added = other.operate(0, |kms| async move {
                     let (who, authority) = (operator(), bundle.ca_certificate);
                     let (attestation, endpoints) = (bundle.attestation, bundle.endpoints);
-                    kms.add_region(&who, authority, &attestation, endpoints, SETUP_TIMEOUT).await
+                    kms.operate("AddRegion", &who, SETUP_TIMEOUT, |call| {
+                        kms.links.add_region(call, authority, &attestation, endpoints)
+                    })
+                    .await
                 });
                 added.await?;
             }
@@ -351,8 +358,9 @@ impl Regions {
     ) -> Option<Result<Response, KmsError>> {
         let running = self.clusters[number].running(self.some_node(number)?)?;
         let call = Call::new(Arc::clone(caller), request, timeout);
-        let stack = Stack::clone(&running.stack);
-        let result = self.world.spawn_in(running.process, async move { stack.oneshot(call).await });
+        let pipeline = Pipeline::clone(&running.pipeline);
+        let result =
+            self.world.spawn_in(running.process, async move { pipeline.oneshot(call).await });
         let result = result.await.ok();
         self.world.add_to_trace(match &result {
             None => 1,

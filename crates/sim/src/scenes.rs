@@ -329,7 +329,11 @@ impl SceneContext {
         let (kms, to) = (running.kms, cluster.id(to));
         drop(cluster.world.spawn_in(running.process, async move {
             // The result does not matter, because the scene checks who leads.
-            let _ = kms.transfer_leadership(&operator(), Some(to), TRANSFER_TIMEOUT).await;
+            let _ = kms
+                .operate("TransferLeadership", &operator(), TRANSFER_TIMEOUT, |call| {
+                    kms.cluster.transfer_leadership(call, Some(to))
+                })
+                .await;
         }));
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures_util::stream::{self, StreamExt};
 use keyward_api::{Request, Response};
 use keyward_model::KmsError;
-use keyward_service::{Call, Multiplex, Stack};
+use keyward_service::{Call, Multiplex, Pipeline};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
@@ -125,8 +125,8 @@ impl Streams {
         let (abort, aborted) = oneshot::channel();
         open.insert(id, ClientStream { calls: calls.clone(), abort });
         drop(open);
-        let stack = Stack::clone(&running.stack);
-        let served = serve(Arc::clone(sim), index, stack, received, aborted);
+        let pipeline = Pipeline::clone(&running.pipeline);
+        let served = serve(Arc::clone(sim), index, pipeline, received, aborted);
         drop(sim.cluster.world.spawn_in(running.process, served));
         calls
     }
@@ -154,7 +154,7 @@ impl Streams {
 async fn serve(
     sim: Arc<Simulation>,
     index: usize,
-    stack: Stack<SimEnv>,
+    pipeline: Pipeline<SimEnv>,
     mut calls: mpsc::Receiver<SentCall>,
     aborted: oneshot::Receiver<()>,
 ) {
@@ -172,7 +172,7 @@ async fn serve(
             Some(((id, on_response), Ok(call)))
         })
     });
-    let mut responses = Multiplex::new(stack, calls).take_until(aborted);
+    let mut responses = Multiplex::new(pipeline, calls).take_until(aborted);
     while let Some(((id, on_response), result)) = responses.next().await {
         in_flight.lock().remove(&id);
         on_response(result);

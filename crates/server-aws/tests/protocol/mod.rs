@@ -124,7 +124,13 @@ async fn bad_signatures_get_the_errors_of_aws() {
         server.expect_error(valid.replace(from, to).as_bytes(), code).await;
     }
     output(&server.send(valid.as_bytes()).await);
-    server.kms.delete_access_key(&server.operator, server.id.clone(), TIMEOUT).await.unwrap();
+    server
+        .kms
+        .operate("DeleteAccessKey", &server.operator, TIMEOUT, |call| {
+            server.kms.identities.delete_access_key(call, server.id.clone())
+        })
+        .await
+        .unwrap();
     server.expect_error(valid.as_bytes(), E::UnrecognizedClientException).await;
 }
 
@@ -132,7 +138,13 @@ async fn bad_signatures_get_the_errors_of_aws() {
 async fn a_malicious_region_gets_no_local_secret_and_must_forward_valid_signatures() {
     let server = Server::start().await;
     output(&server.send(&server.signer().request("ListKeys", b"{}")).await);
-    server.kms.peer_bundle(&server.operator, TIMEOUT).await.unwrap();
+    server
+        .kms
+        .operate("GetPeerBundle", &server.operator, TIMEOUT, |call| {
+            server.kms.links.peer_bundle(call)
+        })
+        .await
+        .unwrap();
     let peer = PeerRegion {
         version: keyward_state::RegionVersion::OLDEST,
         region: "us-east-1".parse().unwrap(),
@@ -144,10 +156,11 @@ async fn a_malicious_region_gets_no_local_secret_and_must_forward_valid_signatur
         cursor: Cursor::default(),
     };
     let link = Command::AddRegion { peer: peer.clone() };
-    keyward_regions::LocalRegion::change(&*server.kms, link).await.unwrap();
+    keyward_regions::LocalRegion::change(&*server.kms.links, link).await.unwrap();
     let call = async |request: RegionRequest| -> RegionResponse {
         let body = keyward_regions::encode(&request);
-        let response = server.kms.handle_region_request(peer.region.clone(), peer.region_id, body);
+        let response =
+            server.kms.links.handle_region_request(peer.region.clone(), peer.region_id, body);
         keyward_regions::decode(&response.await.unwrap()).unwrap()
     };
     let secrets = call(RegionRequest::AccessKeySecrets(vec![server.id.clone()])).await;

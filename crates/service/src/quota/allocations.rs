@@ -8,7 +8,7 @@ use keyward_quota::{BucketId, Ledger, Limit, RateCell, Share, WindowUse, divide_
 use keyward_raft::LeaderId;
 use keyward_state::DiskCounter;
 
-use super::shares::Demand;
+use crate::messages::quota::Demand;
 
 /// After a node failed to respond, the leader sends it no requests for this long.
 const UNRESPONSIVE_FOR: Duration = Duration::from_millis(500);

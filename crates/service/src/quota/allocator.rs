@@ -18,11 +18,11 @@ use keyward_raft::LeaderId;
 use keyward_state::{Command, DiskCounter, State};
 use parking_lot::Mutex;
 
+use super::Quotas;
 use super::allocations::TermAllocations;
-use super::bucket::definition;
-use super::shares::{Demand, QuotaRequest, QuotaResponse, TokenGrant};
-use crate::kms::Kms;
-use crate::peer::{AppRequest, AppResponse};
+use crate::buckets::bucket::definition;
+use crate::messages::quota::{Demand, QuotaRequest, QuotaResponse, TokenGrant};
+use crate::messages::{AppRequest, AppResponse};
 
 /// Timeout of a request from the leader to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(150);
@@ -58,21 +58,22 @@ impl QuotaAllocator {
     }
 }
 
-impl<E: Env> Kms<E> {
+impl<E: Env> Quotas<E> {
     /// Returns the term that this node leads. If the node has just been elected, this creates empty
     /// allocations. It also collects the shares that other nodes still have to report.
     async fn open_term(self: &Arc<Self>) -> Result<LeaderId, String> {
         let (leader, holders) = self
+            .host
             .node
             .serving_term()
-            .zip(self.node.possible_lease_holders())
+            .zip(self.host.node.possible_lease_holders())
             // No other node can have been elected while this node's lease is valid.
-            .filter(|_| self.node.still_serving())
+            .filter(|_| self.host.node.still_serving())
             .ok_or("this node is not the leader")?;
-        let now = self.node.env().boot_now();
-        let me = self.node.id();
+        let now = self.host.boot_now();
+        let me = self.host.node.id();
         let is_new = {
-            let mut term = self.quotas.allocator.term.lock();
+            let mut term = self.local.allocator.term.lock();
             let is_new = term.as_ref().is_none_or(|term| term.leader != leader);
             if is_new {
                 *term = Some(TermAllocations::new(leader, holders.clone(), now));
@@ -84,7 +85,7 @@ impl<E: Env> Kms<E> {
             // on it rejects grants of earlier leaders.
             self.handle_leader_request(QuotaRequest::ReportShares { leader }).await;
         }
-        let unreported = self.quotas.allocator.in_term(leader, |term| {
+        let unreported = self.local.allocator.in_term(leader, |term| {
             term.release_expired(me, &holders, now);
             let unreported = term.unreported.iter().copied();
             unreported.filter(|node| !term.is_unresponsive(*node, now)).collect()
@@ -104,13 +105,13 @@ impl<E: Env> Kms<E> {
             .iter()
             .map(|node| self.send_quota_request(*node, QuotaRequest::ReportShares { leader }));
         let responses = futures_util::future::join_all(requests).await;
-        let (state, now) = (self.node.state(), self.node.env().boot_now());
+        let (state, now) = (self.host.node.state(), self.host.boot_now());
         for (node, response) in nodes.into_iter().zip(responses) {
-            self.quotas
+            self.local
                 .allocator
                 .in_term(leader, |t| t.record_response(node, response.is_some(), now))?;
             let Some(QuotaResponse::Shares { mark, shares }) = response else { continue };
-            self.quotas.allocator.in_term(leader, |term| {
+            self.local.allocator.in_term(leader, |term| {
                 if !term.unreported.remove(&node) {
                     return;
                 }
@@ -132,12 +133,12 @@ impl<E: Env> Kms<E> {
         node: NodeId,
         request: QuotaRequest,
     ) -> Option<QuotaResponse> {
-        if node == self.node.id() {
+        if node == self.host.node.id() {
             return Some(self.handle_leader_request(request).await);
         }
-        let address = self.node.members().into_iter().find(|m| m.node == node)?.address;
+        let address = self.host.node.members().into_iter().find(|m| m.node == node)?.address;
         let request = AppRequest::Quota(request);
-        match self.call_peer(node, &address, &request, REQUEST_TIMEOUT).await {
+        match self.host.call_peer(node, &address, &request, REQUEST_TIMEOUT).await {
             Ok(AppResponse::Quota(response)) => Some(response),
             _ => None,
         }
@@ -152,7 +153,7 @@ impl<E: Env> Kms<E> {
         number: u64,
         demands: Vec<Demand>,
     ) -> QuotaResponse {
-        let guard = self.quotas.allocator.allocating.lock().await;
+        let guard = self.local.allocator.allocating.lock().await;
         let response = self.grant(from, mark, number, demands).await;
         drop(guard);
         response.unwrap_or_else(QuotaResponse::Rejected)
@@ -166,8 +167,8 @@ impl<E: Env> Kms<E> {
         demands: Vec<Demand>,
     ) -> Result<QuotaResponse, String> {
         let leader = self.open_term().await?;
-        let allocator = &self.quotas.allocator;
-        let now = self.node.env().boot_now();
+        let allocator = &self.local.allocator;
+        let now = self.host.boot_now();
         allocator.in_term(leader, |term| {
             if term.unreported.contains(&from) {
                 return Err("the node must report its shares first".to_owned());
@@ -188,7 +189,7 @@ impl<E: Env> Kms<E> {
             term.last_requests.insert(from, (mark, number));
             Ok(())
         })??;
-        let state = self.node.state();
+        let state = self.host.node.state();
         let (mut shared, mut grants) = (Vec::new(), Vec::new());
         for demand in demands {
             match definition_of(&state, &demand.bucket) {
@@ -196,10 +197,10 @@ impl<E: Env> Kms<E> {
                     if allocator
                         .in_term(leader, |term| term.must_convert(&demand.bucket, &limit))?
                     {
-                        if self.node.fence_applied(CONVERSION_TIMEOUT).await.is_err() {
+                        if self.host.node.fence_applied(CONVERSION_TIMEOUT).await.is_err() {
                             continue;
                         }
-                        let now = self.node.env().boot_now();
+                        let now = self.host.boot_now();
                         allocator.in_term(leader, |term| {
                             term.convert(&demand.bucket, definition, &limit, now);
                         })?;
@@ -236,10 +237,10 @@ impl<E: Env> Kms<E> {
         demand: &Demand,
         limit: &Limit,
     ) -> Result<Option<(BucketId, u64, TokenGrant)>, String> {
-        let region_ms = self.node.wall_now().0;
-        let now = self.node.env().boot_now();
-        let nodes = self.node.members().len() as u64;
-        self.quotas.allocator.in_term(leader, |term| {
+        let region_ms = self.host.node.wall_now().0;
+        let now = self.host.boot_now();
+        let nodes = self.host.node.members().len() as u64;
+        self.local.allocator.in_term(leader, |term| {
             let recorded = state.quota_use(&demand.bucket);
             // A new leader's ledger begins without tokens, because nodes may still hold tokens that
             // an earlier leader granted. The ledger of a changed quota begins without tokens too.
@@ -275,8 +276,8 @@ impl<E: Env> Kms<E> {
         from: NodeId,
         demands: &[(Demand, Limit)],
     ) -> Result<(), String> {
-        let allocator = &self.quotas.allocator;
-        let now = self.node.env().boot_now();
+        let allocator = &self.local.allocator;
+        let now = self.host.boot_now();
         let mut queries: BTreeMap<NodeId, Vec<BucketId>> = BTreeMap::new();
         allocator.in_term(leader, |term| {
             for (demand, limit) in demands {
@@ -297,7 +298,7 @@ impl<E: Env> Kms<E> {
             self.send_quota_request(*node, QuotaRequest::ReportDemand { buckets: buckets.clone() })
         });
         let responses = futures_util::future::join_all(requests).await;
-        let now = self.node.env().boot_now();
+        let now = self.host.boot_now();
         // The maximum share of each node whose share is reduced.
         let mut reductions: BTreeMap<NodeId, Vec<(BucketId, Share)>> = BTreeMap::new();
         let (number, last_responses) = allocator.in_term(leader, |term| {
@@ -335,7 +336,7 @@ impl<E: Env> Kms<E> {
         })?;
         if on(Bug::SharesRaisedFirst) {
             let this = Arc::clone(self);
-            self.node.env().spawn(async move {
+            self.host.env().spawn(async move {
                 for (node, limits) in reductions {
                     let after = last_responses.get(&node).copied().unwrap_or(0);
                     let request = QuotaRequest::ReduceShares { leader, number, after, limits };
@@ -351,7 +352,7 @@ impl<E: Env> Kms<E> {
             self.send_quota_request(*node, request)
         });
         let responses = futures_util::future::join_all(requests).await;
-        let now = self.node.env().boot_now();
+        let now = self.host.boot_now();
         allocator.in_term(leader, |term| {
             for ((node, limits), response) in reductions.iter().zip(responses) {
                 term.record_response(*node, response.is_some(), now);
@@ -374,8 +375,8 @@ impl<E: Env> Kms<E> {
         from: NodeId,
         demands: Vec<(Demand, Limit)>,
     ) -> Result<Vec<(BucketId, u64, TokenGrant)>, String> {
-        let now = self.node.env().boot_now();
-        self.quotas.allocator.in_term(leader, |term| {
+        let now = self.host.boot_now();
+        self.local.allocator.in_term(leader, |term| {
             let complete = term.complete.is_some();
             let mut grants = Vec::new();
             for (demand, _) in demands {
@@ -402,15 +403,15 @@ impl<E: Env> Kms<E> {
     /// Stops granting tokens until the returned guard is dropped, and replicates the usage of long
     /// windows. So the next leader does not grant the same tokens again.
     pub(crate) async fn suspend_allocations(&self, timeout: Duration) -> impl Send {
-        let allocator = &self.quotas.allocator;
+        let allocator = &self.local.allocator;
         let guard = allocator.allocating.lock().await;
-        let leader = self.node.serving_term();
+        let leader = self.host.node.serving_term();
         let uses = leader.and_then(|leader| allocator.in_term(leader, |t| t.window_uses()).ok());
         let mut used = uses.unwrap_or_default();
-        used.retain(|(id, used)| self.node.state().quota_use(id) != Some(*used));
-        let deadline = self.node.env().boot_now() + timeout;
+        used.retain(|(id, used)| self.host.node.state().quota_use(id) != Some(*used));
+        let deadline = self.host.boot_now() + timeout;
         if !used.is_empty()
-            && let Err(error) = self.change(deadline, Command::RecordQuotaUse { used }).await
+            && let Err(error) = self.host.change(deadline, Command::RecordQuotaUse { used }).await
         {
             tracing::warn!(%error, "failed to replicate the last second's usage of quotas");
         }
@@ -419,17 +420,17 @@ impl<E: Env> Kms<E> {
 
     /// Keeps the allocations open while this node leads, and replicates the usage of long windows.
     pub(crate) async fn run_quota_allocator(self: Arc<Self>) {
-        let env = self.node.env().clone();
+        let env = self.host.env().clone();
         let mut recorded: BTreeMap<BucketId, WindowUse> = BTreeMap::new();
         let mut last_record = env.boot_now();
-        while !self.node.is_stopped() {
+        while !self.host.node.is_stopped() {
             env.sleep(CHECK_INTERVAL).await;
-            if self.node.serving_term().is_none() {
+            if self.host.node.serving_term().is_none() {
                 continue;
             }
             // Create the allocations before the first request: the unallocated shares accumulate
             // tokens from then on.
-            let guard = self.quotas.allocator.allocating.lock().await;
+            let guard = self.local.allocator.allocating.lock().await;
             let opened = self.open_term().await;
             drop(guard);
             let Ok(leader) = opened else { continue };
@@ -437,7 +438,7 @@ impl<E: Env> Kms<E> {
                 continue;
             }
             last_record = env.boot_now();
-            let Ok(mut used) = self.quotas.allocator.in_term(leader, |term| term.window_uses())
+            let Ok(mut used) = self.local.allocator.in_term(leader, |term| term.window_uses())
             else {
                 continue;
             };
@@ -446,7 +447,7 @@ impl<E: Env> Kms<E> {
                 continue;
             }
             let deadline = env.boot_now() + RECORD_INTERVAL * 2;
-            match self.change(deadline, Command::RecordQuotaUse { used: used.clone() }).await {
+            match self.host.change(deadline, Command::RecordQuotaUse { used: used.clone() }).await {
                 Ok(_) => recorded.extend(used),
                 Err(error) => {
                     tracing::debug!(%error, "failed to replicate the usage of quotas; trying again")

@@ -5,9 +5,6 @@
 //! bucket is *prepaid*, because its limit is small or its window is long, the leader grants single
 //! tokens.
 //!
-//! * [`bucket`]: a bucket on this node.
-//! * [`throttle_error`]: the errors of throttled calls.
-//! * [`plan`]: the buckets that a caller's operations count against, cached with the connection.
 //! * [`shares`]: the node's side: it requests tokens from the leader, and handles the leader's
 //!   requests.
 //! * [`allocator`] and [`allocations`]: the leader's side: it grants shares and prepaid tokens. All
@@ -18,13 +15,10 @@
 //! ([`Node::lease_epoch`](keyward_raft::Node::lease_epoch)). Once the lease has ended, the leader
 //! may grant the shares to other nodes.
 
-mod allocations;
-mod allocator;
-mod bucket;
-mod operator;
-mod plan;
-mod shares;
-mod throttle_error;
+pub(crate) mod allocations;
+pub(crate) mod allocator;
+pub(crate) mod operator;
+pub(crate) mod shares;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,15 +34,12 @@ use keyward_state::State;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::call::Caller;
-use crate::kms::Kms;
+use crate::access::call::Caller;
+use crate::buckets::bucket::{Bucket, BucketStats, Exhausted};
+use crate::buckets::plan;
+use crate::buckets::plan::QuotaPlan;
+use crate::host::Host;
 use allocator::QuotaAllocator;
-pub use bucket::BucketStats;
-use bucket::{Bucket, Exhausted};
-pub use operator::{BucketUsage, NodeBucketUsage, NodeLossImpact, QuotaUsage};
-pub(crate) use plan::PlanSlot;
-use plan::QuotaPlan;
-pub(crate) use shares::{QuotaRequest, QuotaResponse};
 
 /// How long a call waits if this node has not received a share of the bucket yet. The call is
 /// throttled only after that.
@@ -58,9 +49,9 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Once the node has its share, such a call waits at most this long for the first token.
 const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_millis(25);
 
-/// The quotas of one node.
+/// The buckets of one node, and its requests to the leader.
 #[derive(Default)]
-pub struct Quotas {
+struct NodeBuckets {
     /// All buckets that calls on this node have counted against.
     buckets: Mutex<BTreeMap<BucketId, Arc<Bucket>>>,
     /// Buckets that were exhausted since the last request to the leader.
@@ -83,7 +74,7 @@ pub struct Quotas {
     allocator: QuotaAllocator,
 }
 
-impl Quotas {
+impl NodeBuckets {
     /// Returns the bucket with this id, with its definition in `state`. None if no quota defines
     /// it.
     fn bucket(&self, state: &State, id: BucketId, now: Duration) -> Option<Arc<Bucket>> {
@@ -115,15 +106,19 @@ impl Quotas {
         self.exhausted.lock().entry(bucket.id.clone()).or_insert_with(|| Arc::clone(bucket));
         self.exhausted_notify.notify_one();
     }
-
-    /// Returns the statistics of every bucket on this node.
-    #[must_use]
-    pub fn stats(&self, now: Duration) -> Vec<BucketStats> {
-        self.known_buckets().iter().map(|bucket| bucket.stats(now)).collect()
-    }
 }
 
-impl<E: Env> Kms<E> {
+/// The quotas of one node.
+pub struct Quotas<E: Env> {
+    host: Arc<Host<E>>,
+    local: NodeBuckets,
+}
+
+impl<E: Env> Quotas<E> {
+    pub(crate) fn new(host: &Arc<Host<E>>) -> Arc<Self> {
+        Arc::new(Self { host: Arc::clone(host), local: NodeBuckets::default() })
+    }
+
     /// Counts the call against every quota that applies to it, or throttles it.
     pub(crate) async fn throttle(
         &self,
@@ -144,11 +139,11 @@ impl<E: Env> Kms<E> {
     /// Charges an account for calls that another Region caused here, as AWS does. It neither delays
     /// nor rejects anything: once the quota is exhausted, nothing more is charged.
     pub(crate) async fn charge(&self, account: AccountId, operation: Operation, calls: u32) {
-        let env = self.node.env();
-        let state = self.node.state();
+        let env = self.host.env();
+        let state = self.host.node.state();
         let now = env.boot_now();
         let buckets: Vec<_> = plan::ids([Holder::Account(account)], Pool::Operation(operation))
-            .filter_map(|id| self.quotas.bucket(&state, id, now))
+            .filter_map(|id| self.local.bucket(&state, id, now))
             .collect();
         for _ in 0..calls {
             if let Err(exhausted) = self.take_tokens(&buckets, env.boot_now()) {
@@ -170,7 +165,7 @@ impl<E: Env> Kms<E> {
         now: Duration,
     ) -> Result<(), (&'a Arc<Bucket>, Exhausted)> {
         for (index, bucket) in buckets.iter().enumerate() {
-            if let Err(exhausted) = bucket.take(now, || self.node.lease_epoch()) {
+            if let Err(exhausted) = bucket.take(now, || self.host.node.lease_epoch()) {
                 buckets[..index].iter().for_each(|taken| taken.put_back());
                 return Err((bucket, exhausted));
             }
@@ -189,7 +184,7 @@ impl<E: Env> Kms<E> {
         started: Duration,
         deadline: Duration,
     ) -> Result<(), KmsError> {
-        let env = self.node.env();
+        let env = self.host.env();
         let (mut bucket, mut exhausted) = first;
         let mut cold = false;
         loop {
@@ -198,11 +193,11 @@ impl<E: Env> Kms<E> {
             let guard = exhausted.cold.then(|| bucket.register_waiter());
             let updated = bucket.updated.notified();
             if exhausted.ask_leader {
-                self.quotas.request_more(bucket);
+                self.local.request_more(bucket);
             }
             cold |= exhausted.cold;
             let throttled = if exhausted.cold {
-                let timeout = match self.node.leader_id() {
+                let timeout = match self.host.node.leader_id() {
                     Some(_) => COLD_TIMEOUT,
                     None => LEADERLESS_TIMEOUT,
                 };
@@ -230,6 +225,12 @@ impl<E: Env> Kms<E> {
         pool: Pool,
         now: Duration,
     ) -> Box<[Arc<Bucket>]> {
-        plan.ids(pool).filter_map(|id| self.quotas.bucket(state, id, now)).collect()
+        plan.ids(pool).filter_map(|id| self.local.bucket(state, id, now)).collect()
+    }
+
+    /// Returns the statistics of every bucket on this node.
+    #[must_use]
+    pub fn stats(&self, now: Duration) -> Vec<BucketStats> {
+        self.local.known_buckets().iter().map(|bucket| bucket.stats(now)).collect()
     }
 }

@@ -9,11 +9,11 @@ use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_quota::{BucketId, Limit, Profile, Quota, QuotaName, Share, Window, WindowUse};
 use keyward_state::Command;
 
-use super::bucket::BucketStats;
-use super::shares::{QuotaRequest, QuotaResponse};
-use crate::call::Caller;
-use crate::kms::Kms;
-use crate::peer::{AppRequest, AppResponse};
+use super::Quotas;
+use crate::access::call::OperatorCall;
+use crate::buckets::bucket::BucketStats;
+use crate::messages::quota::{QuotaRequest, QuotaResponse};
+use crate::messages::{AppRequest, AppResponse};
 
 /// How long a node may take to report its statistics.
 const STATS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -83,24 +83,19 @@ impl BucketUsage {
     }
 }
 
-impl<E: Env> Kms<E> {
+impl<E: Env> Quotas<E> {
     /// Creates a quota, or replaces the one with the same name.
-    pub async fn put_quota(
-        &self,
-        caller: &Caller,
-        quota: Quota,
-        timeout: Duration,
-    ) -> Result<Quota, KmsError> {
-        let deadline = self.node.env().boot_now() + timeout;
+    pub async fn put_quota(&self, call: OperatorCall, quota: Quota) -> Result<Quota, KmsError> {
         let name = quota.name.clone();
         // Check the quota first, so that an invalid one writes no Raft entry.
-        self.operator(caller, timeout).await?.check_quota(&quota)?;
-        self.change(deadline, Command::PutQuotas { quotas: vec![quota], profile: false }).await?;
-        tracing::warn!(by = %caller.principal, quota = %name, "a quota was set");
+        call.state.check_quota(&quota)?;
+        self.host
+            .change(call.deadline, Command::PutQuotas { quotas: vec![quota], profile: false })
+            .await?;
+        tracing::warn!(by = %call.caller.principal, quota = %name, "a quota was set");
         // The change is acknowledged, so every node that serves has applied it. This node may be
         // behind.
-        let left = deadline.saturating_sub(self.node.env().boot_now());
-        let state = self.operator(caller, left).await.map_err(|why| {
+        let state = self.host.admit(call.deadline).await.map_err(|why| {
             KmsError::unknown_outcome(format!(
                 "quota {name} was set, but this node failed to read it back: {why}"
             ))
@@ -109,55 +104,38 @@ impl<E: Env> Kms<E> {
     }
 
     /// Deletes a quota. Calls that only this quota counted are no longer limited.
-    pub async fn delete_quota(
-        &self,
-        caller: &Caller,
-        name: QuotaName,
-        timeout: Duration,
-    ) -> Result<(), KmsError> {
-        let deadline = self.node.env().boot_now() + timeout;
-        self.operator(caller, timeout).await?.existing_quota(&name)?;
-        tracing::warn!(by = %caller.principal, quota = %name, "a quota is removed");
-        self.change(deadline, Command::DeleteQuota { name }).await.map(drop)
+    pub async fn delete_quota(&self, call: OperatorCall, name: QuotaName) -> Result<(), KmsError> {
+        call.state.existing_quota(&name)?;
+        tracing::warn!(by = %call.caller.principal, quota = %name, "a quota is removed");
+        self.host.change(call.deadline, Command::DeleteQuota { name }).await.map(drop)
     }
 
     /// Sets all quotas of one of AWS's profiles, and deletes those of another profile. Returns the
     /// number of quotas.
     pub async fn apply_quota_profile(
         &self,
-        caller: &Caller,
+        call: OperatorCall,
         profile: &str,
-        timeout: Duration,
     ) -> Result<usize, KmsError> {
-        let deadline = self.node.env().boot_now() + timeout;
-        self.operator(caller, timeout).await?;
         let profile =
             Profile::named(profile).map_err(|why| KmsError::validation(why.to_string()))?;
         let quotas: Vec<Quota> = profile.quotas().collect();
         let count = quotas.len();
-        self.change(deadline, Command::PutQuotas { quotas, profile: true }).await?;
-        tracing::warn!(by = %caller.principal, profile = profile.name, "a quota profile was applied");
+        self.host.change(call.deadline, Command::PutQuotas { quotas, profile: true }).await?;
+        tracing::warn!(by = %call.caller.principal, profile = profile.name, "a quota profile was applied");
         Ok(count)
     }
 
     /// Lists all quotas by name.
-    pub async fn list_quotas(
-        &self,
-        caller: &Caller,
-        timeout: Duration,
-    ) -> Result<Vec<Quota>, KmsError> {
-        let state = self.operator(caller, timeout).await?;
+    pub async fn list_quotas(&self, call: OperatorCall) -> Result<Vec<Quota>, KmsError> {
+        let state = call.state;
         Ok(state.quotas().map(|quota| Quota::clone(quota)).collect())
     }
 
     /// Returns the usage of all quotas on every node.
-    pub async fn quota_usage(
-        self: &Arc<Self>,
-        caller: &Caller,
-        timeout: Duration,
-    ) -> Result<QuotaUsage, KmsError> {
-        let state = self.operator(caller, timeout).await?;
-        let members = self.node.members();
+    pub async fn quota_usage(self: &Arc<Self>, call: OperatorCall) -> Result<QuotaUsage, KmsError> {
+        let state = call.state;
+        let members = self.host.node.members();
         let requests = members.iter().map(|member| self.stats_of(member.node, &member.address));
         let responses = futures_util::future::join_all(requests).await;
         let mut buckets: BTreeMap<BucketId, BucketUsage> = BTreeMap::new();
@@ -171,7 +149,7 @@ impl<E: Env> Kms<E> {
                 let BucketStats { bucket, quota, limit, share, tokens, admitted, throttled } =
                     stats;
                 let node = member.node;
-                let region_ms = u64::try_from(self.node.wall_now().0).unwrap_or(0);
+                let region_ms = u64::try_from(self.host.node.wall_now().0).unwrap_or(0);
                 let in_current_window =
                     |used: &WindowUse| used.window == region_ms / (bucket.window.seconds() * 1000);
                 let used = (bucket.window != Window::Second).then(|| {
@@ -194,11 +172,11 @@ impl<E: Env> Kms<E> {
     }
 
     async fn stats_of(&self, node: NodeId, address: &str) -> Option<Vec<BucketStats>> {
-        if node == self.node.id() {
-            return Some(self.quotas.stats(self.node.env().boot_now()));
+        if node == self.host.node.id() {
+            return Some(self.stats(self.host.boot_now()));
         }
         let request = AppRequest::Quota(QuotaRequest::ReportStats);
-        match self.call_peer(node, address, &request, STATS_TIMEOUT).await {
+        match self.host.call_peer(node, address, &request, STATS_TIMEOUT).await {
             Ok(AppResponse::Quota(QuotaResponse::Stats(stats))) => Some(stats),
             _ => None,
         }

@@ -8,13 +8,12 @@ use std::time::Duration;
 use keyward_env::Env;
 use keyward_model::NodeId;
 use keyward_quota::{BucketId, PrepaidTokens, Share};
-use keyward_raft::{LeaderId, wire};
-use keyward_state::{DiskCounter, codec};
-use serde::{Deserialize, Serialize};
+use keyward_state::codec;
 
-use super::bucket::{Bucket, BucketStats};
-use crate::kms::Kms;
-use crate::peer::{AppRequest, AppResponse};
+use super::Quotas;
+use crate::buckets::bucket::Bucket;
+use crate::messages::quota::{Demand, QuotaRequest, QuotaResponse, TokenGrant};
+use crate::messages::{AppRequest, AppResponse};
 
 /// Minimum time between two requests to the leader. It doubles after each response that changes
 /// nothing, up to [`REQUEST_INTERVAL_MAX`].
@@ -29,98 +28,14 @@ const RETURN_INTERVAL: Duration = Duration::from_secs(1);
 /// How many milliseconds a node's calls can continue with the prepaid tokens that it requests.
 const PREPAID_PERIOD_MS: u64 = 250;
 
-/// A request between nodes about quotas. Serialized by position.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum QuotaRequest {
-    /// From a node to the leader: requests tokens for exhausted buckets, or returns unused ones.
-    /// `mark` identifies the node's start: it is the disk counter that the node had then. `number`
-    /// is the number of the request since that start. With both, the leader ignores requests that
-    /// arrive late or twice.
-    Allocate { mark: DiskCounter, number: u64, demands: Vec<Demand> },
-    /// From a new leader to a node: asks for the shares that it holds. From then on the node
-    /// rejects grants of earlier leaders.
-    ReportShares {
-        #[serde(with = "wire")]
-        leader: LeaderId,
-    },
-    /// From the leader to a node: asks for the demand on these buckets.
-    ReportDemand { buckets: Vec<BucketId> },
-    /// From the leader to a node: reduces shares to at most `limits`. `number` is the number of
-    /// this message. `after` is the number of the leader's latest response to a request of the
-    /// node, which may still be on its way.
-    ReduceShares {
-        #[serde(with = "wire")]
-        leader: LeaderId,
-        number: u64,
-        after: u64,
-        limits: Vec<(BucketId, Share)>,
-    },
-    /// Asks for the statistics of all buckets.
-    ReportStats,
-}
-
-/// A response to a [`QuotaRequest`]. Serialized by position.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum QuotaResponse {
-    /// To `Allocate`: the grants. Each has the bucket and the definition of the quota that it is
-    /// for. `number` is the number of this message.
-    Granted {
-        #[serde(with = "wire")]
-        leader: LeaderId,
-        number: u64,
-        grants: Vec<(BucketId, u64, TokenGrant)>,
-    },
-    /// To `ReportShares`.
-    Shares { mark: DiskCounter, shares: Vec<(BucketId, Share)> },
-    /// To `ReportDemand`: calls a second for each bucket, in the order of the request.
-    Demand(Vec<u64>),
-    /// To `ReduceShares`: the remaining share of each bucket, and the released thousandths of
-    /// tokens, in the order of the request.
-    Reduced(Vec<(Share, u64)>),
-    /// To `ReportStats`.
-    Stats(Vec<BucketStats>),
-    /// The request was rejected, for this reason.
-    Rejected(String),
-}
-
-/// A node's demand for one bucket.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Demand {
-    pub(super) bucket: BucketId,
-    pub(super) definition: u64,
-    /// The share that the node holds.
-    pub(super) share: Share,
-    /// The number of the latest leader message about this bucket that the node had accepted when it
-    /// reported this.
-    #[serde(with = "wire")]
-    pub(super) last_accepted: Option<(LeaderId, u64)>,
-    /// The calls a second that arrive at the node.
-    pub(super) rate: u64,
-    /// The prepaid tokens that the node needs now.
-    pub(super) tokens: u64,
-    /// The prepaid tokens that the node returns.
-    pub(super) returned: u64,
-}
-
-/// What the leader grants to a node for one bucket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum TokenGrant {
-    /// A share that replaces the current one, and additional thousandths of tokens.
-    Share(Share, u64),
-    /// Prepaid tokens, and the milliseconds until they expire.
-    Tokens(u64, u64),
-    /// Nothing. The leader will have tokens after this many milliseconds.
-    RetryAfter(u64),
-}
-
-impl<E: Env> Kms<E> {
+impl<E: Env> Quotas<E> {
     /// Requests tokens from the leader whenever a bucket is exhausted, and returns unused ones.
     pub(crate) async fn run_quota_requests(self: Arc<Self>) {
-        let env = self.node.env().clone();
+        let env = self.host.env().clone();
         let mut pause = REQUEST_INTERVAL;
         let mut last_return = env.boot_now();
-        while !self.node.is_stopped() {
-            env.timeout(RETURN_INTERVAL, self.quotas.exhausted_notify.notified()).await;
+        while !self.host.node.is_stopped() {
+            env.timeout(RETURN_INTERVAL, self.local.exhausted_notify.notified()).await;
             let mut demands = self.exhausted_demands();
             let now = env.boot_now();
             if now >= last_return + RETURN_INTERVAL {
@@ -131,10 +46,10 @@ impl<E: Env> Kms<E> {
             if demands.is_empty() {
                 continue;
             }
-            self.quotas.request_in_flight.store(true, Ordering::SeqCst);
+            self.local.request_in_flight.store(true, Ordering::SeqCst);
             let result = self.request_shares(demands).await;
-            self.quotas.request_in_flight.store(false, Ordering::SeqCst);
-            self.quotas.request_ended.notify_waiters();
+            self.local.request_in_flight.store(false, Ordering::SeqCst);
+            self.local.request_ended.notify_waiters();
             let unchanged = match result {
                 Ok(unchanged) => unchanged,
                 Err(why) => {
@@ -147,8 +62,8 @@ impl<E: Env> Kms<E> {
             env.sleep(pause).await;
             // Calls that waited for prepaid tokens have used them by now.
             let now = env.boot_now();
-            if self.quotas.prepaid.lock().values().any(|bucket| bucket.has_spent(now)) {
-                self.quotas.exhausted_notify.notify_one();
+            if self.local.prepaid.lock().values().any(|bucket| bucket.has_spent(now)) {
+                self.local.exhausted_notify.notify_one();
             }
         }
     }
@@ -156,8 +71,8 @@ impl<E: Env> Kms<E> {
     /// Returns all prepaid tokens to the leader. Otherwise they would count against the burst until
     /// they expire. The node must have released its lease, so that it cannot spend a late grant.
     pub(crate) async fn return_prepaid_tokens(self: &Arc<Self>) {
-        let now = self.node.env().boot_now();
-        let buckets = self.quotas.known_buckets();
+        let now = self.host.boot_now();
+        let buckets = self.local.known_buckets();
         let demands: Vec<Demand> = buckets
             .iter()
             .filter(|bucket| bucket.state().limit.is_prepaid())
@@ -173,8 +88,8 @@ impl<E: Env> Kms<E> {
     /// Reports the buckets whose prepaid tokens are spent, except for those in `demands`. If the
     /// burst is small, the leader must know this before it can grant tokens to other nodes.
     fn spent_demands(&self, demands: &[Demand]) -> Vec<Demand> {
-        let now = self.node.env().boot_now();
-        let mut prepaid = self.quotas.prepaid.lock();
+        let now = self.host.boot_now();
+        let mut prepaid = self.local.prepaid.lock();
         demands.iter().for_each(|demand| drop(prepaid.remove(&demand.bucket)));
         let spent: Vec<_> =
             prepaid.values().filter(|bucket| bucket.has_spent(now)).cloned().collect();
@@ -186,8 +101,8 @@ impl<E: Env> Kms<E> {
 
     /// Returns the demands for the buckets that were exhausted since the last call.
     fn exhausted_demands(&self) -> Vec<Demand> {
-        let exhausted = std::mem::take(&mut *self.quotas.exhausted.lock());
-        let now = self.node.env().boot_now();
+        let exhausted = std::mem::take(&mut *self.local.exhausted.lock());
+        let now = self.host.boot_now();
         exhausted
             .into_values()
             .filter(|bucket| {
@@ -212,7 +127,7 @@ impl<E: Env> Kms<E> {
             bucket: bucket.id.clone(),
             definition: bucket.state().definition,
             last_accepted,
-            share: bucket.share(self.node.lease_epoch()),
+            share: bucket.share(self.host.node.lease_epoch()),
             rate,
             tokens,
             returned,
@@ -222,16 +137,16 @@ impl<E: Env> Kms<E> {
     /// Returns the prepaid tokens of idle buckets to the leader, and drops buckets that no quota
     /// defines any more.
     fn idle_demands(&self) -> Vec<Demand> {
-        let state = self.node.state();
+        let state = self.host.node.state();
         let defined = |id: &BucketId| {
             state
                 .quota_of(id)
                 .is_some_and(|quota| quota.limits.iter().any(|limit| limit.window == id.window))
         };
-        self.quotas.buckets.lock().retain(|id, _| defined(id));
-        let now = self.node.env().boot_now();
+        self.local.buckets.lock().retain(|id, _| defined(id));
+        let now = self.host.boot_now();
         let mut demands = Vec::new();
-        for bucket in self.quotas.known_buckets() {
+        for bucket in self.local.known_buckets() {
             if bucket.state().limit.is_prepaid() && bucket.is_idle() {
                 let returned = bucket.take_prepaid(now);
                 if returned > 0 {
@@ -246,14 +161,15 @@ impl<E: Env> Kms<E> {
     /// Requests tokens from the leader, which may be this node. Returns true if the response
     /// changed no share and granted nothing else.
     async fn request_shares(self: &Arc<Self>, demands: Vec<Demand>) -> Result<bool, String> {
-        let epoch = self.node.lease_epoch();
-        let mark = self.node.disk_counter_at_start();
-        let number = self.quotas.last_request.fetch_add(1, Ordering::Relaxed) + 1;
-        let response = if self.node.serving_term().is_some() {
-            self.allocate(self.node.id(), mark, number, demands).await
+        let epoch = self.host.node.lease_epoch();
+        let mark = self.host.node.disk_counter_at_start();
+        let number = self.local.last_request.fetch_add(1, Ordering::Relaxed) + 1;
+        let response = if self.host.node.serving_term().is_some() {
+            self.allocate(self.host.node.id(), mark, number, demands).await
         } else {
             let request = AppRequest::Quota(QuotaRequest::Allocate { mark, number, demands });
-            let bytes = self.node.call_leader_app(codec::encode(&request), REQUEST_TIMEOUT).await?;
+            let bytes =
+                self.host.node.call_leader_app(codec::encode(&request), REQUEST_TIMEOUT).await?;
             match codec::decode(&bytes).map_err(|e| e.to_string())? {
                 AppResponse::Quota(response) => response,
                 _ => return Err("response type does not match the request".to_owned()),
@@ -262,16 +178,16 @@ impl<E: Env> Kms<E> {
         let QuotaResponse::Granted { leader, number, grants } = response else {
             return Err(format!("the leader granted nothing: {response:?}"));
         };
-        let (state, now) = (self.node.state(), self.node.env().boot_now());
+        let (state, now) = (self.host.node.state(), self.host.boot_now());
         // Keep this lock until all grants are applied. So if a new leader asks for this node's
         // shares meanwhile, it learns of all these grants or of none.
-        let acknowledged = self.quotas.acknowledged_leader.lock();
+        let acknowledged = self.local.acknowledged_leader.lock();
         if acknowledged.is_some_and(|acknowledged| leader < acknowledged) {
             return Err("the node acknowledges a later leader".to_owned());
         }
         let (mut unchanged, mut changed) = (false, false);
         for (id, definition, grant) in grants {
-            let Some(bucket) = self.quotas.bucket(&state, id, now) else { continue };
+            let Some(bucket) = self.local.bucket(&state, id, now) else { continue };
             match grant {
                 TokenGrant::Share(share, milli_tokens) => {
                     let differs = share != bucket.share(epoch);
@@ -281,7 +197,7 @@ impl<E: Env> Kms<E> {
                 TokenGrant::Tokens(tokens, lasts) => {
                     changed = true;
                     bucket.add_prepaid(definition, tokens, Duration::from_millis(lasts), now);
-                    self.quotas.prepaid.lock().insert(bucket.id.clone(), bucket);
+                    self.local.prepaid.lock().insert(bucket.id.clone(), bucket);
                 }
                 // This node does not ask again before the leader has tokens.
                 TokenGrant::RetryAfter(wait) => {
@@ -290,7 +206,7 @@ impl<E: Env> Kms<E> {
                 }
             }
         }
-        self.quotas.last_response.store(number, Ordering::SeqCst);
+        self.local.last_response.store(number, Ordering::SeqCst);
         Ok(unchanged && !changed)
     }
 
@@ -311,7 +227,7 @@ impl<E: Env> Kms<E> {
     /// Waits for the response with number `after`, if it is still on its way. If the node reduced
     /// its shares before it applied the grant in that response, the grant would be lost.
     async fn wait_for_pending_grant(&self, after: u64) {
-        let (quotas, env) = (&self.quotas, self.node.env());
+        let (quotas, env) = (&self.local, self.host.env());
         let end = env.boot_now() + PENDING_GRANT_TIMEOUT;
         loop {
             let ended = quotas.request_ended.notified();
@@ -327,8 +243,8 @@ impl<E: Env> Kms<E> {
 
     /// Handles a request of the leader.
     pub(super) async fn handle_leader_request(&self, request: QuotaRequest) -> QuotaResponse {
-        let quotas = &self.quotas;
-        let (epoch, now) = (self.node.lease_epoch(), self.node.env().boot_now());
+        let quotas = &self.local;
+        let (epoch, now) = (self.host.node.lease_epoch(), self.host.boot_now());
         let stale = || QuotaResponse::Rejected("the node acknowledges a later leader".to_owned());
         match request {
             QuotaRequest::Allocate { .. } => {
@@ -348,7 +264,7 @@ impl<E: Env> Kms<E> {
                     (share != Share::NONE).then(|| (bucket.id.clone(), share))
                 });
                 QuotaResponse::Shares {
-                    mark: self.node.disk_counter_at_start(),
+                    mark: self.host.node.disk_counter_at_start(),
                     shares: shares.collect(),
                 }
             }
@@ -358,7 +274,7 @@ impl<E: Env> Kms<E> {
             }
             QuotaRequest::ReduceShares { leader, number, after, limits } => {
                 self.wait_for_pending_grant(after).await;
-                let (epoch, now) = (self.node.lease_epoch(), self.node.env().boot_now());
+                let (epoch, now) = (self.host.node.lease_epoch(), self.host.boot_now());
                 if quotas
                     .acknowledged_leader
                     .lock()
@@ -372,7 +288,7 @@ impl<E: Env> Kms<E> {
                 };
                 QuotaResponse::Reduced(limits.iter().map(reduce).collect())
             }
-            QuotaRequest::ReportStats => QuotaResponse::Stats(quotas.stats(now)),
+            QuotaRequest::ReportStats => QuotaResponse::Stats(self.stats(now)),
         }
     }
 }

@@ -6,10 +6,10 @@ use keyward_model::{AccountId, ErrorCode, KeySpec, KmsError, Timestamp};
 use keyward_usage::prices::RequestKind;
 use keyward_usage::{Cache, Counts, Hour, OwnedKey, Series};
 
-use crate::call::Caller;
-use crate::kms::Kms;
+use super::Usage;
+use crate::access::call::Caller;
 
-impl<E: Env> Kms<E> {
+impl<E: Env> Usage<E> {
     /// Counts a completed call, once for each key that it concerns.
     pub(crate) fn count_call(
         &self,
@@ -36,7 +36,7 @@ impl<E: Env> Kms<E> {
             };
             let cache = cache_for(request).filter(|_| kind == RequestKind::Standard);
             let principal = Some(caller.principal.clone());
-            self.usage.add(
+            self.counters.add(
                 hour,
                 Series { account, key, operation, kind, cache, principal },
                 Counts::one(error),
@@ -69,7 +69,7 @@ impl<E: Env> Kms<E> {
             _ => {
                 return Some(RequestKind::of(
                     request.operation(),
-                    self.node.state().key(&key)?.key_type.spec,
+                    self.host.node.state().key(&key)?.key_type.spec,
                 ));
             }
         };

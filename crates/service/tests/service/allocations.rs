@@ -1,4 +1,4 @@
-//! Counts the memory allocations of a call on its way through the stack, with all features enabled:
+//! Counts the memory allocations of a call on its way through the pipeline, with all features enabled:
 //! an audit trail on disk, two quotas, leases and authorization. This test fails if a number grows.
 //!
 //! Every call allocates its request, which the audit record shares, and its future. The others are
@@ -20,7 +20,7 @@ use keyward_audit::ConnectionInfo;
 use keyward_authority::{Issuer, fingerprint};
 use keyward_env::RealEnv;
 use keyward_model::{ErrorCode, KmsError};
-use keyward_service::{Call, Caller, Handler, Kms, Stack, Trace, stack};
+use keyward_service::{Call, Caller, Kms, Pipeline, Trace};
 
 use crate::authorization::act;
 use crate::common::{BUSY, OPERATOR, TIMEOUT, USER, caller, region_of_one};
@@ -76,7 +76,7 @@ static ALLOCATOR: Counting = Counting;
 
 /// Makes calls as a connection does.
 struct Calls {
-    stack: Stack<RealEnv>,
+    pipeline: Pipeline<RealEnv>,
     origin: ConnectionInfo,
     caller: Arc<Caller>,
 }
@@ -87,7 +87,7 @@ impl Calls {
         let origin = ConnectionInfo::new([127, 0, 0, 1].into(), "TLSv1.3", suite);
         let facts = kms.node().state().region.clone().expect("initialized");
         let caller = caller(arn, Issuer::Outside(fingerprint(&facts.ca_certificate)));
-        Self { stack: stack(Arc::clone(kms)), origin, caller }
+        Self { pipeline: Pipeline::new(Arc::clone(kms)), origin, caller }
     }
 
     fn call(&self, request: Request) -> Call {
@@ -99,7 +99,7 @@ impl Calls {
 
     async fn response(&self, request: Request) -> Result<Response, KmsError> {
         let call = self.call(request);
-        self.stack.handle(call).await
+        self.pipeline.handle(call).await
     }
 
     /// Returns the median and the maximum number of allocations of many calls that end as expected.
@@ -116,7 +116,7 @@ impl Calls {
             let request = request();
             let before = ALLOCATIONS.get();
             let call = self.call(request);
-            let future = pin!(self.stack.handle(call));
+            let future = pin!(self.pipeline.handle(call));
             let Poll::Ready(response) = future.poll(&mut Context::from_waker(Waker::noop())) else {
                 panic!("the call waits for something")
             };

@@ -2,25 +2,26 @@
 
 use std::time::Duration;
 
+use keyward_authority::Issuer;
 use keyward_env::{Env, RealEnv};
-use keyward_service::{EventSource, Trace};
 
-use crate::common::{TIMEOUT, region_of_one};
+use crate::common::{OPERATOR, TIMEOUT, caller, region_of_one};
 
 #[tokio::test]
 async fn a_node_commits_after_a_call_but_not_while_idle() {
     let directory = tempfile::tempdir().unwrap();
     let kms = region_of_one(directory.path()).await;
-    let (audit, trace) = (kms.audit(), Trace::default());
-    let source = EventSource::Operator;
-    audit.other_call(&RealEnv, source, "Test", false, None, &trace, &[], None).await.unwrap();
+    let operator = caller(OPERATOR, Issuer::Own);
+    kms.operate("ListQuotas", &operator, TIMEOUT, |call| kms.quotas.list_quotas(call))
+        .await
+        .unwrap();
     let chain = || kms.node().state().audit_chains.get(&1).cloned();
     // Service events can follow the call, so the node may become idle only later.
     let becomes_idle = async {
         loop {
             let before = chain();
             RealEnv.sleep(Duration::from_secs(1)).await;
-            if before.is_some() && before == chain() && audit.uncommitted_records() == 0 {
+            if before.is_some() && before == chain() && kms.trails.uncommitted_records() == 0 {
                 return;
             }
         }

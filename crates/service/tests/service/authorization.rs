@@ -7,7 +7,7 @@ use keyward_api::{Access, ActionRequest, Operation, decode_json, encode_json};
 use keyward_authority::{Issuer, fingerprint};
 use keyward_env::RealEnv;
 use keyward_model::{ErrorCode, KmsError};
-use keyward_service::{Call, Caller, Kms, Trace};
+use keyward_service::{Call, Caller, Kms, Pipeline, Trace};
 use serde_json::{Value as Json, json};
 
 use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_one};
@@ -26,7 +26,9 @@ async fn call(
     body: &Json,
 ) -> Result<Json, KmsError> {
     let request = decode_json(operation, body.to_string().as_bytes()).unwrap();
-    let response = kms.serve(Call::new(principal(kms, arn), request, TIMEOUT)).await?;
+    let response = Pipeline::new(Arc::clone(kms))
+        .handle(Call::new(principal(kms, arn), request, TIMEOUT))
+        .await?;
     Ok(serde_json::from_slice(&encode_json(&response)).unwrap_or_default())
 }
 
@@ -82,9 +84,11 @@ async fn every_operation_is_open_to_exactly_the_callers_that_it_declares() {
         [(&*admin, "administrator"), (&user, "user"), (outsider, "administrator user")]
     {
         let kinds: Vec<_> = kinds.split(' ').map(str::to_owned).collect();
-        kms.create_principal(&principal(kms, OPERATOR), arn, &kinds, None, None, TIMEOUT)
-            .await
-            .unwrap();
+        kms.operate("CreatePrincipal", &principal(kms, OPERATOR), TIMEOUT, |call| {
+            kms.identities.create_principal(call, arn, &kinds, None, None)
+        })
+        .await
+        .unwrap();
     }
     act(kms, OPERATOR, "CreateUser", &[("UserName", "nobody")]).await.unwrap();
     let public =

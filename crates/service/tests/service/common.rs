@@ -77,10 +77,18 @@ pub async fn region_of_version(
         ca_private_key: authority.private_key(),
         outside_authorities: vec![authority.certificate().to_vec()],
     };
-    kms.initialize_region(&operator, request, TIMEOUT).await.unwrap();
+    kms.operate("InitializeRegion", &operator, TIMEOUT, |call| {
+        kms.cluster.initialize_region(call, request)
+    })
+    .await
+    .unwrap();
     let kinds = ["administrator".to_owned(), "user".to_owned()];
     for user in [USER, BUSY] {
-        kms.create_principal(&operator, user, &kinds, None, None, TIMEOUT).await.unwrap();
+        kms.operate("CreatePrincipal", &operator, TIMEOUT, |call| {
+            kms.identities.create_principal(call, user, &kinds, None, None)
+        })
+        .await
+        .unwrap();
     }
     let principal = |arn: &str| Scope::Principal(arn.parse().unwrap());
     let account = Scope::Account("111122223333".parse().unwrap());
@@ -93,7 +101,9 @@ pub async fn region_of_version(
             profile: None,
             revision: 0,
         };
-        kms.put_quota(&operator, quota, TIMEOUT).await.unwrap();
+        kms.operate("SetQuota", &operator, TIMEOUT, |call| kms.quotas.put_quota(call, quota))
+            .await
+            .unwrap();
     }
     kms
 }

@@ -13,7 +13,7 @@ use keyward_regions::{
     LocalRegion, PullRequest, RegionRequest, RegionResponse, RegionTransport, decode, encode, pull,
     serve_pull,
 };
-use keyward_service::{Call, Handler, Kms, stack};
+use keyward_service::{Call, Kms, Pipeline};
 use keyward_state::{Command, Cursor, ImportOptions, PeerRegion};
 
 use crate::access_keys::user;
@@ -36,19 +36,24 @@ impl LinkedRegions {
         let (primary, replica) = tokio::join!(start(PRIMARY), start(REPLICA));
         let operator = caller(OPERATOR, Issuer::Own);
         for (own, other) in [(&primary, &replica), (&replica, &primary)] {
-            let bundle = other.peer_bundle(&operator, TIMEOUT).await.unwrap();
-            let (authority, endpoints) = (bundle.ca_certificate, bundle.endpoints);
-            own.add_region(&operator, authority, &bundle.attestation, endpoints, TIMEOUT)
+            let bundle = other
+                .operate("GetPeerBundle", &operator, TIMEOUT, |call| other.links.peer_bundle(call))
                 .await
                 .unwrap();
+            let (authority, endpoints) = (bundle.ca_certificate, bundle.endpoints);
+            own.operate("AddRegion", &operator, TIMEOUT, |call| {
+                own.links.add_region(call, authority, &bundle.attestation, endpoints)
+            })
+            .await
+            .unwrap();
         }
         Self { primary, replica, directory }
     }
 
     /// Creates a multi-Region key, and calls ReplicateKey.
     async fn replicated_key(&self, origin: &str) -> KeyId {
-        let stack = stack(Arc::clone(&self.primary));
-        let call = |request| stack.handle(Call::new(user(&self.primary), request, TIMEOUT));
+        let pipeline = Pipeline::new(Arc::clone(&self.primary));
+        let call = |request| pipeline.handle(Call::new(user(&self.primary), request, TIMEOUT));
         let is_external = origin == "EXTERNAL";
         let origin = Some(origin.to_owned());
         let create = CreateKeyRequest { multi_region: Some(true), origin, ..Default::default() };
@@ -71,7 +76,7 @@ impl LinkedRegions {
         let options = ImportOptions { import_type: None, valid_to: None, description: None };
         let material = KeyMaterialId::new([1; 32]);
         let command = Command::ImportMaterial { key, material, token, options };
-        LocalRegion::change(&*self.primary, command).await.unwrap();
+        LocalRegion::change(&*self.primary.links, command).await.unwrap();
     }
 
     /// Returns a request for all materials of a key.
@@ -98,7 +103,7 @@ impl LinkedRegions {
     async fn send(&self, request: &RegionRequest) -> Result<RegionResponse, KmsError> {
         let id = self.replica.node().state().region.as_ref().unwrap().region_id;
         let sent =
-            self.primary.handle_region_request(REPLICA.parse().unwrap(), id, encode(request));
+            self.primary.links.handle_region_request(REPLICA.parse().unwrap(), id, encode(request));
         Ok(decode(&sent.await?).unwrap())
     }
 }
@@ -158,7 +163,7 @@ async fn a_leader_without_a_lease_serves_neither_the_feed_nor_key_material() {
         std::thread::sleep(Duration::from_millis(10));
     }
     assert!(regions.primary.node().leads());
-    let response = serve_pull(&*regions.primary, &REPLICA.parse().unwrap(), &feed).await;
+    let response = serve_pull(&*regions.primary.links, &REPLICA.parse().unwrap(), &feed).await;
     assert_eq!(response, RegionResponse::NotLeader);
     for request in [RegionRequest::Pull(feed), materials] {
         let error = regions.send(&request).await.unwrap_err();
@@ -208,7 +213,8 @@ async fn a_rejected_material_does_not_stop_later_changes() {
     RealEnv.spawn(async move {
         // `pull` returns if the lease expires on a busy machine.
         loop {
-            pull(Arc::clone(&replica), Arc::clone(&transport), PRIMARY.parse().unwrap()).await;
+            pull(Arc::clone(&replica.links), Arc::clone(&transport), PRIMARY.parse().unwrap())
+                .await;
             RealEnv.sleep(Duration::from_millis(10)).await;
         }
     });

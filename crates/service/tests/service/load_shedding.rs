@@ -5,7 +5,7 @@ use std::sync::Arc;
 use keyward_api::{CreateKeyRequest, WaitForChangeRequest};
 use keyward_model::ErrorCode;
 use keyward_model::limits::CALLS_IN_FLIGHT_MAX;
-use keyward_service::{Call, Handler, stack};
+use keyward_service::{Call, Pipeline};
 
 use crate::access_keys::user;
 use crate::common::{TIMEOUT, region_of_one};
@@ -14,8 +14,8 @@ use crate::common::{TIMEOUT, region_of_one};
 async fn waiting_calls_do_not_count_against_the_limit_of_other_calls() {
     let directory = tempfile::tempdir().unwrap();
     let kms = region_of_one(directory.path()).await;
-    let stack = stack(Arc::clone(&kms));
-    let call = |request| stack.handle(Call::new(user(&kms), request, TIMEOUT));
+    let pipeline = Pipeline::new(Arc::clone(&kms));
+    let call = |request| pipeline.handle(Call::new(user(&kms), request, TIMEOUT));
     let wait = || call(WaitForChangeRequest::default().into());
 
     // A call is in flight until its future is dropped.

@@ -19,31 +19,54 @@ async fn new_formats_are_rejected_until_the_upgrade_is_finalized() {
     let operator = caller(OPERATOR, Issuer::Own);
     let issue = async || {
         let request = signing_request().unwrap().1;
-        kms.issue_certificate(&operator, USER, &request, None, TIMEOUT).await.unwrap().serial
+        kms.operate("IssueCertificate", &operator, TIMEOUT, |call| {
+            kms.identities.issue_certificate(call, USER, &request, None)
+        })
+        .await
+        .unwrap()
+        .serial
     };
-    let families = || kms.list_certificate_families(&operator, USER, TIMEOUT);
+    let families = || {
+        kms.operate("ListCertificateFamilies", &operator, TIMEOUT, |call| {
+            kms.certificates.list_certificate_families(call, USER)
+        })
+    };
 
     let before = issue().await;
     assert_names_the_command(&families().await.unwrap_err());
     let certificate = (vec![2], Timestamp(i64::MAX));
     let (arn, renewed) = (USER.parse().unwrap(), before.clone());
     let renewal = Command::RenewCertificate { arn, renewed, certificate };
-    assert_names_the_command(&LocalRegion::change(&*kms, renewal).await.unwrap_err());
+    assert_names_the_command(&LocalRegion::change(&*kms.links, renewal).await.unwrap_err());
 
     let newest = u32::from(RegionVersion::NEWEST.number());
     for (version, cause) in [(0, "not a Region version"), (newest + 1, "node 1"), (999, "999")] {
-        let error = kms.finalize_upgrade(&operator, version, TIMEOUT).await.unwrap_err();
+        let error = kms
+            .operate("FinalizeUpgrade", &operator, TIMEOUT, |call| {
+                kms.cluster.finalize_upgrade(call, version)
+            })
+            .await
+            .unwrap_err();
         assert!(error.message.contains(cause), "{error}");
     }
     // A node that has registered its root stops finalizing before the log has an entry for it.
     let root = "memory:ffeeddccbbaa99887766554433221100".parse().unwrap();
-    LocalRegion::change(&*kms, Command::RegisterRoot { root, node: 2 }).await.unwrap();
-    let error = kms.finalize_upgrade(&operator, newest, TIMEOUT).await.unwrap_err();
+    LocalRegion::change(&*kms.links, Command::RegisterRoot { root, node: 2 }).await.unwrap();
+    let error = kms
+        .operate("FinalizeUpgrade", &operator, TIMEOUT, |call| {
+            kms.cluster.finalize_upgrade(call, newest)
+        })
+        .await
+        .unwrap_err();
     assert!(error.message.contains("nothing was changed: node 2 is joining"), "{error}");
-    LocalRegion::change(&*kms, Command::RemoveNodeRoots { node: 2 }).await.unwrap();
+    LocalRegion::change(&*kms.links, Command::RemoveNodeRoots { node: 2 }).await.unwrap();
     assert_eq!(kms.node().state().version(), RegionVersion::OLDEST);
     for version in [newest, newest, 3] {
-        let finalized = kms.finalize_upgrade(&operator, version, TIMEOUT).await;
+        let finalized = kms
+            .operate("FinalizeUpgrade", &operator, TIMEOUT, |call| {
+                kms.cluster.finalize_upgrade(call, version)
+            })
+            .await;
         assert_eq!(finalized, Ok(RegionVersion::NEWEST));
     }
 
@@ -60,10 +83,19 @@ async fn new_formats_are_rejected_until_the_upgrade_is_finalized() {
 async fn an_old_binary_cannot_join_and_does_not_use_up_the_invitation() {
     let directory = tempfile::tempdir().unwrap();
     let kms = region_of_version(RegionVersion::NEWEST, "eu-west-1", directory.path()).await;
-    kms.invite(&caller(OPERATOR, Issuer::Own), 60_000, TIMEOUT).await.unwrap();
+    kms.operate("Invite", &caller(OPERATOR, Issuer::Own), TIMEOUT, |call| {
+        kms.cluster.invite(call, 60_000)
+    })
+    .await
+    .unwrap();
     let invitation = *kms.node().state().invitations.keys().next().unwrap();
     let request = signing_request().unwrap().1;
-    let join = |newest| kms.join(invitation, &request, "127.0.0.1:2".to_owned(), newest, TIMEOUT);
+    let join = async |newest| {
+        kms.operate("Join", &invitation, TIMEOUT, |call| {
+            kms.cluster.join(call, &request, "127.0.0.1:2".to_owned(), newest)
+        })
+        .await
+    };
 
     let error = join(RegionVersion::OLDEST).await.err().unwrap();
     assert!(error.message.contains("supports only version 3"), "{error}");

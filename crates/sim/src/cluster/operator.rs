@@ -117,13 +117,19 @@ impl Cluster {
             outside_authorities: vec![CA_CERTIFICATE.to_vec()],
         };
         self.operate(0, |kms| async move {
-            kms.initialize_region(&operator(), request, SETUP_TIMEOUT).await
+            kms.operate("InitializeRegion", &operator(), SETUP_TIMEOUT, |call| {
+                kms.cluster.initialize_region(call, request)
+            })
+            .await
         })
         .await?;
         self.operate(0, |kms| async move {
             let kinds = ["administrator".to_owned(), "user".to_owned()];
             let who = operator();
-            kms.create_principal(&who, CLIENT, &kinds, None, None, SETUP_TIMEOUT).await
+            kms.operate("CreatePrincipal", &who, SETUP_TIMEOUT, |call| {
+                kms.identities.create_principal(call, CLIENT, &kinds, None, None)
+            })
+            .await
         })
         .await?;
         for index in 1..self.initial_nodes() {
@@ -131,7 +137,10 @@ impl Cluster {
             self.operate(0, move |kms| async move {
                 let who = operator();
                 let address = address_of(index);
-                kms.add_node(&who, id, address, false, SETUP_TIMEOUT).await
+                kms.operate("AddNode", &who, SETUP_TIMEOUT, |call| {
+                    kms.cluster.add_node(call, id, address, false)
+                })
+                .await
             })
             .await?;
         }

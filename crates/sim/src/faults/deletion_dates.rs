@@ -51,7 +51,10 @@ async fn advance(sim: &Simulation, rng: &mut SimRng) {
 /// true if that is acknowledged.
 pub(crate) async fn advance_clock(sim: &Simulation, index: usize) -> bool {
     let moved = sim.cluster.operate(index, |kms| async move {
-        kms.advance_clock(&operator(), STEP_MS, TIMEOUT).await
+        kms.operate("AdvanceClock", &operator(), TIMEOUT, |call| {
+            kms.cluster.advance_clock(call, STEP_MS)
+        })
+        .await
     });
     let is_moved = moved.await.is_ok();
     sim.model.lock().counters.dates_reached += u64::from(is_moved);

@@ -75,7 +75,11 @@ fn start_transfer(sim: &Simulation, transfer: &Transfer) {
     let (kms, to) = (running.kms, cluster.id(transfer.to));
     drop(cluster.world.spawn_in(running.process, async move {
         // The call may fail, like any operator's call during faults.
-        let _ = kms.transfer_leadership(&operator(), Some(to), TIMEOUT).await;
+        let _ = kms
+            .operate("TransferLeadership", &operator(), TIMEOUT, |call| {
+                kms.cluster.transfer_leadership(call, Some(to))
+            })
+            .await;
     }));
 }
 

@@ -179,7 +179,13 @@ fn request_removal(sim: &Arc<Simulation>, rng: &mut SimRng, healthy: &[usize]) {
     let Some(running) = cluster.running(through) else { return };
     let (kms, this) = (running.kms, Arc::clone(sim));
     drop(cluster.world.spawn_in(HARNESS, async move {
-        if kms.remove_node(&operator(), removed, REMOVAL_TIMEOUT).await.is_ok() {
+        if kms
+            .operate("RemoveNode", &operator(), REMOVAL_TIMEOUT, |call| {
+                kms.cluster.remove_node(call, removed)
+            })
+            .await
+            .is_ok()
+        {
             let what = format!("NODE {removed} WAS REMOVED without a majority of healthy voters");
             this.model.lock().add_violation(what);
         }

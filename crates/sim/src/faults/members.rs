@@ -238,7 +238,9 @@ async fn remove_again(sim: &Simulation, rng: &mut SimRng, machine: usize) {
     let timeout = rng.between_ms(50, 300);
     drop(sim.cluster.world.spawn_in(running.process, async move {
         // The call may fail, like any operator's call during faults.
-        let _ = kms.remove_node(&operator(), node, timeout).await;
+        let _ = kms
+            .operate("RemoveNode", &operator(), timeout, |call| kms.cluster.remove_node(call, node))
+            .await;
     }));
 }
 
@@ -298,7 +300,11 @@ async fn inject(
             sim.model.lock().counters.leadership_transfers += 1;
             let kms = running.kms;
             drop(cluster.world.spawn_in(running.process, async move {
-                let _ = kms.transfer_leadership(&operator(), None, TIMEOUT).await;
+                let _ = kms
+                    .operate("TransferLeadership", &operator(), TIMEOUT, |call| {
+                        kms.cluster.transfer_leadership(call, None)
+                    })
+                    .await;
             }));
         }
     }

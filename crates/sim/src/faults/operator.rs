@@ -61,7 +61,10 @@ impl<'a> Operator<'a> {
     pub(crate) async fn remove(&mut self, node: NodeId) {
         loop {
             let removed = self.try_once(move |kms| async move {
-                kms.remove_node(&operator(), node, TIMEOUT).await
+                kms.operate("RemoveNode", &operator(), TIMEOUT, |call| {
+                    kms.cluster.remove_node(call, node)
+                })
+                .await
             });
             match removed.await {
                 Ok(()) => return,
@@ -70,7 +73,10 @@ impl<'a> Operator<'a> {
                     // A leader with a wrong clock would get leadership back at once.
                     self.set_clocks_right();
                     let transferred = self.try_once(|kms| async move {
-                        kms.transfer_leadership(&operator(), None, TIMEOUT).await
+                        kms.operate("TransferLeadership", &operator(), TIMEOUT, |call| {
+                            kms.cluster.transfer_leadership(call, None)
+                        })
+                        .await
                     });
                     drop(transferred.await);
                 }
@@ -82,7 +88,11 @@ impl<'a> Operator<'a> {
     async fn invite(&mut self) -> (NodeId, InvitationId) {
         loop {
             let invited = self.try_once(|kms| async move {
-                let invited = kms.invite(&operator(), INVITED_MS, TIMEOUT).await?;
+                let invited = kms
+                    .operate("Invite", &operator(), TIMEOUT, |call| {
+                        kms.cluster.invite(call, INVITED_MS)
+                    })
+                    .await?;
                 let state = kms.node().state();
                 let found = state.invitations.values().find(|i| i.node == invited.node);
                 Ok(found.map(|invitation| (invited.node, invitation.id)))
@@ -104,7 +114,11 @@ impl<'a> Operator<'a> {
                 if state.invitations.get(&invitation).is_some_and(|i| i.used_by_address.is_some()) {
                     return Ok(());
                 }
-                kms.join(invitation, &request, address, newest, TIMEOUT).await.map(drop)
+                kms.operate("Join", &invitation, TIMEOUT, |call| {
+                    kms.cluster.join(call, &request, address, newest)
+                })
+                .await
+                .map(drop)
             });
             match joined.await {
                 Ok(()) => return true,
@@ -150,8 +164,9 @@ impl<'a> Operator<'a> {
     pub(crate) async fn become_voter(&mut self, invitation: InvitationId) -> bool {
         let cluster = &self.sim.cluster;
         while !cluster.votes(self.machine) {
-            let entered =
-                self.try_once(move |kms| async move { kms.enter(invitation, TIMEOUT).await });
+            let entered = self.try_once(move |kms| async move {
+                kms.operate("Enter", &invitation, TIMEOUT, |call| kms.cluster.enter(call)).await
+            });
             match entered.await {
                 // The call may have been interrupted half done. The loop repeats it until the node
                 // votes.

@@ -92,7 +92,10 @@ fn change_roots(sim: &Arc<Simulation>, rng: &mut SimRng, index: usize, change: R
         };
         let result = cluster
             .operate(through, move |kms| async move {
-                kms.send_root_command(&operator(), node, command, TIMEOUT).await
+                kms.operate("AddRoot", &operator(), TIMEOUT, |call| {
+                    kms.cluster.send_root_command(call, node, command)
+                })
+                .await
             })
             .await;
         let mut model = sim.model.lock();

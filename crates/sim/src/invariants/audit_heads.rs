@@ -33,7 +33,7 @@ impl AuditHeads {
                     head.sequence
                 ));
             }
-            if running.kms.audit().is_chain_broken() {
+            if running.kms.trails.is_chain_broken() {
                 model.add_violation(format!("A FALSE ALARM about the audit chain of node {node}"));
             }
         }

@@ -54,10 +54,10 @@ impl QuotaMeters {
         }
         let leader = cluster.leader().and_then(|index| cluster.process(index));
         if leader != self.leader {
-            let figures =
-                cluster.machines().filter_map(|index| cluster.running(index)).flat_map(|running| {
-                    running.kms.quotas().stats(running.kms.node().env().boot_now())
-                });
+            let figures = cluster
+                .machines()
+                .filter_map(|index| cluster.running(index))
+                .flat_map(|running| running.kms.quotas.stats(running.kms.node().env().boot_now()));
             let prepaid = figures.filter(|figure| figure.limit.window != Window::Second);
             let prepaid = prepaid.map(|figure| figure.tokens).sum();
             self.changes.push(LeaderChange { at: cluster.world.now(), prepaid });

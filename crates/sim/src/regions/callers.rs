@@ -13,7 +13,7 @@ use keyward_api::{
     RotateKeyOnDemandRequest, ScheduleKeyDeletionRequest, UpdatePrimaryRegionRequest,
 };
 use keyward_model::{ErrorCode, KeyId, KeyState, KmsError};
-use keyward_service::{Call, Stack};
+use keyward_service::{Call, Pipeline};
 use keyward_state::State;
 use tower::ServiceExt;
 
@@ -252,7 +252,7 @@ impl Regions {
                 ..DecryptRequest::default()
             };
             let call = Call::new(Arc::clone(&this.caller), request.into(), timeout);
-            let result = Stack::clone(&running.stack).oneshot(call).await;
+            let result = Pipeline::clone(&running.pipeline).oneshot(call).await;
             let used = DecryptCall { sample: &sample, before: &before, result: &result };
             this.check_decrypt(number, &running, &used)
         });

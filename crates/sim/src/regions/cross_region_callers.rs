@@ -41,7 +41,10 @@ impl Regions {
             let made = cluster.operate(0, move |kms| async move {
                 let who = operator();
                 let kinds = ["user".to_owned()];
-                kms.create_principal(&who, &arn, &kinds, None, None, SETUP_TIMEOUT).await
+                kms.operate("CreatePrincipal", &who, SETUP_TIMEOUT, |call| {
+                    kms.identities.create_principal(call, &arn, &kinds, None, None)
+                })
+                .await
             });
             made.await?;
         }
@@ -69,7 +72,10 @@ impl Regions {
         let arn = cross_region_caller(number).principal.to_string();
         let timeout = Duration::from_millis(self.with_rng(|rng| rng.pick(&[1000, 4000])));
         let changed = self.clusters[region].operate(node, move |kms| async move {
-            kms.set_principal_disabled(&operator(), &arn, disabled, timeout).await
+            kms.operate("DisablePrincipal", &operator(), timeout, |call| {
+                kms.identities.set_principal_disabled(call, &arn, disabled)
+            })
+            .await
         });
         let done = changed.await.is_ok();
         let mut model = self.model.lock();

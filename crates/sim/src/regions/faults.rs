@@ -206,7 +206,10 @@ pub(super) async fn promote_once(regions: &Regions, at: usize, lost: usize) -> b
     let Some(index) = regions.some_node(at) else { return false };
     let lost = regions.name(lost).to_string();
     let promoted = regions.clusters[at].operate(index, |kms| async move {
-        kms.promote_region(&operator(), &lost, true, TIMEOUT).await
+        kms.operate("PromoteRegion", &operator(), TIMEOUT, |call| {
+            kms.links.promote_region(call, &lost, true)
+        })
+        .await
     });
     let promoted = promoted.await;
     if promoted.as_ref().is_ok_and(|keys| *keys > 0) {
@@ -344,7 +347,10 @@ pub(super) async fn advance(regions: &Regions, number: usize) {
     for _ in 0..5 {
         if let Some(index) = regions.some_node(number) {
             let moved = regions.clusters[number].operate(index, |kms| async move {
-                kms.advance_clock(&operator(), STEP_MS, TIMEOUT).await
+                kms.operate("AdvanceClock", &operator(), TIMEOUT, |call| {
+                    kms.cluster.advance_clock(call, STEP_MS)
+                })
+                .await
             });
             if moved.await.is_ok() {
                 regions.model.lock().counters.dates_reached += 1;

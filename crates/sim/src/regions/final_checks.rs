@@ -77,8 +77,12 @@ pub(super) async fn promote_orphaned_replicas(regions: &Arc<Regions>) {
 async fn failing_links(regions: &Regions) -> String {
     let mut text = String::new();
     for (number, cluster) in regions.clusters.iter().enumerate() {
-        let status = cluster
-            .operate(0, |kms| async move { kms.regions_status(&operator(), None, TIMEOUT).await });
+        let status = cluster.operate(0, |kms| async move {
+            kms.operate("DescribeRegions", &operator(), TIMEOUT, |call| {
+                kms.links.regions_status(call, None)
+            })
+            .await
+        });
         let links = status.await.map(|status| status.links).unwrap_or_default();
         let links = links.iter().map(|seen| &seen.link);
         for link in links.filter(|link| link.failing.is_some() || link.behind > 0) {

@@ -88,7 +88,7 @@ impl InterRegionNetwork {
                 let number = usize::try_from(from / ADDRESSES).ok()?.checked_sub(1)?;
                 let from = this.regions.get(number)?.clone();
                 let id = this.ids.lock().get(&from).copied()?;
-                kms.handle_region_request(from, id, body).await.ok()
+                kms.links.handle_region_request(from, id, body).await.ok()
             });
             response
         };

@@ -159,7 +159,10 @@ impl SceneContext<'_> {
     async fn a_former_leader(&self, key: KeyId) -> Option<()> {
         let cluster = &self.regions.clusters[HERE];
         let transfer = cluster.operate(cluster.leader()?, |kms| async move {
-            kms.transfer_leadership(&operator(), None, STEP_TIMEOUT).await
+            kms.operate("TransferLeadership", &operator(), STEP_TIMEOUT, |call| {
+                kms.cluster.transfer_leadership(call, None)
+            })
+            .await
         });
         transfer.await.ok()?;
         self.change(HERE, MultiRegionChange::Rotate(key)).await

@@ -61,7 +61,11 @@ impl SceneContext {
         let running = cluster.running(through)?;
         let kms = running.kms;
         Some(cluster.world.spawn_in(running.process, async move {
-            kms.remove_node(&operator(), node, TIMEOUT).await.is_ok()
+            kms.operate("RemoveNode", &operator(), TIMEOUT, |call| {
+                kms.cluster.remove_node(call, node)
+            })
+            .await
+            .is_ok()
         }))
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyward_api::{Request, Response};
 use keyward_model::{KmsError, NodeId};
-use keyward_service::{Call, Stack};
+use keyward_service::{Call, Pipeline};
 use tower::ServiceExt;
 
 use super::Simulation;
@@ -71,7 +71,7 @@ impl Simulation {
         if self.streams.carries(&call.request) {
             return self.streams.call(self, (index, running), call, on_response).await;
         }
-        Some(on_response(Stack::clone(&running.stack).oneshot(call).await))
+        Some(on_response(Pipeline::clone(&running.pipeline).oneshot(call).await))
     }
 
     /// Checks a response that leaves a node: the call must be in the audit trail, and the node must

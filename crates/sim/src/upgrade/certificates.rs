@@ -2,6 +2,7 @@
 //! differ between the Region versions.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_authority::Issuer;
@@ -77,9 +78,15 @@ impl UpgradedRegion {
             let (who, days) = (operator(), Some(VALID_DAYS));
             if kms.node().state().principal(&arn).is_none() {
                 let (kinds, request) = (["user".to_owned()], Some(request.as_slice()));
-                kms.create_principal(&who, arn.as_str(), &kinds, request, days, TIMEOUT).await?;
+                kms.operate("CreatePrincipal", &who, TIMEOUT, |call| {
+                    kms.identities.create_principal(call, arn.as_str(), &kinds, request, days)
+                })
+                .await?;
             }
-            kms.issue_certificate(&who, arn.as_str(), &request, days, TIMEOUT).await
+            kms.operate("IssueCertificate", &who, TIMEOUT, |call| {
+                kms.identities.issue_certificate(call, arn.as_str(), &request, days)
+            })
+            .await
         });
         let issued = issued.await?;
         let (family, not_after) = (issued.serial.clone(), issued.not_after);
@@ -90,11 +97,15 @@ impl UpgradedRegion {
     /// Renews a certificate, which must fail if its family is revoked.
     async fn renew(&self, index: usize, last: Certificate, held: &mut Held) -> Result<(), String> {
         let (arn, request) = (holder_of(self.cluster.region()), fixed_signing_request()?);
-        let caller = Caller::new(arn, last.serial, last.not_after, Issuer::Own);
+        let caller = Arc::new(Caller::new(arn, last.serial, last.not_after, Issuer::Own));
         let renewed = self.cluster.operate(index, |kms| async move {
             let has_families = kms.node().state().version() >= RegionVersion::CERTIFICATE_FAMILIES;
             let valid = Duration::from_secs(u64::from(VALID_DAYS) * 86_400);
-            let (issued, _) = kms.renew_certificate(&caller, &request, valid, TIMEOUT).await?;
+            let (issued, _) = kms
+                .operate("RenewCertificate", &caller, TIMEOUT, |call| {
+                    kms.certificates.renew_certificate(call, &request, valid)
+                })
+                .await?;
             Ok((issued, has_families))
         });
         let renewed = renewed.await;
@@ -124,7 +135,10 @@ impl UpgradedRegion {
         let arn = holder_of(home);
         let serial: String = certificate.serial.iter().map(|byte| format!("{byte:02x}")).collect();
         let revoked = cluster.operate(rng.pick(&cluster.members()), |kms| async move {
-            kms.revoke_certificate(&operator(), arn.as_str(), &serial, TIMEOUT).await
+            kms.operate("RevokeCertificate", &operator(), TIMEOUT, |call| {
+                kms.identities.revoke_certificate(call, arn.as_str(), &serial)
+            })
+            .await
         });
         revoked.await?;
         if cluster.region() == home {

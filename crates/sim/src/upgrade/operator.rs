@@ -151,7 +151,11 @@ impl UpgradedRegion {
             let state = kms.node().admit_now();
             let raises = state.is_ok_and(|state| state.version() < RegionVersion::NEWEST);
             let version = RegionVersion::NEWEST.number().into();
-            kms.finalize_upgrade(&operator(), version, TIMEOUT).await.map(|_| raises)
+            kms.operate("FinalizeUpgrade", &operator(), TIMEOUT, |call| {
+                kms.cluster.finalize_upgrade(call, version)
+            })
+            .await
+            .map(|_| raises)
         });
         let raised = raised.await;
         let always_old = old_members().into_iter().find(|member| before.contains(member));

@@ -1,0 +1,5 @@
+//! Who calls, and what policies allow the caller.
+
+pub(crate) mod authenticate;
+pub(crate) mod authorize;
+pub(crate) mod call;

@@ -1,0 +1,314 @@
+//! Authorization. A [`Check`] collects from the state what `keyward_policy` needs for one
+//! decision. `keys/permissions.rs` has the checks of each KMS operation, and `conditions.rs` the values of
+//! condition keys.
+
+pub(crate) mod conditions;
+pub(crate) mod principals;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use keyward_api::Operation;
+use keyward_audit::{ClientDetails, Pair, Value};
+use keyward_model::{AccountId, KmsError, Region, Timestamp};
+use keyward_policy::{
+    Context, Denial, Explanation, Finding, GrantSet, GrantUse, Policy, PolicySource, PolicyType,
+    Principal, PrincipalPolicies, Request, Side, evaluate, explain,
+};
+use keyward_state::{BUILT_IN_PREFIX, BoundPolicy, Entity, Key, State};
+use parking_lot::Mutex;
+
+use super::authenticate::Identity;
+use conditions::{AmbiguityDetector, NoParameters};
+
+/// A caller, and the circumstances of its call.
+#[derive(Clone, Copy)]
+pub(crate) struct Requester<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) identity: Identity<'a>,
+    pub(crate) region: &'a Region,
+    /// Region time.
+    pub(crate) now: Timestamp,
+    pub(crate) client: Option<&'a ClientDetails>,
+}
+
+impl<'a> Requester<'a> {
+    pub(crate) fn account(&self) -> AccountId {
+        self.identity.principal.arn.account()
+    }
+
+    /// Returns the check of an action that identity policies decide alone.
+    pub(crate) fn identity_check(&'a self, action: &'a str, resource: &'a str) -> Check<'a> {
+        Check {
+            requester: self,
+            action,
+            resource,
+            account: self.account(),
+            policy: None,
+            grants: None,
+            key: None,
+            tags: None,
+            parameters: &NoParameters,
+        }
+    }
+
+    /// Returns the check of an operation on a key. For another account, the key's policy and grants
+    /// count only if the operation works across accounts.
+    pub(crate) fn key_check(
+        &'a self,
+        (operation, action): (Operation, &'a str),
+        key: &'a Key,
+        arn: &'a str,
+        grant_use: GrantUse<'a>,
+    ) -> Check<'a> {
+        let check = self.identity_check(action, arn);
+        let policy_applies = operation.works_across_accounts() || key.account == check.account;
+        Check {
+            account: key.account,
+            policy: policy_applies.then(|| self.state.key_policy(key)),
+            grants: self
+                .state
+                .grant_set(&key.id)
+                .filter(|_| policy_applies)
+                .map(|grants| (grants, grant_use)),
+            key: Some(key),
+            tags: Some(&key.tags),
+            ..check
+        }
+    }
+
+    /// Returns the check of an action of STS on a role.
+    pub(crate) fn role_check(&'a self, action: &'a str, role: &'a Entity) -> Check<'a> {
+        let policy = Some(role.trust.as_ref().unwrap_or(&principals::EMPTY_POLICY));
+        Check {
+            account: role.account,
+            policy,
+            tags: Some(&role.tags),
+            ..self.identity_check(action, &role.arn)
+        }
+    }
+
+    pub(crate) fn denied(&self, action: &str, resource: &str, reason: &str) -> KmsError {
+        KmsError::access_denied(format!(
+            "User: {} is not authorized to perform: {action} on resource: {resource:.300} {reason}",
+            self.identity.arn()
+        ))
+    }
+
+    /// Returns the error for a resource of another account that does not trust the caller. It is the
+    /// same if the resource does not exist.
+    pub(crate) fn opaque_denial(&self, action: &str, resource: &str) -> KmsError {
+        self.denied(action, resource, &Denial::NoAllow(PolicyType::Resource).reason(action))
+    }
+}
+
+impl<'a> PrincipalPolicies<'a> for Requester<'a> {
+    fn visit(&self, visit: &mut dyn FnMut(PolicySource, &'a Policy)) {
+        // A missing policy denies everything, because it might contain a Deny.
+        static MISSING: LazyLock<Policy> = LazyLock::new(|| {
+            Policy::deny_all("a policy or group that was deleted, or is not replicated yet")
+        });
+        let Some(entity) = self.identity.entity else {
+            return visit(PolicySource::Identity, &MISSING);
+        };
+        let find = |arn: &String| self.state.entity(&entity.home, arn).map(|found| &**found);
+        let managed = |arn: &String| {
+            find(arn).and_then(Entity::document).map_or(&*MISSING, |document| document.policy())
+        };
+        for holder in std::iter::once(Some(entity)).chain(entity.groups.iter().map(find)) {
+            let Some(holder) = holder else { return visit(PolicySource::Identity, &MISSING) };
+            holder
+                .inline
+                .values()
+                .for_each(|document| visit(PolicySource::Identity, document.policy()));
+            holder.attached.iter().for_each(|arn| visit(PolicySource::Identity, managed(arn)));
+        }
+        entity.boundary.iter().for_each(|arn| visit(PolicySource::Boundary, managed(arn)));
+        if let Some(session) = self.identity.session() {
+            session
+                .policy
+                .iter()
+                .for_each(|document| visit(PolicySource::Session, document.policy()));
+            session.policy_arns.iter().for_each(|arn| visit(PolicySource::Session, managed(arn)));
+        }
+    }
+}
+
+/// Identity policies that allow everything. With them, a decision shows what the resource allows.
+pub(crate) struct AllowAll<'a>(pub(crate) &'a State);
+
+impl<'a> PrincipalPolicies<'a> for AllowAll<'a> {
+    fn visit(&self, visit: &mut dyn FnMut(PolicySource, &'a Policy)) {
+        let policy =
+            self.0.entity(&self.0.region_id(), &format!("{BUILT_IN_PREFIX}AdministratorAccess"));
+        if let Some(document) = policy.and_then(|policy| policy.document()) {
+            visit(PolicySource::Identity, document.policy());
+        }
+    }
+}
+
+/// The inputs of one decision: a caller, an action and a resource.
+#[derive(Clone, Copy)]
+pub(crate) struct Check<'a> {
+    pub(crate) requester: &'a Requester<'a>,
+    pub(crate) action: &'a str,
+    /// An ARN, or `*`.
+    pub(crate) resource: &'a str,
+    /// The account that owns the resource.
+    pub(crate) account: AccountId,
+    /// The policy of the key, the role or the service's resource.
+    pub(crate) policy: Option<&'a BoundPolicy>,
+    pub(crate) grants: Option<(&'a GrantSet, GrantUse<'a>)>,
+    pub(crate) key: Option<&'a Key>,
+    /// The tags of the resource.
+    pub(crate) tags: Option<&'a BTreeMap<String, String>>,
+    /// The condition keys that the request's parameters set.
+    pub(crate) parameters: &'a dyn Context,
+}
+
+impl<'a> Check<'a> {
+    pub(crate) fn request(&self) -> Request<'a, '_> {
+        let identity = &self.requester.identity;
+        Request {
+            principal: Principal {
+                account: self.requester.account(),
+                arn: identity.principal.arn.as_str(),
+                id: identity.id(),
+                session_arn: identity.session_arn,
+                service: identity.service(),
+            },
+            policies: self.requester,
+            action: self.action,
+            resource: self.resource,
+            resource_account: self.account,
+            resource_policy: self.policy.map(|policy| policy.for_caller(identity.id())),
+            grants: self.grants,
+            context: self,
+        }
+    }
+
+    /// Decides, and adds the reason to `decisions`.
+    pub(crate) fn enforce(&self, decisions: &Decisions) -> Result<(), KmsError> {
+        self.enforce_as(self.resource, decisions)
+    }
+
+    /// Like [`Self::enforce`], but the error shows `name` if the caller must not learn the ARN.
+    pub(crate) fn enforce_as(&self, name: &str, decisions: &Decisions) -> Result<(), KmsError> {
+        let request = self.request();
+        let context = &AmbiguityDetector { context: self, found: Cell::new(false) };
+        let denial = match evaluate(&Request { context, ..request }) {
+            Ok(_) if context.found.get() => {
+                let reason =
+                    "because a condition tests a name that the request has in two spellings";
+                return Err(self.requester.denied(self.action, self.resource, reason));
+            }
+            Ok(allowed) => {
+                decisions.record_allowed([allowed.by_resource, allowed.by_identity]);
+                return Ok(());
+            }
+            Err(denial) => denial,
+        };
+        let is_hidden = self.account != self.requester.account()
+            && evaluate(&Request { policies: &AllowAll(self.requester.state), ..request }).is_err();
+        decisions.0.lock().denial = Some(Box::new(RecordedDenial {
+            account: self.account,
+            is_hidden,
+            explanation: self.explain(),
+        }));
+        Err(match is_hidden {
+            true => self.requester.opaque_denial(self.action, name),
+            false => self.requester.denied(self.action, self.resource, &denial.reason(self.action)),
+        })
+    }
+
+    pub(crate) fn explain(&self) -> Explanation {
+        let mut explanation = explain(&self.request());
+        if self.account != self.requester.account() && self.policy.is_none() {
+            let finding = |text| Finding { side: Side::Resource, text };
+            explanation.findings =
+                vec![finding(format!("{} never works across accounts.", self.action))];
+            explanation.remedy =
+                finding(format!("Call as a principal of account {}.", self.account));
+        }
+        if explanation.remedy.side == Side::Resource
+            && self.key.is_some_and(|key| self.requester.state.is_aws_managed(key))
+        {
+            explanation.remedy.text = "Nobody can change an AWS managed key or its policy. Only its own account can use it, \
+                 through its service. For other rules, use a customer managed key.".to_owned();
+        }
+        explanation
+    }
+}
+
+/// The reasons for the decisions about one call. They go into its audit record, where
+/// `keyward explain` finds them.
+#[derive(Debug, Default)]
+pub(crate) struct Decisions(Mutex<Reasons>);
+
+#[derive(Debug, Default)]
+struct Reasons {
+    /// The labels of the statements and grants. UpdateAlias, with an alias and two keys, needs five.
+    allowed_by: [Option<Arc<str>>; 5],
+    denial: Option<Box<RecordedDenial>>,
+}
+
+#[derive(Debug)]
+struct RecordedDenial {
+    /// The account that owns the resource.
+    account: AccountId,
+    /// Whether the caller's account must not learn that the resource exists.
+    is_hidden: bool,
+    explanation: Explanation,
+}
+
+impl Decisions {
+    pub(crate) fn record_allowed(&self, labels: [Option<&Arc<str>>; 2]) {
+        let allowed_by = &mut self.0.lock().allowed_by;
+        for label in labels.into_iter().flatten() {
+            if let Some(slot) =
+                allowed_by.iter_mut().find(|slot| slot.as_ref().is_none_or(|known| known == label))
+            {
+                *slot = Some(Arc::clone(label));
+            }
+        }
+    }
+
+    /// Forgets the reasons, because the call is decided again.
+    pub(crate) fn clear(&self) {
+        *self.0.lock() = Reasons::default();
+    }
+
+    /// Passes the reasons to `record`, as a member of `additionalEventData`.
+    pub(crate) fn with_audit_member<T>(&self, record: impl FnOnce(Pair<'_>) -> T) -> T {
+        let Reasons { allowed_by, denial } = &*self.0.lock();
+        let Some(denial) = denial else {
+            return record((
+                "allowedBy",
+                allowed_by[0].as_ref().map_or(Value::Absent, |_| Value::Labels(allowed_by)),
+            ));
+        };
+        let Explanation { findings, remedy, .. } = &denial.explanation;
+        let is_of_caller = |finding: &Finding| finding.side == Side::Caller;
+        let [caller, resource]: [Vec<String>; 2] = [true, false].map(|wanted| {
+            findings
+                .iter()
+                .filter(|one| is_of_caller(one) == wanted)
+                .map(|one| one.text.clone())
+                .collect()
+        });
+        record((
+            "denial",
+            Value::Object(&[
+                ("resourceAccount", Value::Str(&denial.account.to_string())),
+                ("hiddenFromCaller", Value::Bool(denial.is_hidden)),
+                ("callerFindings", Value::StrList(&caller)),
+                ("resourceFindings", Value::StrList(&resource)),
+                (
+                    if is_of_caller(remedy) { "callerRemedy" } else { "resourceRemedy" },
+                    Value::Str(&remedy.text),
+                ),
+            ]),
+        ))
+    }
+}

@@ -1,0 +1,374 @@
+//! The values of condition keys. Each is looked up only if a policy tests it.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use keyward_api::{ActionRequest, Request, Value as Member};
+use keyward_model::limits::{PENDING_WINDOW_DAYS_DEFAULT, ROTATION_PERIOD_DAYS_DEFAULT};
+use keyward_model::{EntityKind, KeyType, SERVICE_ARN_PREFIX};
+use keyward_policy::{ConditionKey, ConditionKey as C, Context, Value, eq_ignore_case};
+use keyward_state::{Entity, SessionKind};
+
+use super::Check;
+use crate::resolve::key_type;
+
+type Visit<'a> = &'a mut dyn FnMut(Value<'_>);
+
+pub(crate) static NO_CONTEXT: BTreeMap<String, String> = BTreeMap::new();
+
+fn texts<T: AsRef<str>>(texts: impl IntoIterator<Item = T>, visit: Visit<'_>) {
+    texts.into_iter().for_each(|text| visit(Value::Text(text.as_ref())));
+}
+
+/// Visits the values with this name. The names of condition keys are not case-sensitive.
+fn named<T: AsRef<str>>(pairs: impl IntoIterator<Item = (T, T)>, name: &str, visit: Visit<'_>) {
+    texts(
+        pairs
+            .into_iter()
+            .filter(|(key, _)| eq_ignore_case(key.as_ref(), name))
+            .map(|(_, value)| value),
+        visit,
+    );
+}
+
+/// Visits a property of a key. `is_primary` is `None` for a single-Region key.
+fn key_property(key: &C, key_type: KeyType, is_primary: Option<bool>, visit: Visit<'_>) {
+    match key {
+        C::KeyOrigin => visit(Value::Text(key_type.origin.name())),
+        C::KeySpec => visit(Value::Text(key_type.spec.name())),
+        C::KeyUsage => visit(Value::Text(key_type.usage.name())),
+        C::MultiRegion => visit(Value::Bool(is_primary.is_some())),
+        C::MultiRegionKeyType => {
+            texts(is_primary.map(|is| if is { "PRIMARY" } else { "REPLICA" }), visit)
+        }
+        _ => {}
+    }
+}
+
+/// The keys of the caller, the connection and the resource.
+impl Context for Check<'_> {
+    fn values(&self, key: &C, visit: Visit<'_>) {
+        let mut is_parameter = false;
+        self.parameters.values(key, &mut |value| {
+            is_parameter = true;
+            visit(value);
+        });
+        let (requester, identity) = (self.requester, &self.requester.identity);
+        let Some(entity) = identity.entity.filter(|_| !is_parameter) else { return };
+        let (session, is_service) = (identity.session(), entity.kind == EntityKind::Service);
+        let is_forwarded = matches!(identity.session_kind(), Some(SessionKind::Forwarded { .. }));
+        match (key, identity.session_kind()) {
+            (C::CallerAccount | C::PrincipalAccount, _) if !is_service => {
+                visit(Value::Account(entity.account))
+            }
+            (C::PrincipalArn, _) if !is_service => visit(Value::Text(&entity.arn)),
+            (C::PrincipalType, _) if entity.kind == EntityKind::User => visit(Value::Text("User")),
+            (C::PrincipalType, _) if !is_service => visit(Value::Text("AssumedRole")),
+            (C::PrincipalIsAwsService, _) => visit(Value::Bool(is_service)),
+            (C::PrincipalServiceName, _) => texts(identity.service(), visit),
+            (C::PrincipalTag(name), _) => {
+                // A session tag replaces the role's tag.
+                let tags = session
+                    .map(|session| &session.tags)
+                    .filter(|tags| tags.keys().any(|key| eq_ignore_case(key, name)));
+                named(tags.unwrap_or(&entity.tags), name, visit);
+            }
+            (C::UserId, _) => visit(Value::Text(identity.user_id())),
+            (C::UserName, _) if entity.kind == EntityKind::User => {
+                visit(Value::Text(entity.name()))
+            }
+            // A forwarded call has these keys only if the principal signed with a session.
+            (
+                C::TokenIssueTime | C::MultiFactorAuthPresent,
+                Some(SessionKind::Forwarded { access_key, .. }),
+            ) if !access_key.starts_with("ASIA") => {}
+            (C::TokenIssueTime, _) => {
+                session.iter().for_each(|session| visit(Value::Date(session.issued)))
+            }
+            (C::MultiFactorAuthPresent, Some(_)) => visit(Value::Bool(false)),
+
+            (C::ViaAwsService, _) => visit(Value::Bool(is_forwarded)),
+            (C::GrantIsForAwsResource, _)
+                if matches!(
+                    self.action,
+                    "kms:CreateGrant" | "kms:ListGrants" | "kms:RevokeGrant"
+                ) =>
+            {
+                visit(Value::Bool(is_forwarded))
+            }
+            (C::ViaService, Some(SessionKind::Forwarded { via, .. })) => visit(Value::Text(via)),
+            (
+                C::CalledVia | C::CalledViaFirst | C::CalledViaLast,
+                Some(SessionKind::Forwarded { service, .. }),
+            ) => {
+                texts(service.arn.as_str().strip_prefix(SERVICE_ARN_PREFIX), visit);
+            }
+            (C::SourceArn, Some(SessionKind::Service { source_arn, .. })) => {
+                texts(source_arn, visit)
+            }
+            (C::SourceAccount, Some(SessionKind::Service { source_account, .. })) => {
+                visit(Value::Text(source_account))
+            }
+
+            (C::CurrentTime, _) => visit(Value::Date(requester.now)),
+            (C::EpochTime, _) => visit(Value::Number(requester.now.0 / 1000)),
+            (C::RequestedRegion, _) => visit(Value::Text(requester.region.as_str())),
+            // A simulated call has no client.
+            (C::SecureTransport, _) => {
+                visit(Value::Bool(requester.client.is_none_or(|client| client.is_secure)))
+            }
+            // The address of a forwarded call is the service's, and says nothing about the principal.
+            (C::SourceIp, _) if !is_forwarded => requester
+                .client
+                .iter()
+                .flat_map(|client| client.ip)
+                .for_each(|ip| visit(Value::Ip(ip.to_canonical()))),
+
+            (C::ResourceAccount, _) => visit(Value::Account(self.account)),
+            (C::ResourceTag(name), _) => named(self.tags.into_iter().flatten(), name, visit),
+            (C::ResourceAliases, _) => {
+                texts(
+                    self.key
+                        .iter()
+                        .flat_map(|key| requester.state.alias_names(key.id))
+                        .map(|name| name.as_str()),
+                    visit,
+                );
+            }
+            _ => {
+                let Some(resource) = self.key else { return };
+                let primary =
+                    requester.state.multi_region(&resource.id).and_then(|row| row.primary());
+                key_property(
+                    key,
+                    resource.key_type,
+                    primary.map(|primary| primary == requester.region),
+                    visit,
+                );
+            }
+        }
+    }
+
+    fn is_known(&self, key: &C) -> bool {
+        match key {
+            // A role's session chooses these.
+            C::PrincipalTag(_) | C::UserId => {
+                self.requester.identity.principal.arn.kind() != EntityKind::Role
+            }
+            C::CallerAccount
+            | C::PrincipalAccount
+            | C::PrincipalArn
+            | C::PrincipalType
+            | C::PrincipalIsAwsService
+            | C::PrincipalServiceName
+            | C::UserName
+            | C::RequestedRegion
+            | C::ResourceAccount
+            | C::ResourceTag(_)
+            | C::ResourceAliases
+            | C::KeyOrigin
+            | C::KeySpec
+            | C::KeyUsage
+            | C::MultiRegion
+            | C::MultiRegionKeyType
+            | C::Other(_) => true,
+            _ => false,
+        }
+    }
+}
+
+/// Detects a tested tag or encryption context name that a request has twice, such as `env` and `ENV`.
+/// One value could satisfy the condition, while the caller is after the other one.
+pub(crate) struct AmbiguityDetector<'a> {
+    pub(crate) context: &'a dyn Context,
+    pub(crate) found: Cell<bool>,
+}
+
+impl Context for AmbiguityDetector<'_> {
+    fn values(&self, key: &C, visit: Visit<'_>) {
+        let mut count = 0;
+        self.context.values(key, &mut |value| {
+            count += 1;
+            visit(value);
+        });
+        if count > 1 && matches!(key, C::EncryptionContext(_) | C::RequestTag(_)) {
+            self.found.set(true);
+        }
+    }
+}
+
+pub(crate) struct NoParameters;
+
+impl Context for NoParameters {
+    fn values(&self, _: &C, _: Visit<'_>) {}
+}
+
+/// The keys that the parameters of a KMS operation set, for one of its keys.
+#[derive(Clone, Copy)]
+pub(crate) struct KmsParameters<'a> {
+    pub(crate) request: &'a Request,
+    /// How the request names the key.
+    pub(crate) key_name: &'a str,
+    /// For ReEncrypt: whether the key is the source.
+    pub(crate) is_source: bool,
+    /// For ReEncrypt: whether source and destination are the same key.
+    pub(crate) is_same_key: Option<bool>,
+}
+
+impl<'a> KmsParameters<'a> {
+    pub(crate) const fn of(request: &'a Request) -> Self {
+        Self { request, key_name: "", is_source: false, is_same_key: None }
+    }
+
+    pub(crate) fn encryption_context(&self) -> &'a BTreeMap<String, String> {
+        match self.request {
+            Request::ReEncrypt(r) if self.is_source => &r.source_encryption_context,
+            Request::ReEncrypt(r) => &r.destination_encryption_context,
+            Request::CreateGrant(r) => match &r.constraints {
+                Some(of) if of.encryption_context_equals.is_empty() => {
+                    &of.encryption_context_subset
+                }
+                Some(of) => &of.encryption_context_equals,
+                None => &NO_CONTEXT,
+            },
+            request => match request.member("encryptionContext") {
+                Some(Member::Map(context)) => context,
+                _ => &NO_CONTEXT,
+            },
+        }
+    }
+
+    fn tags(&self) -> impl Iterator<Item = (&'a String, &'a String)> {
+        let tags = match self.request.member("tags") {
+            Some(Member::Tags(tags)) => tags,
+            _ => &[],
+        };
+        tags.iter().map(|tag| (&tag.tag_key, &tag.tag_value))
+    }
+}
+
+impl Context for KmsParameters<'_> {
+    fn values(&self, key: &C, visit: Visit<'_>) {
+        let symmetric = Value::Text("SYMMETRIC_DEFAULT");
+        // Most keys are a member of the request. As in AWS, an absent one has its default.
+        let (member, default) = match (key, self.request) {
+            (C::EncryptionAlgorithm, Request::ReEncrypt(_)) if self.is_source => {
+                ("sourceEncryptionAlgorithm", Some(symmetric))
+            }
+            (C::EncryptionAlgorithm, Request::ReEncrypt(_)) => {
+                ("destinationEncryptionAlgorithm", Some(symmetric))
+            }
+            (C::EncryptionAlgorithm, request)
+                if request.operation().name().starts_with("GenerateDataKey") =>
+            {
+                return visit(symmetric);
+            }
+            (C::EncryptionAlgorithm, _) => ("encryptionAlgorithm", Some(symmetric)),
+            (C::SigningAlgorithm, _) => ("signingAlgorithm", None),
+            (C::MessageType, _) => ("messageType", Some(Value::Text("RAW"))),
+            (C::MacAlgorithm, _) => ("macAlgorithm", None),
+            (C::KeyAgreementAlgorithm, _) => ("keyAgreementAlgorithm", None),
+            (C::DataKeyPairSpec, _) => ("keyPairSpec", None),
+            (C::GrantOperations, _) => ("operations", None),
+            (C::GrantConstraintType, _) => ("constraints", None),
+            (C::GranteePrincipal, Request::CreateGrant(_)) => ("granteePrincipal", None),
+            (C::RetiringPrincipal, Request::CreateGrant(_)) => ("retiringPrincipal", None),
+            (C::BypassPolicyLockoutSafetyCheck, _) => ("bypassPolicyLockoutSafetyCheck", None),
+            (C::ReplicaRegion, _) => ("replicaRegion", None),
+            (C::PrimaryRegion, _) => ("primaryRegion", None),
+            (C::RotationPeriodInDays, _) => {
+                ("rotationPeriodInDays", Some(Value::Number(ROTATION_PERIOD_DAYS_DEFAULT.into())))
+            }
+            (C::ScheduleKeyDeletionPendingWindowInDays, _) => {
+                ("pendingWindowInDays", Some(Value::Number(PENDING_WINDOW_DAYS_DEFAULT.into())))
+            }
+            (C::ExpirationModel, _) => {
+                ("expirationModel", Some(Value::Text("KEY_MATERIAL_EXPIRES")))
+            }
+            (C::ValidTo, _) => ("validTo", None),
+            (C::WrappingAlgorithm, _) => ("wrappingAlgorithm", None),
+            (C::WrappingKeySpec, _) => ("wrappingKeySpec", None),
+            (C::TagKeys, Request::UntagResource(_)) => ("tagKeys", None),
+            (C::TagKeys, _) => return texts(self.tags().map(|(key, _)| key), visit),
+            (C::RequestTag(name), _) => return named(self.tags(), name, visit),
+            (C::EncryptionContext(name), _) => {
+                return named(self.encryption_context(), name, visit);
+            }
+            (C::EncryptionContextKeys, _) => return texts(self.encryption_context().keys(), visit),
+            (C::ReEncryptOnSameKey, _) => {
+                return self.is_same_key.into_iter().map(Value::Bool).for_each(visit);
+            }
+            (C::RequestAlias, request) if !request.operation().rpc().changes => {
+                return texts(self.key_name.find("alias/").map(|at| &self.key_name[at..]), visit);
+            }
+            (_, Request::CreateKey(request)) => {
+                let Ok(key_type) = key_type(request) else { return };
+                return key_property(key, key_type, request.multi_region.filter(|is| *is), visit);
+            }
+            _ => return,
+        };
+        match self.request.member(member) {
+            Some(Member::Absent) => default.into_iter().for_each(visit),
+            Some(Member::Text(text)) => visit(Value::Text(text)),
+            Some(Member::Texts(all)) => texts(all, visit),
+            Some(Member::Number(number)) => visit(Value::Number(number)),
+            Some(Member::Flag(flag)) => visit(Value::Bool(flag)),
+            Some(Member::Date(date)) => visit(Value::Date(date)),
+            Some(Member::Constraints(of)) if !of.encryption_context_equals.is_empty() => {
+                visit(Value::Text("EncryptionContextEquals"))
+            }
+            Some(Member::Constraints(of)) if !of.encryption_context_subset.is_empty() => {
+                visit(Value::Text("EncryptionContextSubset"))
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The keys that the parameters of an action of IAM or STS set.
+pub(crate) struct ActionParameters<'a> {
+    pub(crate) request: &'a ActionRequest,
+    /// The entity that the action reads or changes.
+    pub(crate) target: Option<&'a Entity>,
+    /// The tags that the action sets.
+    pub(crate) tags: &'a BTreeMap<String, String>,
+}
+
+impl Context for ActionParameters<'_> {
+    fn values(&self, key: &C, visit: Visit<'_>) {
+        let Self { request, target, tags } = *self;
+        match key {
+            C::ExternalId => texts(request.get("ExternalId"), visit),
+            C::RoleSessionName => texts(request.get("RoleSessionName"), visit),
+            C::TransitiveTagKeys => texts(request.list("TransitiveTagKeys"), visit),
+            C::PolicyArn if target.is_some_and(|target| target.kind != EntityKind::Policy) => {
+                texts(request.get("PolicyArn"), visit)
+            }
+            C::PermissionsBoundary => texts(
+                request.get("PermissionsBoundary").or_else(|| target?.boundary.as_deref()),
+                visit,
+            ),
+            C::RequestTag(name) => named(tags, name, visit),
+            C::TagKeys => {
+                texts(tags.keys().map(String::as_str).chain(request.list("TagKeys")), visit)
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The condition keys that a simulation sets.
+pub(crate) struct Assumptions<'a>(pub(crate) Vec<(ConditionKey, &'a str)>);
+
+impl Context for Assumptions<'_> {
+    fn values(&self, wanted: &C, visit: &mut dyn FnMut(Value<'_>)) {
+        for (key, value) in &self.0 {
+            match (key, wanted) {
+                (C::EncryptionContext(name), C::EncryptionContextKeys)
+                | (C::RequestTag(name), C::TagKeys) => visit(Value::Text(name)),
+                _ if key.is_same(wanted) => visit(Value::Text(value)),
+                _ => {}
+            }
+        }
+    }
+}

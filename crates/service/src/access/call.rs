@@ -1,0 +1,165 @@
+//! A call on its way through the pipeline, and its caller.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+use std::time::Duration;
+
+use keyward_api::actions::Handler;
+use keyward_api::{ActionRequest, Request};
+use keyward_audit::Actor;
+use keyward_authority::Issuer;
+use keyward_model::{EntityKind, PrincipalArn, SERVICE_ARN_PREFIX, Timestamp};
+use keyward_state::{AccessKey, SessionKind, State};
+
+use super::authorize::Decisions;
+use crate::audit::Trace;
+use crate::buckets::plan::PlanSlot;
+
+/// The caller that a certificate or an access key identifies.
+#[derive(Debug)]
+pub struct Caller {
+    /// The principal.
+    pub principal: PrincipalArn,
+    /// The certificate's serial number, or the id of the access key.
+    pub serial: Vec<u8>,
+    /// When the certificate expires. An access key never does.
+    pub not_after: Timestamp,
+    /// The certificate's issuer, or [`Issuer::AccessKey`].
+    pub issuer: Issuer,
+    /// The quotas that the caller's calls count against.
+    pub(crate) plan: PlanSlot,
+    /// The caller in audit records.
+    pub(crate) actor: Actor,
+    /// When this node last recorded a use of the access key, in seconds of Region time.
+    pub(crate) use_recorded: AtomicI64,
+}
+
+impl Caller {
+    /// Creates the caller that a certificate identifies.
+    #[must_use]
+    pub fn new(
+        principal: PrincipalArn,
+        serial: Vec<u8>,
+        not_after: Timestamp,
+        issuer: Issuer,
+    ) -> Self {
+        let actor = Actor::new(&principal, &serial);
+        Self {
+            principal,
+            serial,
+            not_after,
+            issuer,
+            plan: PlanSlot::default(),
+            actor,
+            use_recorded: AtomicI64::new(0),
+        }
+    }
+
+    /// Creates the caller whose requests are signed with the access key `id`. The signature must
+    /// have been verified with the secret of that access key, and `principal` must be its
+    /// principal.
+    #[must_use]
+    pub fn of_access_key(principal: PrincipalArn, id: &str) -> Self {
+        let actor = Actor::of_access_key(&principal, id);
+        Self {
+            principal,
+            serial: id.as_bytes().to_vec(),
+            not_after: Timestamp(i64::MAX),
+            issuer: Issuer::AccessKey,
+            plan: PlanSlot::default(),
+            actor,
+            use_recorded: AtomicI64::new(0),
+        }
+    }
+
+    /// Like [`Self::of_access_key`]. Audit records also describe the key's session.
+    pub(crate) fn of_stored_key(key: &AccessKey) -> Self {
+        let caller = Self::of_access_key(key.principal.clone(), &key.id);
+        let Some(session) = &key.session else { return caller };
+        let service = match &session.kind {
+            SessionKind::Forwarded { service, .. } => {
+                service.arn.as_str().strip_prefix(SERVICE_ARN_PREFIX)
+            }
+            _ => None,
+        };
+        Self {
+            actor: Actor::of_session(
+                &key.principal,
+                &key.id,
+                session.arn.as_deref(),
+                &session.source.arn,
+                service,
+            ),
+            ..caller
+        }
+    }
+
+    /// Returns whether this is a service that asks about a request which it has received. Anybody can
+    /// cause such calls, so they count against the signer's limits, and not the service's.
+    #[must_use]
+    pub fn asks_for_signer(&self, request: &ActionRequest) -> bool {
+        matches!(
+            request.action.handler,
+            Handler::AuthorizeRequest | Handler::CreateForwardAccessSession
+        ) && self.principal.kind() == EntityKind::Service
+    }
+
+    /// Returns the id of the caller's access key. None if the caller has a certificate.
+    pub(crate) fn access_key_id(&self) -> Option<&str> {
+        match self.issuer {
+            Issuer::AccessKey => std::str::from_utf8(&self.serial).ok(),
+            Issuer::Own | Issuer::Region(_) | Issuer::Outside(_) => None,
+        }
+    }
+}
+
+/// The request of a call, and the reasons for its authorization.
+#[derive(Debug)]
+pub struct CallRequest {
+    request: Request,
+    pub(crate) decisions: Decisions,
+}
+
+impl std::ops::Deref for CallRequest {
+    type Target = Request;
+
+    fn deref(&self) -> &Request {
+        &self.request
+    }
+}
+
+/// A call of an operation.
+#[derive(Debug)]
+pub struct Call {
+    /// The caller.
+    pub caller: Arc<Caller>,
+    /// The request.
+    pub request: Arc<CallRequest>,
+    /// How long the caller waits for the response.
+    pub timeout: Duration,
+    /// What the audit record says about the call's origin.
+    pub trace: Trace,
+}
+
+impl Call {
+    /// Creates a call of unknown origin.
+    #[must_use]
+    pub fn new(caller: Arc<Caller>, request: Request, timeout: Duration) -> Self {
+        Self {
+            caller,
+            request: Arc::new(CallRequest { request, decisions: Decisions::default() }),
+            timeout,
+            trace: Trace::default(),
+        }
+    }
+}
+
+/// A call of an operator or an invited machine that the pipeline has authorized. Only the pipeline
+/// creates one, so no handler can be reached past it.
+#[derive(Clone)]
+pub struct OperatorCall<C = Arc<Caller>> {
+    pub(crate) caller: C,
+    /// The state on which the call was authorized.
+    pub(crate) state: Arc<State>,
+    pub(crate) deadline: Duration,
+}

@@ -1,0 +1,34 @@
+//! Actions that explain: who can do what, why a call was denied, and what was used.
+
+pub(crate) mod explain;
+pub(crate) mod policies;
+pub(crate) mod usage;
+
+use std::sync::Arc;
+
+use keyward_env::Env;
+
+use crate::host::Host;
+use crate::searches::Searches;
+use crate::usage::Usage;
+
+/// The analyses of one node.
+pub(crate) struct Analyses<E: Env> {
+    host: Arc<Host<E>>,
+    searches: Arc<Searches<E>>,
+    usage: Arc<Usage<E>>,
+}
+
+impl<E: Env> Analyses<E> {
+    pub(crate) fn new(
+        host: &Arc<Host<E>>,
+        searches: &Arc<Searches<E>>,
+        usage: &Arc<Usage<E>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            searches: Arc::clone(searches),
+            usage: Arc::clone(usage),
+        })
+    }
+}

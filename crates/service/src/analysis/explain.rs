@@ -1,0 +1,194 @@
+//! Explains a past call from its audit record, which has the reasons for its authorization.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use keyward_env::Env;
+use keyward_model::{AccountId, ErrorCode, KmsError};
+use serde_json::{Value as Json, json};
+
+use super::Analyses;
+use crate::audit::uuid;
+use crate::errors::internal_error;
+use crate::identities::context::ActionContext;
+use crate::messages::{AppRequest, AppResponse};
+use crate::resolve::account_in;
+
+impl<E: Env> Analyses<E> {
+    pub(crate) async fn explain_request(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+        let id = &uuid(
+            hex::FromHex::from_hex(ctx.request.text("RequestId").replace('-', ""))
+                .unwrap_or_default(),
+        );
+        let left = self.host.remaining(ctx.deadline);
+        let search = |member: keyward_raft::Member| async move {
+            let (request_id, timeout) = (id.clone(), left / 2);
+            let found = match member.node == self.host.node.id() {
+                true => self.find_own_record(request_id, timeout).await.ok(),
+                false => match self
+                    .host
+                    .call_peer(
+                        member.node,
+                        &member.address,
+                        &AppRequest::FindRecord { request_id, timeout },
+                        left * 3 / 4,
+                    )
+                    .await
+                {
+                    Ok(AppResponse::Record(found)) => found.ok(),
+                    _ => None,
+                },
+            };
+            found.ok_or(member.node)
+        };
+        let mut searches: FuturesUnordered<_> =
+            self.host.node.members().into_iter().map(search).collect();
+        let viewer = Some(ctx.account).filter(|_| !ctx.requester.identity.is_operator());
+        let mut message = format!(
+            "this Region has no record of request {id} that you may read (each Region has its own records)"
+        );
+        while let Some(found) = searches.next().await {
+            match found.map(|line| explanation(&serde_json::from_str(&line?).ok()?, viewer)) {
+                Ok(Some(explanation)) => return Ok(explanation),
+                Ok(None) => {}
+                Err(node) => {
+                    message +=
+                        &format!("; node {node} is down, or did not finish its search in time")
+                }
+            }
+        }
+        Err(KmsError::not_found(message))
+    }
+
+    /// Searches this node's audit trail for the record of a call.
+    pub(crate) async fn find_own_record(
+        &self,
+        request_id: String,
+        timeout: Duration,
+    ) -> Result<Option<String>, KmsError> {
+        let Some(trail) = self.host.audit.trail.clone() else { return Ok(None) };
+        let env = self.host.env().clone();
+        let deadline = env.boot_now() + timeout;
+        self.searches
+            .search(deadline, move || {
+                let goes_on = || env.boot_now() < deadline;
+                match trail.find_request(&request_id, &goes_on) {
+                    Ok(None) if !goes_on() => Err(KmsError::new(
+                        ErrorCode::DependencyTimeoutException,
+                        "the search took too long",
+                    )),
+                    found => found
+                        .map_err(|error| internal_error("failed to read the audit trail", &error)),
+                }
+            })
+            .await
+    }
+}
+
+fn texts(list: &Json) -> impl Iterator<Item = &str> {
+    list.as_array().into_iter().flatten().filter_map(Json::as_str)
+}
+
+/// Explains a record to the account `viewer`, or to an operator. An account sees its own side of the
+/// decision. Returns `None` if it has no side.
+fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
+    let sees = |account: Option<AccountId>| viewer.is_none_or(|viewer| account == Some(viewer));
+    let (caller, data) = (record["userIdentity"]["arn"].as_str(), &record["additionalEventData"]);
+    let keys = record["resources"].as_array()?.iter().map(|resource| &resource["ARN"]);
+    let resources = keys.chain([&record["requestParameters"]["roleArn"]]).filter_map(Json::as_str);
+    let (mut resources, hidden): (Vec<&str>, _) = resources.partition(|arn| sees(account_in(arn)));
+    let denial = &data["denial"];
+    let sees_caller = sees(caller.and_then(account_in));
+    let sees_resource = match denial["resourceAccount"].as_str() {
+        Some(account) => sees(account.parse().ok()),
+        None if let Some(account) = record["requestParameters"]["resourceAccount"].as_str() => {
+            sees(account.parse().ok())
+        }
+        None => hidden.is_empty() && (sees_caller || !resources.is_empty()),
+    };
+    if !sees_caller && !sees_resource && resources.is_empty() {
+        return None;
+    }
+    let mut operation = &record["eventName"];
+    if operation == "AuthorizeRequest"
+        && let Some(parameters) = record["requestParameters"].as_object()
+    {
+        operation = parameters.get("actionName").unwrap_or(operation);
+        let named = parameters.iter().filter(|(name, _)| name.starts_with("resources."));
+        resources.extend(named.filter_map(|(_, arn)| arn.as_str()));
+    }
+    let (outcome, message) = (record["errorCode"].as_str(), record["errorMessage"].as_str());
+    let mut findings = Vec::new();
+    let mut remedy = remedy_of(outcome, message.unwrap_or_default());
+    let shows_caller = sees_caller && (sees_resource || denial["hiddenFromCaller"] != true);
+    let mut sides = [("resource", sees_resource), ("caller", shows_caller)];
+    // The side that decided has the remedy, and comes first.
+    sides.sort_by_key(|(side, _)| denial[format!("{side}Remedy")].is_null());
+    for (side, _) in sides.into_iter().filter(|(_, is_shown)| *is_shown) {
+        findings.extend(texts(&denial[format!("{side}Findings")]).map(str::to_owned));
+        remedy = denial[format!("{side}Remedy")].as_str().unwrap_or(remedy);
+    }
+    if findings.is_empty() {
+        findings.extend(message.map(str::to_owned));
+    }
+    let is_of_resource = |label: &str| {
+        ["key policy", "grant ", "trust policy", "resource policy"]
+            .iter()
+            .any(|start| label.starts_with(start))
+    };
+    let labels: Vec<_> = texts(&data["allowedBy"])
+        .filter(|label| if is_of_resource(label) { sees_resource } else { sees_caller })
+        .collect();
+    findings.extend(labels.iter().map(|label| format!("Allowed by {label}.")));
+    if outcome.is_none() && data["allowedBy"].is_null() {
+        findings.push("The call needs no policy.".to_owned());
+        remedy = "To prevent such calls, disable the principal.";
+    }
+    if let Some(service) = record["userIdentity"]["invokedBy"].as_str() {
+        findings.push(format!("The service {service} made this call for the principal."));
+    }
+    Some(json!({
+        "RequestId": record["requestID"],
+        "Time": record["eventTime"],
+        "Principal": caller,
+        "Operation": operation,
+        "Resources": resources,
+        "Outcome": outcome.map_or("Success", |code| if code == "AccessDenied" { "AccessDeniedException" } else { code }),
+        "Message": message,
+        "Findings": findings,
+        "Remedy": remedy,
+    }))
+}
+
+/// Returns a change that would alter an outcome, if the policy engine has named none.
+pub(crate) fn remedy_of(error_code: Option<&str>, message: &str) -> &'static str {
+    match error_code {
+        None => {
+            "To prevent such calls, add a Deny for this action to a policy of the resource or the caller."
+        }
+        Some("DisabledException") => "Enable the key: `keyward key enable`.",
+        Some("KMSInvalidStateException") if message.contains("is pending deletion") => {
+            "Cancel the key's deletion, and then enable the key."
+        }
+        Some("KMSInvalidStateException") if message.contains("pending import") => {
+            "Import the key material."
+        }
+        Some("ThrottlingException") => {
+            "Call less often, or have an operator raise the quota: `keyward quota set`."
+        }
+        Some("InvalidCiphertextException") => {
+            "Send the unchanged ciphertext, with the encryption context that it was encrypted with."
+        }
+        Some("AccessDenied") if message.contains("approval id") => {
+            "Have a second person approve the call (`keyward approval list`), and repeat it."
+        }
+        Some("AccessDenied") if !message.contains(" policy") && !message.contains("ciphertext") => {
+            "No Allow can change this. Correct what the message names."
+        }
+        Some("AccessDenied") => {
+            "Check that the resource exists. If another account is involved, ask it to explain this request."
+        }
+        Some(_) => "No policy denied the call. Correct what the message names.",
+    }
+}

@@ -1,0 +1,111 @@
+//! GetUsage, which returns a page of a usage report.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use keyward_api::KeyName;
+use keyward_env::Env;
+use keyward_model::{KeyId, KmsError, Timestamp};
+use keyward_usage::{Hour, Query};
+use serde_json::{Value as Json, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::Analyses;
+use crate::identities::context::ActionContext;
+use crate::resolve;
+use crate::resolve::KeyResolver;
+
+/// How long a report waits for the newest calls of the nodes. A change takes up to 2.5 s after a
+/// node has failed.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(4);
+
+impl<E: Env> Analyses<E> {
+    pub(crate) async fn get_usage(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+        let request = ctx.request;
+        let by = serde_json::from_value(request.get("GroupBy").unwrap_or("key").into());
+        let this_month = self
+            .usage
+            .usage_query(by.map_err(|error| KmsError::validation(format!("GroupBy: {error}")))?)?;
+        let principal = request.get("Principal").map(|text| {
+            text.parse().map_err(|error| KmsError::validation(format!("'{text}' is {error}")))
+        });
+        let sees_all = ctx.requester.identity.is_operator() && request.get("Account").is_none();
+        let query = Query {
+            hours: ctx.period(&this_month.hours)?,
+            account: (!sees_all).then_some(ctx.account),
+            key: request.get("KeyId").map(|text| ctx.reported_key(text)).transpose()?,
+            principal: principal.transpose()?,
+            after: resolve::marker('u', request.get("Marker"))?.unwrap_or_default(),
+            ..this_month
+        };
+        let missing = self
+            .usage
+            .flush_usage_of_all_nodes(FLUSH_TIMEOUT.min(self.host.remaining(ctx.deadline) / 2))
+            .await;
+        // Waits until this node has applied the flushed calls.
+        self.host.admit(ctx.deadline).await?;
+        let report = self.usage.usage_report(query, self.host.remaining(ctx.deadline)).await?;
+        let last = report.rows.last().filter(|_| report.is_truncated);
+        let mut response = json!(report);
+        for (index, row) in report.rows.iter().enumerate() {
+            if let Some(alias) = ctx.alias_of(&row.name) {
+                response["Rows"][index]["Alias"] = alias.into();
+            }
+        }
+        response["Marker"] = last.map(|row| resolve::marker_of('u', &row.name)).into();
+        response["MissingNodes"] = missing.into();
+        Ok(response)
+    }
+}
+
+impl ActionContext<'_> {
+    /// Returns the retained hours that overlap the requested period.
+    fn period(&self, this_month: &Range<Hour>) -> Result<Range<Hour>, KmsError> {
+        let time = |name| {
+            let parse = |text| match OffsetDateTime::parse(text, &Rfc3339) {
+                Ok(time) => Ok(Timestamp(time.unix_timestamp() * 1000)),
+                Err(_) => Err(KmsError::validation(format!(
+                    "'{text}' is not a time: use RFC 3339, as in 2026-11-25T12:00:00Z"
+                ))),
+            };
+            self.request.get(name).map(parse).transpose()
+        };
+        let retained = this_month.start.oldest_retained()..this_month.end;
+        let start = time("Since")?.map_or(this_month.start, Hour::of);
+        let end = time("Until")?.map_or(retained.end, Hour::at_or_after);
+        let hours = start.max(retained.start)..end.min(retained.end);
+        if hours.is_empty() {
+            return Err(KmsError::validation(format!(
+                "no totals exist from {start} to {end}: choose a period between {} and {}",
+                retained.start, retained.end
+            )));
+        }
+        Ok(hours)
+    }
+
+    /// Returns the first alias of the key with this ARN, unless the key belongs to another account.
+    fn alias_of(&self, arn: &str) -> Option<&str> {
+        let key = self.state.key(&arn.rsplit_once(":key/")?.1.parse().ok()?)?;
+        let alias = self.state.alias_names(key.id).next()?;
+        (key.account == self.account || self.requester.identity.is_operator())
+            .then_some(alias.as_str())
+    }
+
+    /// Resolves a key, which may be deleted. A mistyped id must not look like an unused key.
+    fn reported_key(&self, text: &str) -> Result<KeyId, KmsError> {
+        let (state, region) = (&**self.state, self.requester.region);
+        if let Ok(id) = text.rsplit_once(":key/").map_or(text, |(_, id)| id).parse()
+            && let Some(owner) = state
+                .key(&id)
+                .map(|key| key.account)
+                .or(state.tombstone(&id).map(|key| key.account))
+            && (owner == self.account || self.requester.identity.is_operator())
+            && (!text.starts_with("arn:") || text == keyward_model::key_arn(region, owner, id))
+        {
+            return Ok(id);
+        }
+        let resolver = KeyResolver { state, region, account: self.account };
+        Ok(resolver.own_key(&KeyName { text, member: "keyId", alias: true })?.id)
+    }
+}

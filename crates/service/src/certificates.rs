@@ -1,0 +1,35 @@
+//! The Region's certificate authority, the certificates that it issues, and outside authorities.
+
+pub(crate) mod authority;
+pub(crate) mod expiry;
+pub(crate) mod families;
+pub(crate) mod node_certificate;
+pub(crate) mod outside;
+pub(crate) mod renewal;
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+
+use keyward_env::Env;
+
+use crate::host::Host;
+use node_certificate::NodeCredentials;
+
+/// The certificate authority on one node.
+pub struct Certificates<E: Env> {
+    host: Arc<Host<E>>,
+    /// This node's certificate.
+    credentials: OnceLock<Arc<dyn NodeCredentials>>,
+    /// When certificates are next checked for expiry, in seconds of boot time.
+    next_expiry_check: AtomicU64,
+}
+
+impl<E: Env> Certificates<E> {
+    pub(crate) fn new(host: &Arc<Host<E>>) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            credentials: OnceLock::new(),
+            next_expiry_check: AtomicU64::new(0),
+        })
+    }
+}

@@ -1,0 +1,122 @@
+//! The Region's certificate authority, and its replacement when a node is removed.
+
+use std::time::Duration;
+
+use keyward_authority::{Authority, IssuedCertificate};
+use keyward_env::Env;
+use keyward_model::{KmsError, PrincipalArn};
+use keyward_state::{Command, FormerAuthority, State};
+
+use super::Certificates;
+use crate::errors::{hsm_error, internal_error, not_initialized};
+
+/// The label under which the private key of the Region's authority is sealed. A secret can only be
+/// opened under the label with which it was sealed.
+pub(crate) const CA_LABEL: &str = "keyward certificate authority";
+
+impl<E: Env> Certificates<E> {
+    /// Opens the Region's authority, for one signature.
+    pub(crate) async fn authority(&self, state: &State) -> Result<Authority, KmsError> {
+        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
+        let damaged =
+            || internal_error("the authority's key is damaged", &"it names no domain key");
+        let domain_key = facts.ca_private_key.domain_key_id().ok_or_else(damaged)?;
+        self.host.open_domain_key(state, domain_key).await?;
+        open_authority(&self.host.hsm, facts)
+    }
+
+    pub(crate) async fn issue(
+        &self,
+        state: &State,
+        request: &[u8],
+        arn: &PrincipalArn,
+        days: u32,
+    ) -> Result<IssuedCertificate, KmsError> {
+        self.authority(state)
+            .await?
+            .issue(request, arn, days, &*self.host.entropy, self.host.now())
+            .map_err(|e| KmsError::validation(e.to_string()))
+    }
+
+    /// Returns a new certificate, followed by one certificate from each earlier authority of this
+    /// Region, which certifies the current authority. So callers that know only an earlier
+    /// authority accept the new certificate too.
+    pub(crate) async fn chain(
+        &self,
+        state: &State,
+        authority: &Authority,
+        certificate: Vec<u8>,
+    ) -> Result<Vec<Vec<u8>>, KmsError> {
+        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
+        let mut chain = vec![certificate];
+        for former in state.former_authorities.get(&facts.region_id).into_iter().flatten().rev() {
+            chain.push(self.successor_certificate(state, former, authority).await?);
+        }
+        Ok(chain)
+    }
+
+    /// Returns a certificate of the latest authority that the replaced authority `former` issues.
+    /// Callers that know only `former` need it.
+    pub(crate) async fn successor_certificate(
+        &self,
+        state: &State,
+        former: &FormerAuthority,
+        latest: &Authority,
+    ) -> Result<Vec<u8>, KmsError> {
+        let key = former.private_key.as_ref();
+        let domain_key = key.and_then(|key| key.domain_key_id());
+        let (Some(key), Some(domain_key)) = (key, domain_key) else {
+            return Err(internal_error(
+                "a replaced authority's key is damaged",
+                &"it names no domain key",
+            ));
+        };
+        self.host.open_domain_key(state, domain_key).await?;
+        let key = self.host.hsm.open_secret(key, CA_LABEL).map_err(|e| hsm_error(&e))?;
+        Authority::open(&former.certificate, key.expose())
+            .and_then(|former| {
+                former.certify_successor(latest, &*self.host.entropy, self.host.now())
+            })
+            .map_err(|e| internal_error("a replaced authority failed to certify its successor", &e))
+    }
+
+    /// Replaces the Region's authority, because the node that is being removed knows its private
+    /// key.
+    pub(crate) async fn replace_authority(&self, deadline: Duration) -> Result<(), KmsError> {
+        if self.credentials.get().is_none() {
+            return Ok(());
+        }
+        let state = self.host.admit(deadline).await?;
+        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
+        let successor =
+            Authority::generate(facts.region.as_str(), &*self.host.entropy, self.host.now())
+                .map_err(|e| internal_error("failed to create a new certificate authority", &e))?;
+        let domain_key = self.host.active_domain_key(&state).await?;
+        let private_key = self
+            .host
+            .hsm
+            .seal_secret(domain_key, CA_LABEL, &successor.private_key())
+            .map_err(|e| hsm_error(&e))?;
+        let former = facts.ca_certificate.clone();
+        let certificate = successor.certificate().to_vec();
+        let command = Command::ReplaceAuthority { former, certificate, private_key };
+        self.host.change(deadline, command).await?;
+        tracing::warn!(
+            "the Region's certificate authority was replaced, because a node was removed"
+        );
+        Ok(())
+    }
+}
+
+/// Opens the authority of a Region whose domain keys are open in `hsm`.
+///
+/// # Errors
+/// Fails if the domain key is not open, or if the private key is invalid.
+pub fn open_authority(
+    hsm: &keyward_hsm::Hsm,
+    facts: &keyward_state::RegionFacts,
+) -> Result<Authority, KmsError> {
+    let key = hsm.open_secret(&facts.ca_private_key, CA_LABEL).map_err(|e| hsm_error(&e))?;
+    Authority::open(&facts.ca_certificate, key.expose())
+        .map_err(|e| internal_error("the authority cannot be opened", &e))
+}

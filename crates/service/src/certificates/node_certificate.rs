@@ -1,0 +1,175 @@
+//! A node renews its own certificate. Its HSM opens the private key of the Region's authority, so
+//! the node needs no other node for that, even after all certificates have expired.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_authority::{Subject, subject_of};
+use keyward_env::Env;
+use keyward_model::{KmsError, Timestamp};
+use keyward_state::{Command, NodeCertificate, State};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+use super::Certificates;
+use crate::errors::{internal_error, not_initialized};
+use crate::resolve::node_hosts;
+
+/// The store of a node's certificate.
+pub trait NodeCredentials: Send + Sync + 'static {
+    /// Returns the current certificate and the chain to its authority, DER. The node's own
+    /// certificate comes first.
+    fn chain(&self) -> Vec<Vec<u8>>;
+
+    /// Returns a signing request (PKCS #10, DER) for the node's private key.
+    ///
+    /// # Errors
+    /// Fails if the private key is invalid.
+    fn signing_request(&self) -> Result<Vec<u8>, String>;
+
+    /// Uses this chain from now on, also after a restart. May block.
+    ///
+    /// # Errors
+    /// Fails if the chain could not be stored. It may be in use anyway.
+    fn install(&self, chain: &[Vec<u8>]) -> Result<(), String>;
+
+    /// Returns the lifetime of the next certificate.
+    fn lifetime(&self) -> Duration;
+}
+
+/// The properties of a node's certificate that decide about its renewal.
+struct NodeCertificateInfo {
+    serial: Vec<u8>,
+    not_before: Timestamp,
+    not_after: Timestamp,
+    is_member: bool,
+    issued_by_current_authority: bool,
+    /// The names and IP addresses that the certificate is valid for.
+    hosts: Vec<String>,
+}
+
+impl NodeCertificateInfo {
+    fn read(certificate: &[u8], authority: &[u8]) -> Option<Self> {
+        let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+        let (_, authority) = X509Certificate::from_der(authority).ok()?;
+        let at = |time: x509_parser::time::ASN1Time| Timestamp(time.timestamp() * 1000);
+        Some(Self {
+            serial: certificate.raw_serial().to_vec(),
+            not_before: at(certificate.validity().not_before),
+            not_after: at(certificate.validity().not_after),
+            is_member: matches!(subject_of(&certificate), Some(Subject::Node(_))),
+            hosts: hosts_of(&certificate),
+            issued_by_current_authority: certificate
+                .verify_signature(Some(authority.public_key()))
+                .is_ok(),
+        })
+    }
+
+    /// Returns whether the certificate must be renewed: in the last third of its lifetime, and
+    /// whenever it no longer fits. For example, an authority that was replaced has issued it, or it
+    /// lasts longer than the configuration allows now.
+    fn is_due(&self, now: Timestamp, lifetime_ms: i64) -> bool {
+        let left = self.not_after.0 - now.0;
+        let life = (self.not_after.0 - self.not_before.0).min(lifetime_ms);
+        !self.is_member
+            || !self.issued_by_current_authority
+            || now < self.not_before
+            || left < life / 3
+            || left > lifetime_ms
+    }
+}
+
+fn hosts_of(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let names = certificate.subject_alternative_name().ok().flatten();
+    let names = names.into_iter().flat_map(|names| &names.value.general_names);
+    names
+        .filter_map(|name| match name {
+            GeneralName::DNSName(host) => Some((*host).to_owned()),
+            GeneralName::IPAddress(bytes) => match bytes.len() {
+                4 => <[u8; 4]>::try_from(*bytes).ok().map(|ip| IpAddr::from(ip).to_string()),
+                _ => <[u8; 16]>::try_from(*bytes).ok().map(|ip| IpAddr::from(ip).to_string()),
+            },
+            _ => None,
+        })
+        .collect()
+}
+
+/// Returns whether a certificate for `hosts` is valid for `host`.
+fn is_valid_at(hosts: &[String], host: &str) -> bool {
+    let host = host.parse::<IpAddr>().map_or_else(|_| host.to_owned(), |ip| ip.to_string());
+    hosts.iter().any(|known| known.eq_ignore_ascii_case(&host))
+}
+
+impl<E: Env> Certificates<E> {
+    /// Sets the store of this node's certificate. Call it once, before [`Kms::start`](crate::Kms::start). Simulated
+    /// nodes have none.
+    pub fn set_credentials(&self, credentials: Arc<dyn NodeCredentials>) {
+        let first = self.credentials.set(credentials).is_ok();
+        debug_assert!(first, "a node has one certificate");
+    }
+
+    /// Renews this node's certificate if that is due, and registers the current one.
+    pub(crate) async fn renew_own_certificate(&self, state: &State) -> Result<(), KmsError> {
+        let Some(credentials) = self.credentials.get() else { return Ok(()) };
+        let me = self.host.node.id();
+        if !self.host.node.has_member(me) {
+            return Ok(());
+        }
+        // The certificate must be valid for the node's current address, even if the membership
+        // still has the old one: otherwise other nodes could not connect to it.
+        let hosts = node_hosts(self.host.node.address())?;
+        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
+        let inspect = |chain: &[Vec<u8>]| {
+            let info =
+                chain.first().and_then(|own| NodeCertificateInfo::read(own, &facts.ca_certificate));
+            info.ok_or_else(|| {
+                internal_error("failed to read this node's certificate", &"not X.509")
+            })
+        };
+        let (mut certificate, now) = (inspect(&credentials.chain())?, self.host.now());
+        let lifetime_ms = i64::try_from(credentials.lifetime().as_millis()).unwrap_or(i64::MAX);
+        let moved = !hosts.iter().all(|host| is_valid_at(&certificate.hosts, host));
+        if moved || certificate.is_due(now, lifetime_ms) {
+            let authority = self.authority(state).await?;
+            let failed = |why: &dyn std::fmt::Display| {
+                internal_error("failed to issue a certificate for this node", why)
+            };
+            let request = credentials.signing_request().map_err(|e| failed(&e))?;
+            // Before this node knows Region time, it has only its own clock, which may be ahead.
+            // The certificate must be valid anyway, because the node needs it to learn Region time.
+            let not_before = if self.host.node.knows_time() { now } else { state.time.min(now) };
+            let issued = authority
+                .renew_node(
+                    &request,
+                    me,
+                    &hosts,
+                    Timestamp(now.0 + lifetime_ms),
+                    &*self.host.entropy,
+                    not_before,
+                )
+                .map_err(|e| failed(&e))?;
+            let chain = self.chain(state, &authority, issued.certificate).await?;
+            certificate = inspect(&chain)?;
+            let (store, expires) = (Arc::clone(credentials), issued.not_after);
+            let install = move || store.install(&chain);
+            match self.host.env().blocking(install).await {
+                Ok(()) => tracing::info!(expires = expires.0, "this node renewed its certificate"),
+                Err(why) => tracing::error!(
+                    %why,
+                    "this node renewed its certificate, but failed to write it to its file: after \
+                     a restart it presents the old one until it has renewed it again"
+                ),
+            }
+        }
+        let registered = state.node_certificates.get(&me);
+        if registered.is_some_and(|known| known.serial == certificate.serial)
+            || self.host.node.admit_now().is_err()
+        {
+            return Ok(());
+        }
+        let certificate =
+            NodeCertificate { serial: certificate.serial, not_after: certificate.not_after };
+        let command = Command::RecordNodeCertificate { node: me, certificate };
+        self.host.change(self.host.step_deadline(), command).await.map(drop)
+    }
+}

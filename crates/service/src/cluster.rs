@@ -1,0 +1,147 @@
+//! Operation of the cluster: its creation, members, domain keys, roots, upgrades and backups.
+
+pub(crate) mod domain_keys;
+pub(crate) mod joining;
+pub(crate) mod members;
+pub(crate) mod roots;
+pub(crate) mod snapshot;
+pub(crate) mod status;
+pub(crate) mod upgrade;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+
+use keyward_authority::Authority;
+use keyward_env::Env;
+use keyward_model::{ErrorCode, KmsError, PrincipalArn, Region};
+use keyward_state::{Command, Initialization, Purpose, RegionVersion, Reply, Timers};
+
+use crate::access::call::OperatorCall;
+use crate::certificates::authority::CA_LABEL;
+use crate::certificates::{Certificates, outside};
+use crate::errors::{hsm_error, internal_error, invalid_state};
+use crate::host::Host;
+use crate::links::RegionLinks;
+use roots::RootStore;
+
+/// The cluster, as one node operates it.
+pub struct Cluster<E: Env> {
+    host: Arc<Host<E>>,
+    certificates: Arc<Certificates<E>>,
+    links: Arc<RegionLinks<E>>,
+    roots: Arc<dyn RootStore>,
+    /// For how many rounds of housekeeping a change of the voters has been in progress.
+    voters_change_rounds: AtomicU32,
+    taking_snapshot: Arc<AtomicBool>,
+}
+
+impl<E: Env> Cluster<E> {
+    pub(crate) fn new(
+        host: &Arc<Host<E>>,
+        certificates: &Arc<Certificates<E>>,
+        links: &Arc<RegionLinks<E>>,
+        roots: &Arc<dyn RootStore>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            certificates: Arc::clone(certificates),
+            links: Arc::clone(links),
+            roots: Arc::clone(roots),
+            voters_change_rounds: AtomicU32::new(0),
+            taking_snapshot: Arc::default(),
+        })
+    }
+
+    /// Creates a Region with this node as its only member. Returns the id of the Region.
+    pub async fn initialize_region(
+        &self,
+        call: OperatorCall,
+        request: InitializationRequest,
+    ) -> Result<String, KmsError> {
+        if let Some(facts) = &self.host.node.state().region {
+            return Err(KmsError::new(
+                ErrorCode::AlreadyExistsException,
+                format!("this node belongs to Region {} already", facts.region),
+            ));
+        }
+        if call.caller.principal != request.operator {
+            return Err(KmsError::new(
+                ErrorCode::AccessDeniedException,
+                "the caller becomes the first operator: name the caller's own ARN",
+            ));
+        }
+        if self.host.now() >= call.caller.not_after {
+            return Err(KmsError::new(
+                ErrorCode::UnrecognizedClientException,
+                "the caller's certificate has expired",
+            ));
+        }
+        Authority::open(&request.ca_certificate, &request.ca_private_key).map_err(|e| {
+            KmsError::validation(format!("the authority's certificate and key are invalid: {e}"))
+        })?;
+        let authorities = outside::validate(&request.outside_authorities)?;
+        let domain_key = self.host.hsm.generate_domain_key().await.map_err(|e| hsm_error(&e))?;
+        let ca_private_key = self
+            .host
+            .hsm
+            .seal_secret(domain_key.id, CA_LABEL, &request.ca_private_key)
+            .map_err(|e| hsm_error(&e))?;
+        let mut region_id = [0; 16];
+        self.host.entropy.fill(&mut region_id);
+        self.host.node.initialize_region().await.map_err(invalid_state)?;
+        let command = Command::InitializeRegion(Box::new(Initialization {
+            region: request.region,
+            region_id,
+            timers: request.timers,
+            purpose: request.purpose,
+            ca_certificate: request.ca_certificate,
+            ca_private_key,
+            domain_key,
+            node: self.host.node.id(),
+            root: self.host.hsm.root_id(),
+            operator: request.operator,
+            operator_certificate: (call.caller.serial.clone(), call.caller.not_after),
+            authorities,
+            version: request.version,
+        }));
+        self.host.change(call.deadline, command).await?;
+        self.links.admit_as_initialized();
+        Ok(hex::encode(region_id))
+    }
+
+    /// Advances the Region's clock, for rehearsals. Returns the total offset in milliseconds.
+    pub async fn advance_clock(
+        &self,
+        call: OperatorCall,
+        milliseconds: i64,
+    ) -> Result<i64, KmsError> {
+        match self.host.change(call.deadline, Command::AdvanceClock { milliseconds }).await? {
+            Reply::ClockOffset(offset) => {
+                tracing::warn!(by = %call.caller.principal, milliseconds, offset, "the Region's clock was advanced");
+                Ok(offset)
+            }
+            other => Err(internal_error("unexpected response type", &format!("{other:?}"))),
+        }
+    }
+}
+
+/// The parameters of a new Region.
+#[derive(Clone)]
+pub struct InitializationRequest {
+    /// The name of the Region.
+    pub region: Region,
+    /// The timers of the Region.
+    pub timers: Timers,
+    /// The purpose of the Region.
+    pub purpose: Purpose,
+    /// The first operator, who must be the caller.
+    pub operator: PrincipalArn,
+    /// The certificate of the Region's authority, DER.
+    pub ca_certificate: Vec<u8>,
+    /// The private key of the authority, PKCS #8 DER.
+    pub ca_private_key: zeroize::Zeroizing<Vec<u8>>,
+    /// Certificates of outside authorities that the Region trusts from the start, DER.
+    pub outside_authorities: Vec<Vec<u8>>,
+    /// The Region's version. It is the newest, except in tests of upgrades.
+    pub version: RegionVersion,
+}

@@ -1,0 +1,169 @@
+//! Adds nodes by invitation. An operator creates an invitation. The invited machine uses it to get
+//! a node certificate for its own key, and then asks to become a learner with its own root. An
+//! invitation is valid for a short time, and can be used once.
+
+use std::time::Duration;
+
+use keyward_authority::signing_request;
+use keyward_env::Env;
+use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
+use keyward_state::{Command, InvitationId, RegionVersion, Reply, State};
+
+use super::Cluster;
+use super::upgrade::check_joining_version;
+use crate::access::call::OperatorCall;
+use crate::errors::{internal_error, not_initialized};
+use crate::messages::LeaderCommand;
+use crate::resolve::node_hosts;
+
+/// Maximum validity of an invitation.
+const VALID_MS_MAX: i64 = Timestamp::DAY_MS;
+
+/// Timeout of a promotion to voter.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An invitation, with everything that the invited machine needs.
+pub struct InvitationBundle {
+    /// The name of the Region.
+    pub region: String,
+    /// The id of the new node.
+    pub node: NodeId,
+    /// When the invitation expires.
+    pub expires: Timestamp,
+    /// The addresses of nodes that the machine can ask.
+    pub endpoints: Vec<String>,
+    /// The certificate of the Region's authority, DER. The machine trusts no other.
+    pub authority: Vec<u8>,
+    /// The client certificate of the invitation, DER.
+    pub certificate: Vec<u8>,
+    /// The private key of that certificate, PKCS #8 DER.
+    pub private_key: zeroize::Zeroizing<Vec<u8>>,
+}
+
+/// The identity that a machine gets for its invitation.
+pub struct JoinedNode {
+    /// The id of the node.
+    pub node: NodeId,
+    /// The certificate of the node, DER.
+    pub certificate: Vec<u8>,
+}
+
+impl<E: Env> Cluster<E> {
+    /// Invites a machine to become a node.
+    pub async fn invite(
+        &self,
+        call: OperatorCall,
+        valid_ms: i64,
+    ) -> Result<InvitationBundle, KmsError> {
+        if !(1_000..=VALID_MS_MAX).contains(&valid_ms) {
+            return Err(KmsError::validation(
+                "the validity of an invitation must be between one second and one day",
+            ));
+        }
+        let state = call.state;
+        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
+        let mut id = [0; 16];
+        self.host.entropy.fill(&mut id);
+        let by = call.caller.principal.clone();
+        let invited = self.host.change(call.deadline, Command::Invite { id, valid_ms, by }).await?;
+        let Reply::Invited { node, expires } = invited else {
+            return Err(internal_error("unexpected response type", &format!("{invited:?}")));
+        };
+        let (private_key, request) =
+            signing_request().map_err(|e| internal_error("failed to generate a key", &e))?;
+        let not_after = Timestamp(self.host.now().0 + valid_ms);
+        let issued = self
+            .certificates
+            .authority(&state)
+            .await?
+            .issue_invitation(&request, id, not_after, &*self.host.entropy, self.host.now())
+            .map_err(|e| internal_error("failed to sign an invitation", &e))?;
+        tracing::info!(by = %call.caller.principal, node, expires = expires.0, "a node was invited");
+        Ok(InvitationBundle {
+            region: facts.region.to_string(),
+            node,
+            expires: not_after,
+            endpoints: self.host.node.members().into_iter().map(|member| member.address).collect(),
+            authority: facts.ca_certificate.clone(),
+            certificate: issued.certificate,
+            private_key,
+        })
+    }
+
+    /// Uses an invitation. Returns the id of the new node, and a certificate for the key of the
+    /// signing request. `newest` is the newest Region version that the machine's binary can run.
+    pub async fn join(
+        &self,
+        call: OperatorCall<InvitationId>,
+        request: &[u8],
+        address: String,
+        newest: RegionVersion,
+    ) -> Result<JoinedNode, KmsError> {
+        let OperatorCall { caller: invitation, state, deadline } = call;
+        let hosts = node_hosts(&address)?;
+        check_joining_version(&state, newest)?;
+        let members = self.host.node.members();
+        if let Some(other) = members.iter().find(|member| member.address == address) {
+            return Err(KmsError::validation(format!(
+                "{address} is the address of node {}",
+                other.node
+            )));
+        }
+        let authority = self.certificates.authority(&state).await?;
+        // Sign once before the invitation is used. So an invalid signing request does not use it
+        // up.
+        let sign = |node| {
+            authority
+                .issue_joining_node(request, node, &hosts, &*self.host.entropy, self.host.now())
+                .map_err(|e| KmsError::validation(e.to_string()))
+        };
+        sign(NodeId::MAX)?;
+        let used = Command::UseInvitation { id: invitation, address: address.clone() };
+        let Reply::Node(node) = self.host.change(deadline, used).await? else {
+            return Err(internal_error("unexpected response type", &"UseInvitation"));
+        };
+        tracing::info!(node, address, "an invitation was used");
+        Ok(JoinedNode { node, certificate: sign(node)?.certificate })
+    }
+
+    /// Adds the node that has used this invitation as a learner: its root is registered, and it
+    /// catches up. It becomes a voter only once it runs permanently (`request_promotion`). A
+    /// joining node restarts first, and if it were a voter, the Region could lose its majority
+    /// meanwhile.
+    pub async fn enter(&self, call: OperatorCall<InvitationId>) -> Result<NodeId, KmsError> {
+        let OperatorCall { caller: invitation, state, deadline } = call;
+        let used = state.invitations.get(&invitation);
+        let Some((node, address)) = used.and_then(|i| Some((i.node, i.used_by_address.clone()?)))
+        else {
+            return Err(KmsError::new(
+                ErrorCode::AccessDeniedException,
+                "this invitation has not been used to join yet, or is not of this Region",
+            ));
+        };
+        let command = LeaderCommand::AddNode { node, address, learner: true };
+        self.host.run_on_leader(command, deadline).await?;
+        Ok(node)
+    }
+
+    /// Asks the leader to make this node a voter, if it was invited, is a learner, and runs
+    /// permanently.
+    pub(crate) async fn request_promotion(&self, state: &State) -> Result<(), KmsError> {
+        let me = self.host.node.id();
+        let follows = self.host.node.members().iter().any(|m| m.node == me && !m.voter);
+        if follows && was_invited(state, me) && self.host.node.admit_now().is_ok() {
+            self.host
+                .run_on_leader(
+                    LeaderCommand::Promote { node: me },
+                    self.host.boot_now() + VOTE_TIMEOUT,
+                )
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether the node has used an invitation. Only an operator can invite, so the node may
+/// become a voter.
+pub(crate) fn was_invited(state: &State, node: NodeId) -> bool {
+    state.invitations.values().any(|i| i.node == node && i.used_by_address.is_some())
+}

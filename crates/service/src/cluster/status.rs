@@ -1,0 +1,110 @@
+//! The status of the cluster.
+
+use std::time::Duration;
+
+use keyward_env::Env;
+use keyward_model::{KmsError, NodeId, Timestamp};
+use keyward_raft::NodeStatus;
+use keyward_state::{Purpose, RegionVersion};
+
+use super::Cluster;
+use crate::access::call::OperatorCall;
+use crate::certificates::expiry::operators_expire;
+use crate::errors::not_initialized;
+
+/// How long a node may take to report its status.
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The status of the cluster, for operators.
+#[derive(Debug)]
+#[allow(missing_docs)]
+pub struct ClusterStatus {
+    pub region: String,
+    pub region_id: String,
+    pub leader: Option<NodeId>,
+    pub nodes: Vec<MemberStatus>,
+    pub keys: usize,
+    pub active_domain_key: String,
+    pub domain_keys: usize,
+    pub purpose: Purpose,
+    /// The current Region time.
+    pub time: Timestamp,
+    /// How far a development Region has advanced its clock, for rehearsals.
+    pub clock_offset_ms: i64,
+    /// Whether a change of the voters is in progress. Until it ends, each decision needs a majority
+    /// of the old voters and a majority of the new ones.
+    pub voters_change: bool,
+    /// When the last certificate of an operator expires.
+    pub operators_expire: Option<Timestamp>,
+    pub version: RegionVersion,
+}
+
+/// The status of one node. `status` is None if the node does not respond.
+#[derive(Debug)]
+#[allow(missing_docs)]
+pub struct MemberStatus {
+    pub node: NodeId,
+    pub address: String,
+    pub voter: bool,
+    pub roots: Vec<String>,
+    /// The offset of the node's wall clock from the median, as the leader measures it.
+    pub clock_off_ms: Option<i64>,
+    pub certificate_expires: Option<Timestamp>,
+    pub status: Option<NodeStatus>,
+    /// The newest Region version that the node's binary can run.
+    pub newest_version: Option<RegionVersion>,
+}
+
+impl<E: Env> Cluster<E> {
+    /// Returns the status of the cluster, as this node and its peers see it. This works without a
+    /// lease, because operators need the status most when no node has a lease.
+    pub async fn cluster_status(&self, call: OperatorCall) -> Result<ClusterStatus, KmsError> {
+        let state = call.state;
+        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
+        let members = self.host.node.members();
+        let requests =
+            members.iter().map(|member| self.host.node.status_of(member, STATUS_TIMEOUT));
+        let statuses = futures_util::future::join_all(requests);
+        let (statuses, versions) =
+            futures_util::future::join(statuses, self.newest_versions(&members, STATUS_TIMEOUT))
+                .await;
+        let clocks: Vec<(NodeId, i64)> = statuses
+            .iter()
+            .flatten()
+            .flat_map(|status| status.clock_offsets_ms.iter().copied())
+            .collect();
+        let nodes = members
+            .iter()
+            .zip(statuses)
+            .zip(versions)
+            .map(|((member, status), newest_version)| MemberStatus {
+                node: member.node,
+                address: member.address.clone(),
+                voter: member.voter,
+                roots: state.roots_of(member.node).map(|root| root.id.to_string()).collect(),
+                clock_off_ms: clocks
+                    .iter()
+                    .find(|(node, _)| *node == member.node)
+                    .map(|(_, off)| *off),
+                certificate_expires: state.node_certificates.get(&member.node).map(|c| c.not_after),
+                status,
+                newest_version,
+            })
+            .collect();
+        Ok(ClusterStatus {
+            region: facts.region.to_string(),
+            region_id: hex::encode(facts.region_id),
+            leader: self.host.node.leader_id(),
+            nodes,
+            keys: state.key_count(),
+            active_domain_key: facts.active_domain_key.to_string(),
+            domain_keys: state.domain_keys.len(),
+            purpose: facts.purpose,
+            time: self.host.node.region_now(),
+            clock_offset_ms: state.clock_offset_ms,
+            voters_change: self.host.node.in_joint_consensus(),
+            operators_expire: operators_expire(&state),
+            version: state.version(),
+        })
+    }
+}

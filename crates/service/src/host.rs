@@ -1,0 +1,179 @@
+//! What every part of the service builds on: the Raft node, the HSM and the audit trail.
+
+pub(crate) mod leader;
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use keyward_audit::{Pair, Value};
+use keyward_env::{Entropy, Env};
+use keyward_hsm::Hsm;
+use keyward_model::{DomainKeyId, ErrorCode, KeyId, KmsError, NodeId, Timestamp, key_arn};
+use keyward_raft::{Node, ProposeError};
+use keyward_state::{Command, Envelope, Reply, State, codec};
+
+use crate::audit::events::CommandEvent;
+use crate::audit::{Audit, may_have_changed};
+use crate::errors::{not_initialized, not_serving};
+use crate::messages::{AppRequest, AppResponse};
+use leader::LeaderCommands;
+
+/// The most uses in one command, which is then about 100 KB large.
+pub(crate) const USES_PER_COMMAND: usize = 2000;
+
+/// Maximum time that a data-plane call waits for a lease or a fence.
+pub(crate) const ADMIT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Timeout of one step of a round.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What the parts of the service share.
+pub(crate) struct Host<E: Env> {
+    pub(crate) node: Arc<Node<E>>,
+    pub(crate) hsm: Arc<Hsm>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+    pub(crate) audit: Audit,
+    /// Weak, because the service holds the host.
+    pub(crate) leader: Weak<dyn LeaderCommands>,
+}
+
+impl<E: Env> Host<E> {
+    pub(crate) fn env(&self) -> &E {
+        self.node.env()
+    }
+
+    pub(crate) fn boot_now(&self) -> Duration {
+        self.node.env().boot_now()
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        self.node.wall_now()
+    }
+
+    pub(crate) fn remaining(&self, deadline: Duration) -> Duration {
+        deadline.saturating_sub(self.node.env().boot_now())
+    }
+
+    pub(crate) fn step_deadline(&self) -> Duration {
+        self.node.env().boot_now() + STEP_TIMEOUT
+    }
+
+    pub(crate) async fn admit(&self, deadline: Duration) -> Result<Arc<State>, KmsError> {
+        self.admit_within(self.remaining(deadline).min(ADMIT_TIMEOUT)).await
+    }
+
+    /// Returns a state that this node may serve. Waits at most `timeout` for a lease.
+    pub(crate) async fn admit_within(&self, timeout: Duration) -> Result<Arc<State>, KmsError> {
+        self.node.admit(timeout).await.map_err(not_serving)
+    }
+
+    /// Proposes one Raft command. Returns once no node can serve a state without the change.
+    pub(crate) async fn change(
+        &self,
+        deadline: Duration,
+        command: Command,
+    ) -> Result<Reply, KmsError> {
+        let mut id = [0; 16];
+        self.entropy.fill(&mut id);
+        let events = CommandEvent::of(&command);
+        // The leader sets the time.
+        let envelope = Envelope { id, time: Timestamp(0), command };
+        let left = deadline.saturating_sub(self.node.env().boot_now());
+        let outcome = match self.node.propose(envelope, left).await {
+            Ok(outcome) => outcome,
+            Err(ProposeError::NotLeader) => Err(KmsError::new(
+                ErrorCode::DependencyTimeoutException,
+                "no leader responded in time, and nothing was changed: try again",
+            )),
+            Err(ProposeError::Unknown) => Err(KmsError::unknown_outcome(
+                "the cluster did not acknowledge the change in time, and it may have taken effect: \
+                 check before you try again",
+            )),
+        };
+        self.record_command_events(&events, outcome.as_ref().err());
+        outcome
+    }
+
+    /// Records the events of a command, if it may have taken effect.
+    pub(crate) fn record_command_events(
+        &self,
+        events: &[CommandEvent],
+        failure: Option<&KmsError>,
+    ) {
+        for CommandEvent(name, details) in events.iter().filter(|_| may_have_changed(failure)) {
+            let mut details: Vec<Pair<'_>> =
+                details.iter().map(|(name, value)| (*name, Value::Str(value))).collect();
+            details.extend(failure.map(|_| ("outcomeUnknown", Value::Bool(true))));
+            self.audit.event(name, self.node.wall_now(), "", &details);
+        }
+    }
+
+    /// Writes an audit record of a change to a key that Keyward made without a call.
+    pub(crate) fn record_event(
+        &self,
+        name: &str,
+        state: &State,
+        key: KeyId,
+        details: &[keyward_audit::Pair<'_>],
+    ) {
+        let (Some(facts), Some(key)) = (&state.region, state.key(&key)) else { return };
+        let arn = key_arn(&facts.region, key.account, key.id);
+        self.audit.event(name, self.node.wall_now(), &arn, details);
+    }
+
+    /// Returns the state once this node has applied the call's change.
+    pub(crate) async fn state_after_change(
+        &self,
+        deadline: Duration,
+    ) -> Result<Arc<State>, KmsError> {
+        self.node.admit(self.remaining(deadline)).await.map_err(|_| {
+            KmsError::unknown_outcome("the change was made, but this node has not applied it yet")
+        })
+    }
+
+    /// Returns the token of the latest change in the feed to other Regions. It covers the change of
+    /// this call, because this first waits until this node has applied that change.
+    pub(crate) async fn latest_change_token(&self, deadline: Duration) -> Result<String, KmsError> {
+        let state = self.state_after_change(deadline).await?;
+        let change = state.change_token(state.feed_head()).ok_or_else(not_initialized)?;
+        Ok(change.to_string())
+    }
+
+    /// Opens a domain key in the HSM with this node's root, unless it is open already.
+    pub(crate) async fn open_domain_key(
+        &self,
+        state: &State,
+        id: DomainKeyId,
+    ) -> Result<(), KmsError> {
+        if self.hsm.has_domain_key(id) {
+            return Ok(());
+        }
+        let unavailable = |why: String| KmsError::new(ErrorCode::KeyUnavailableException, why);
+        let domain_key = state
+            .domain_keys
+            .get(&id)
+            .ok_or_else(|| unavailable(format!("domain key {id} is not known to this node yet")))?;
+        // Boxed: rare, and larger than the rest of a call.
+        Box::pin(self.hsm.open_domain_key(&domain_key.sealed)).await.map_err(|error| {
+            unavailable(format!("domain key {id} cannot be opened by this node: {error}"))
+        })
+    }
+
+    /// Opens the domain key that seals new material, and returns its id.
+    pub(crate) async fn active_domain_key(&self, state: &State) -> Result<DomainKeyId, KmsError> {
+        let id = state.region.as_ref().ok_or_else(not_initialized)?.active_domain_key;
+        self.open_domain_key(state, id).await?;
+        Ok(id)
+    }
+
+    pub(crate) async fn call_peer(
+        &self,
+        node: NodeId,
+        address: &str,
+        request: &AppRequest,
+        timeout: Duration,
+    ) -> Result<AppResponse, String> {
+        let response = self.node.call_app(node, address, codec::encode(request), timeout).await?;
+        codec::decode(&response).map_err(|e| e.to_string())
+    }
+}

@@ -1,0 +1,65 @@
+//! Principals and their credentials, IAM, sessions, the two-person rule and break-glass.
+
+pub(crate) mod access_keys;
+pub(crate) mod approvals;
+pub(crate) mod break_glass;
+pub(crate) mod context;
+pub(crate) mod iam_read;
+pub(crate) mod iam_write;
+pub(crate) mod limits;
+pub(crate) mod permissions;
+pub(crate) mod principals;
+pub(crate) mod services;
+pub(crate) mod sessions;
+
+use std::sync::Arc;
+
+use keyward_env::Env;
+use keyward_model::KmsError;
+use keyward_state::State;
+
+use crate::access::call::Caller;
+use crate::certificates::Certificates;
+use crate::host::Host;
+use access_keys::AccessKeys;
+use limits::ActionLimits;
+use services::ResourcePolicies;
+
+/// Identities and sessions on one node.
+pub struct Identities<E: Env> {
+    host: Arc<Host<E>>,
+    certificates: Arc<Certificates<E>>,
+    access_keys: AccessKeys,
+    action_limits: ActionLimits,
+    /// The policies that services have sent.
+    resource_policies: ResourcePolicies,
+}
+
+impl<E: Env> Identities<E> {
+    pub(crate) fn new(host: &Arc<Host<E>>, certificates: &Arc<Certificates<E>>) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            certificates: Arc::clone(certificates),
+            access_keys: AccessKeys::default(),
+            action_limits: ActionLimits::default(),
+            resource_policies: ResourcePolicies::default(),
+        })
+    }
+
+    /// Counts a call of an action against the rate limit of its principal.
+    pub fn check_action_rate(&self, caller: &Caller) -> Result<(), KmsError> {
+        self.action_limits.calls.take(&caller.principal, 1, self.host.boot_now())
+    }
+
+    /// Remembers that an authenticated caller has used its access key, if it has one.
+    pub(crate) fn record_use(&self, caller: &Caller) {
+        if let Some(id) = caller.access_key_id() {
+            self.access_keys.record_call(caller, id, self.host.node.region_now());
+        }
+    }
+
+    /// Wipes the secrets of access keys that were disabled or deleted.
+    pub(crate) fn evict_disabled(&self, state: &State) {
+        self.access_keys.evict_disabled(state);
+    }
+}

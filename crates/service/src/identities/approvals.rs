@@ -1,0 +1,350 @@
+//! The two-person rule.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use keyward_api::Request;
+use keyward_api::actions::{Action, Handler};
+use keyward_api::{Access, RPCS, Rpc, Value as Member};
+use keyward_audit::Value;
+use keyward_env::Env;
+use keyward_model::limits::POLICY_BYTES_MAX;
+use keyward_model::{KeyArn, KmsError, Timestamp};
+use keyward_state::{Approval, ApprovalRule, ApprovalStatus, Command, Reply, State};
+use serde_json::{Value as Json, json};
+
+use super::Identities;
+use super::context::{ActionContext, date};
+use crate::access::authenticate::Identity;
+use crate::access::call::Caller;
+use crate::digest::sha256;
+use crate::errors::internal_error;
+use crate::resolve::account_in;
+
+/// The name for all changes in IAM.
+pub(crate) const IDENTITY_CHANGES: &str = "IdentityChanges";
+/// Names that stand for several RPCs.
+const GROUPS: [(&str, &[&str]); 2] = [
+    ("Resealing", &["AddRoot", "RemoveRoot", "RotateDomainKey"]),
+    ("Restore", &["AdmitRegion", "Reconcile"]),
+];
+/// The RPCs with which one operator could become a second person, or get a node's power.
+const ALWAYS: [&str; 9] = [
+    "AddRoot",
+    "CreatePrincipal",
+    "EnablePrincipal",
+    "IssueCertificate",
+    "CreateAccessKey",
+    "AddAuthority",
+    "AddRegion",
+    "Invite",
+    "AddNode",
+];
+const VALID_SECONDS_DEFAULT: u32 = 86_400;
+/// Maximum size of the parameters of a call that waits for approval, in bytes.
+const PARAMETERS_BYTES_MAX: usize = 2 * POLICY_BYTES_MAX;
+
+type Parameters = Vec<(String, String)>;
+
+/// A call that needs a second person, as the approver sees it.
+pub(crate) struct GuardedCall {
+    operation: &'static str,
+    parameters: Parameters,
+}
+
+/// Returns whether a rule can have this name.
+fn can_need_approval(name: &str) -> bool {
+    let is_rpc = |rpc: &Rpc| {
+        rpc.name == name
+            && rpc.changes
+            && matches!(rpc.access, Access::Operator | Access::KeyAdministrator)
+    };
+    name == IDENTITY_CHANGES
+        || GROUPS.iter().any(|(group, _)| *group == name)
+        || RPCS.iter().any(is_rpc)
+        || Action::named(name).is_some_and(|action| {
+            matches!(action.handler, Handler::Write(..) | Handler::AssumeRole)
+        })
+}
+
+/// Returns whether the rule is on, and names the operation or its group.
+pub(crate) fn is_named(state: &State, name: &str) -> bool {
+    let group = GROUPS.iter().filter(|(_, names)| names.contains(&name)).map(|(group, _)| *group);
+    state
+        .approval_rule
+        .as_ref()
+        .is_some_and(|rule| group.chain([name]).any(|name| rule.operations.contains(name)))
+}
+
+/// Each function returns `None` if the rule does not guard the call.
+impl GuardedCall {
+    pub(crate) fn of_operation(
+        state: &State,
+        request: &Request,
+        key: Option<&KeyArn>,
+    ) -> Option<Self> {
+        let name = request.operation().name();
+        if !is_named(state, name) || matches!(request.member("dryRun"), Some(Member::Flag(true))) {
+            return None;
+        }
+        let mut parameters: Parameters =
+            key.iter().map(|key| ("keyArn".to_owned(), key.as_str().to_owned())).collect();
+        request.visit(&mut |member, value| {
+            let text = match value {
+                Member::Absent | Member::Flag(false) | Member::Texts([]) | Member::Tags([]) => {
+                    return;
+                }
+                Member::Bytes(bytes) => format!("SHA-256 {}", hex::encode(sha256(bytes))),
+                Member::Text(text) => text.to_owned(),
+                Member::Number(number) => number.to_string(),
+                Member::Flag(true) => "true".to_owned(),
+                Member::Date(time) => date(time).unwrap_or_default(),
+                Member::Map(map) => format!("{map:?}"),
+                Member::Texts(texts) => format!("{texts:?}"),
+                Member::Tags(tags) => format!("{tags:?}"),
+                Member::Constraints(constraints) => format!("{constraints:?}"),
+            };
+            parameters.push((member.name.to_owned(), text));
+        });
+        Some(Self { operation: name, parameters })
+    }
+
+    pub(crate) fn of_action(ctx: &ActionContext<'_>) -> Result<Option<Self>, KmsError> {
+        let (action, identity) = (ctx.request.action, &ctx.requester.identity);
+        let is_needed = match action.handler {
+            // Nobody should have to approve an invalid rule.
+            Handler::SetApprovalRule => ctx.new_rule().map(|_| true)?,
+            Handler::SealBreakGlass => true,
+            Handler::Write(..)
+                if identity.is_operator() || is_named(ctx.state, IDENTITY_CHANGES) =>
+            {
+                true
+            }
+            _ => is_named(ctx.state, action.name()),
+        };
+        Ok(is_needed.then(|| Self {
+            operation: action.name(),
+            parameters: ctx.request.public_parameters(),
+        }))
+    }
+
+    /// Approvers see the `parameters`. The repeated call must have the same ones, and a message with
+    /// the same `sha256`.
+    pub(crate) fn of_rpc(
+        state: &State,
+        rpc: &Rpc,
+        caller: &Caller,
+        parameters: &[(&str, String)],
+        sha256: [u8; 32],
+    ) -> Option<Self> {
+        let enables_key = rpc.name == "SetAccessKeyStatus"
+            && parameters.iter().any(|(_, value)| value == "Active");
+        // Otherwise one operator could lock out all approvers.
+        let is_other_operator = |arn: &str| {
+            arn != caller.principal.as_str() && state.operators().any(|one| one.arn.as_str() == arn)
+        };
+        let locks_out = || {
+            matches!(rpc.name, "DisablePrincipal" | "RevokeCertificate")
+                && parameters.iter().any(|(_, value)| is_other_operator(value))
+        };
+        if !(is_named(state, rpc.name) || ALWAYS.contains(&rpc.name) || enables_key || locks_out())
+        {
+            return None;
+        }
+        let mut parameters: Parameters =
+            parameters.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+        // A client generates a new key pair for each attempt to get a certificate.
+        if !matches!(rpc.name, "CreatePrincipal" | "IssueCertificate") {
+            parameters.push(("requestSha256".to_owned(), hex::encode(sha256)));
+        }
+        Some(Self { operation: rpc.name, parameters })
+    }
+}
+
+impl<E: Env> Identities<E> {
+    /// Uses up the approval of a call. Fails if there is none yet, and then requests it.
+    pub(crate) async fn use_approval(
+        &self,
+        state: &State,
+        identity: &Identity<'_>,
+        GuardedCall { operation, parameters }: GuardedCall,
+        deadline: Duration,
+    ) -> Result<(), KmsError> {
+        let Some(rule) = &state.approval_rule else { return Ok(()) };
+        let key = parameters.iter().find(|(name, _)| name == "keyArn");
+        let call = key
+            .map_or(operation.to_owned(), |(_, arn)| format!("kms:{operation} on resource: {arn}"));
+        let deny = |reason: &str| {
+            Err(KmsError::access_denied(format!(
+                "User: {} is not authorized to perform: {call} because {reason}",
+                identity.arn()
+            )))
+        };
+        if identity.is_break_glass()
+            && key.is_none_or(|(_, arn)| account_in(arn) == Some(identity.principal.arn.account()))
+        {
+            return Ok(());
+        }
+        // An approver could have created the caller there, without a second person.
+        if !identity.is_local(state) {
+            return deny("only principals of this Region can ask for approval");
+        }
+        if parameters.iter().map(|(_, value)| value.len()).sum::<usize>() > PARAMETERS_BYTES_MAX {
+            return Err(KmsError::limit_exceeded(format!(
+                "a call that needs approval can have at most {PARAMETERS_BYTES_MAX} bytes"
+            )));
+        }
+        let mut id = [0; 8];
+        self.host.entropy.fill(&mut id);
+        let approval = Approval {
+            id: hex::encode(id),
+            requester: identity.reference(),
+            source: identity.source().arn,
+            is_of_operator: identity.is_operator(),
+            operation: operation.to_owned(),
+            parameters,
+            expires: Timestamp(
+                self.host.node.region_now().0 + i64::from(rule.valid_seconds) * 1000,
+            ),
+            status: ApprovalStatus::Pending,
+        };
+        let reason =
+            match self.host.change(deadline, Command::UseApproval(Box::new(approval))).await? {
+                Reply::Approval(id, ApprovalStatus::Approved(by)) => {
+                    let details = [
+                        ("approvalId", id.as_str()),
+                        ("operation", operation),
+                        ("requester", identity.arn()),
+                        ("approver", by.as_str()),
+                    ];
+                    self.host.audit.event(
+                        "UseApproval",
+                        self.host.now(),
+                        "",
+                        &details.map(|(name, text)| (name, Value::Str(text))),
+                    );
+                    return Ok(());
+                }
+                Reply::Approval(id, ApprovalStatus::Denied(by)) => {
+                    format!("{by} has denied approval id {id}. Repeating the call asks again")
+                }
+                Reply::Approval(id, ApprovalStatus::Pending) => format!(
+                    "it needs a second person: approval id {id} is pending. Repeat the call after \
+                 `keyward approval approve {id}`"
+                ),
+                other => {
+                    return Err(internal_error("unexpected response type", &format!("{other:?}")));
+                }
+            };
+        deny(&reason)
+    }
+
+    pub(crate) async fn set_approval_rule(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<Json, KmsError> {
+        self.host
+            .change(ctx.deadline, Command::SetApprovalRule(ctx.new_rule()?))
+            .await
+            .map(|_| json!({}))
+    }
+
+    pub(crate) async fn decide_approval(
+        &self,
+        ctx: &ActionContext<'_>,
+        approved: bool,
+    ) -> Result<Json, KmsError> {
+        let (id, by) = (ctx.approval()?.id.clone(), ctx.requester.identity.principal.arn.clone());
+        self.host
+            .change(ctx.deadline, Command::DecideApproval { id, by, approved })
+            .await
+            .map(|_| json!({}))
+    }
+}
+
+impl<'a> ActionContext<'a> {
+    fn new_rule(&self) -> Result<Option<ApprovalRule>, KmsError> {
+        if let Some(name) = self.request.list("Operations").find(|name| !can_need_approval(name)) {
+            return Err(KmsError::validation(format!(
+                "'{name}' cannot need approval: name an operation that changes something, \
+                 IdentityChanges, Resealing or Restore"
+            )));
+        }
+        let approver = |arn: &str| {
+            let identity = self
+                .state
+                .entity(&self.state.region_id(), arn)
+                .and_then(|entity| Identity::of(self.state, entity));
+            identity.map(|identity| identity.reference()).ok_or_else(|| {
+                KmsError::not_found(format!("{arn} is not an enabled user or role of this Region"))
+            })
+        };
+        let rule = ApprovalRule {
+            operations: self.request.list("Operations").map(str::to_owned).collect(),
+            approvers: self.request.list("Approvers").map(approver).collect::<Result<_, _>>()?,
+            valid_seconds: self.request.number("ValidSeconds").unwrap_or(VALID_SECONDS_DEFAULT),
+        };
+        Ok(Some(rule).filter(|rule| !rule.operations.is_empty()))
+    }
+
+    /// Returns the approval that the request names.
+    pub(crate) fn approval(&self) -> Result<&'a Approval, KmsError> {
+        let id = self.request.text("ApprovalId");
+        let approval =
+            self.state.approvals.get(id).filter(|approval| self.requester.now < approval.expires);
+        Ok(approval.ok_or_else(|| {
+            KmsError::not_found(format!("approval {id} does not exist, was used, or has expired"))
+        })?)
+    }
+
+    /// An approver needs a certificate. Access keys prove less: an administrator of IAM can create
+    /// them alone, and linked Regions know their secrets.
+    pub(crate) fn may_decide(&self, approval: &Approval) -> bool {
+        let identity = &self.requester.identity;
+        let is_approver = self
+            .state
+            .approval_rule
+            .iter()
+            .any(|rule| rule.approvers.contains(&identity.reference()));
+        let is_of_account = !approval.is_of_operator
+            && approval.requester.arn.account() == self.requester.account();
+        identity.is_operator() || (is_approver && is_of_account && identity.access_key.is_none())
+    }
+
+    pub(crate) fn list_approvals(&self) -> Result<Json, KmsError> {
+        let identity = &self.requester.identity;
+        let open = self.state.approvals.values().filter(|one| self.requester.now < one.expires);
+        let visible =
+            open.filter(|one| self.may_decide(one) || one.requester == identity.reference());
+        let mut response = self.page(
+            "Approvals",
+            visible.map(|one| (format!("{}{}", one.expires.0, one.id), one)),
+            |one| {
+                let (status, by) = match &one.status {
+                    ApprovalStatus::Pending => ("Pending", None),
+                    ApprovalStatus::Approved(by) => ("Approved", Some(by)),
+                    ApprovalStatus::Denied(by) => ("Denied", Some(by)),
+                };
+                let mut parameters: BTreeMap<_, _> = one.parameters.iter().cloned().collect();
+                if one.source != one.requester.arn {
+                    parameters.insert("sessionOf".to_owned(), one.source.to_string());
+                }
+                json!({
+                    "ApprovalId": one.id,
+                    "Requester": one.requester.arn,
+                    "Operation": one.operation,
+                    "Parameters": parameters,
+                    "Status": status,
+                    "DecidedBy": by,
+                    "Expiration": date(one.expires),
+                })
+            },
+        )?;
+        response["Rule"] = self.state.approval_rule.as_ref().map_or(Json::Null, |rule| {
+            let approvers = rule.approvers.iter().map(|approver| &approver.arn);
+            let approvers: Vec<_> = approvers.filter(|arn| identity.is_operator() || arn.account() == self.account).collect();
+            json!({"Operations": rule.operations, "Approvers": approvers, "ValidSeconds": rule.valid_seconds})
+        });
+        Ok(response)
+    }
+}

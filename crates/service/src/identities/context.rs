@@ -1,0 +1,174 @@
+//! The context of a call of IAM or STS: its account, its target and its tags.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_api::ActionRequest;
+use keyward_api::actions::{Handler, Read, Write};
+use keyward_model::limits::TAGS_PER_ENTITY_MAX;
+use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError, Timestamp};
+use keyward_policy::eq_ignore_case;
+use keyward_state::{BUILT_IN_PREFIX, Entity, State};
+use parking_lot::Mutex;
+use serde_json::{Value as Json, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::access::authorize::{Decisions, Requester};
+use crate::access::call::Caller;
+use crate::resolve;
+
+/// The context of a call of an action.
+pub(crate) struct ActionContext<'a> {
+    pub(crate) state: &'a Arc<State>,
+    pub(crate) requester: Requester<'a>,
+    pub(crate) request: &'a ActionRequest,
+    /// The account that the call concerns. Only operators can choose it.
+    pub(crate) account: AccountId,
+    /// The entity that the request names, if it exists.
+    pub(crate) target: Option<&'a Entity>,
+    /// The tags that the request sets.
+    pub(crate) tags: BTreeMap<String, String>,
+    pub(crate) deadline: Duration,
+}
+
+/// What the handler of an action contributes to the audit record.
+#[derive(Default)]
+pub(crate) struct ActionNotes {
+    pub(crate) decisions: Decisions,
+    /// For AuthorizeRequest: the signer and the error of the request that the service asks about.
+    pub(crate) signed_request: Mutex<(Option<Arc<Caller>>, Option<KmsError>)>,
+}
+
+impl<'a> ActionContext<'a> {
+    pub(crate) fn new(
+        state: &'a Arc<State>,
+        requester: Requester<'a>,
+        request: &'a ActionRequest,
+        deadline: Duration,
+    ) -> Result<Self, KmsError> {
+        let account = request.text("Account").parse().unwrap_or(requester.account());
+        let mut ctx = Self {
+            state,
+            requester,
+            request,
+            account,
+            target: None,
+            tags: BTreeMap::new(),
+            deadline,
+        };
+        ctx.target = ctx.find_target().map(|target| &**target);
+        for (key, value) in ctx.inherited_tags().chain(request.pairs("Tags")) {
+            resolve::tag_key(key)?;
+            if ctx.tags.keys().any(|known| eq_ignore_case(known, key)) {
+                let message =
+                    format!("Duplicate tag key '{key}'. Tag keys are not case-sensitive.");
+                return Err(KmsError::new(ErrorCode::TagException, message));
+            }
+            ctx.tags.insert(key.to_owned(), value.to_owned());
+        }
+        if ctx.tags.len() > TAGS_PER_ENTITY_MAX {
+            return Err(KmsError::validation(format!(
+                "Value at 'tags' must have at most {TAGS_PER_ENTITY_MAX} items"
+            )));
+        }
+        Ok(ctx)
+    }
+
+    /// Returns the parameter that names an entity of this kind.
+    pub(crate) fn name(&self, kind: EntityKind) -> Option<&'a str> {
+        self.request.get(match kind {
+            EntityKind::User | EntityKind::Service => "UserName",
+            EntityKind::Group => "GroupName",
+            EntityKind::Role => "RoleName",
+            EntityKind::Policy => "PolicyName",
+        })
+    }
+
+    pub(crate) fn find_target(&self) -> Option<&'a Arc<Entity>> {
+        let (state, identity) = (self.state, &self.requester.identity);
+        let at = |parameter| state.entities_at(self.request.text(parameter)).next();
+        let (kind, found) = match self.request.action.handler {
+            Handler::AssumeRole => {
+                return at("RoleArn").filter(|role| role.kind == EntityKind::Role);
+            }
+            Handler::Write(_, Write::Create) => return None,
+            Handler::Read(kind, Read::AccessKeyLastUsed) => {
+                let key = state.access_key(self.request.text("AccessKeyId"))?;
+                (kind, state.entity(&state.home_of(key), key.principal.as_str()))
+            }
+            Handler::Read(kind, _) | Handler::Write(kind, _) => match self.name(kind) {
+                _ if kind == EntityKind::Policy => (kind, at("PolicyArn")),
+                Some(name) => (kind, state.entity_named(kind, self.account, name)),
+                None => (kind, state.entity(&identity.home, identity.principal.arn.as_str())),
+            },
+            _ => return None,
+        };
+        found.filter(|found| {
+            found.kind == kind
+                && (found.account == self.account || found.arn.starts_with(BUILT_IN_PREFIX))
+        })
+    }
+
+    /// Returns the ARN that policies see as the resource, even if it does not exist.
+    pub(crate) fn resource(&self) -> String {
+        let request = self.request;
+        match (self.target, request.action.handler) {
+            (Some(target), _) => target.arn.clone(),
+            (None, Handler::AssumeRole) => request.text("RoleArn").to_owned(),
+            (None, Handler::List(kind)) => {
+                kind.arn(self.account, request.get("PathPrefix").unwrap_or("/"))
+            }
+            (None, Handler::Read(kind, _) | Handler::Write(kind, _)) => match self.name(kind) {
+                Some(name) => {
+                    kind.arn(self.account, &format!("{}{name}", request.get("Path").unwrap_or("/")))
+                }
+                None => request.get("PolicyArn").unwrap_or("*").to_owned(),
+            },
+            _ => "*".to_owned(),
+        }
+    }
+
+    pub(crate) fn target(&self) -> Result<&'a Entity, KmsError> {
+        self.target.ok_or_else(|| {
+            match (self.resource().as_str(), self.request.get("AccessKeyId")) {
+                ("*", Some(id)) => {
+                    KmsError::not_found(format!("The Access Key with id {id} cannot be found."))
+                }
+                ("*", None) => KmsError::validation(
+                    "Must specify userName when calling with non-User credentials",
+                ),
+                (arn, _) => KmsError::not_found(format!(
+                    "{arn} cannot be found in account {}.",
+                    self.account
+                )),
+            }
+        })
+    }
+
+    /// Returns a page of a list, as the member `name` of a response. Sorts and deduplicates the
+    /// items by their sort keys.
+    pub(crate) fn page<T>(
+        &self,
+        name: &str,
+        items: impl IntoIterator<Item = (String, T)>,
+        show: impl FnMut(T) -> Json,
+    ) -> Result<Json, KmsError> {
+        let after = resolve::marker::<String>('e', self.request.get("Marker"))?.unwrap_or_default();
+        let mut items: Vec<_> = items.into_iter().filter(|(text, _)| *text > after).collect();
+        items.sort_by(|a, b| a.0.cmp(&b.0));
+        items.dedup_by(|a, b| a.0 == b.0);
+        // Approvals can be large.
+        let default = if self.request.action.handler == Handler::ListApprovals { 5 } else { 100 };
+        let limit = self.request.number("MaxItems").unwrap_or(default) as usize;
+        let marker = (items.len() > limit).then(|| resolve::marker_of('e', &items[limit - 1].0));
+        let items: Json = items.into_iter().take(limit).map(|(_, item)| item).map(show).collect();
+        Ok(json!({name: items, "IsTruncated": marker.is_some(), "Marker": marker}))
+    }
+}
+
+/// Returns a time in RFC 3339, in whole seconds.
+pub(crate) fn date(time: Timestamp) -> Option<String> {
+    OffsetDateTime::from_unix_timestamp(time.0 / 1000).ok()?.format(&Rfc3339).ok()
+}

@@ -1,0 +1,197 @@
+//! The actions of IAM that change something. Each is one Raft command, which checks limits and
+//! references.
+
+use keyward_api::actions::Write;
+use keyward_env::Env;
+use keyward_model::{EntityKind, KmsError};
+use keyward_policy::PolicyKind;
+use keyward_state::{
+    BREAK_GLASS_ROLE, BoundPolicy, Command, Document, Entity, EntityChange, Reply,
+};
+use serde_json::{Value as Json, json};
+
+use super::Identities;
+use super::context::{ActionContext, date};
+use super::iam_read::version;
+use crate::access::authorize::principals::bind;
+use crate::resolve::principal_arn;
+
+fn check_not_reserved(entity: &Entity) -> Result<(), KmsError> {
+    if entity.kind == EntityKind::Role && entity.name().eq_ignore_ascii_case(BREAK_GLASS_ROLE) {
+        return Err(KmsError::access_denied(format!(
+            "the role {BREAK_GLASS_ROLE} is reserved: use `keyward break-glass`"
+        )));
+    }
+    Ok(())
+}
+
+impl ActionContext<'_> {
+    fn identity_policy(&self, name: &str) -> Result<Document, KmsError> {
+        Document::parse(PolicyKind::Identity, name, self.request.text("PolicyDocument"))
+    }
+
+    fn trust_policy(&self, role: &Entity, parameter: &str) -> Result<BoundPolicy, KmsError> {
+        let name = format!("trust policy of role {}", role.name());
+        bind(
+            self.state,
+            Document::parse(PolicyKind::Trust, &name, self.request.text(parameter))?,
+            &[],
+        )
+    }
+
+    /// Rejects an entity that this Region cannot change.
+    fn check_changeable(&self, entity: &Entity) -> Result<(), KmsError> {
+        if entity.home == self.state.region_id() {
+            return check_not_reserved(entity);
+        }
+        let arn = &entity.arn;
+        Err(KmsError::access_denied(
+            match self.state.peer_regions().find(|peer| peer.region_id == entity.home) {
+                Some(home) => format!("{arn} belongs to Region {}: change it there", home.region),
+                None => {
+                    format!("{arn} is built in, and cannot be changed: create a policy of your own")
+                }
+            },
+        ))
+    }
+}
+
+impl<E: Env> Identities<E> {
+    pub(crate) async fn create_entity(
+        &self,
+        ctx: &ActionContext<'_>,
+        kind: EntityKind,
+    ) -> Result<Json, KmsError> {
+        let (request, arn) = (ctx.request, ctx.resource());
+        let mut entity = Entity::new(kind, ctx.account, arn.clone());
+        check_not_reserved(&entity)?;
+        entity.tags = ctx.tags.clone();
+        entity.description = request.text("Description").to_owned();
+        entity.boundary = request.get("PermissionsBoundary").map(str::to_owned);
+        entity.session_seconds_max =
+            request.number("MaxSessionDuration").unwrap_or(entity.session_seconds_max);
+        match kind {
+            EntityKind::Role => {
+                entity.trust = Some(ctx.trust_policy(&entity, "AssumeRolePolicyDocument")?)
+            }
+            EntityKind::Policy => entity.add_version(
+                ctx.identity_policy(&format!("policy {}", entity.name()))?,
+                ctx.requester.now,
+                true,
+            ),
+            _ => {}
+        }
+        self.host.change(ctx.deadline, Command::CreateEntity(Box::new(entity))).await?;
+        self.describe_changed(ctx, &arn).await
+    }
+
+    async fn describe_changed(&self, ctx: &ActionContext<'_>, arn: &str) -> Result<Json, KmsError> {
+        let state = self.host.state_after_change(ctx.deadline).await?;
+        let entity = state.entity(&state.region_id(), arn);
+        Ok(ctx.describe(
+            entity.ok_or_else(|| KmsError::not_found(format!("{arn} was deleted meanwhile.")))?,
+        ))
+    }
+
+    pub(crate) async fn write_entity(
+        &self,
+        ctx: &ActionContext<'_>,
+        write: Write,
+    ) -> Result<Json, KmsError> {
+        let (request, mut entity) = (ctx.request, ctx.target()?);
+        let text = |name| request.text(name).to_owned();
+        let is_default = request.text("SetAsDefault") == "true";
+        let change = match write {
+            Write::Create => unreachable!("a new entity has no target"),
+            Write::CreateAccessKey => return self.create_user_access_key(ctx, entity).await,
+            // Every Region may disable or delete an access key.
+            Write::UpdateAccessKey | Write::DeleteAccessKey => {
+                let id = ctx.access_key(entity)?.id.clone();
+                let command = match request.get("Status") {
+                    Some(status) => Command::SetAccessKeyActive { id, active: status == "Active" },
+                    None => Command::DeleteAccessKey { id },
+                };
+                return self.host.change(ctx.deadline, command).await.map(|_| json!({}));
+            }
+            Write::Update => EntityChange::Update {
+                description: request.get("Description").map(str::to_owned),
+                session_seconds_max: request.number("MaxSessionDuration"),
+            },
+            Write::Delete => EntityChange::Delete,
+            Write::Tag => EntityChange::Tag(ctx.tags.clone()),
+            Write::Untag => {
+                EntityChange::Untag(request.list("TagKeys").map(str::to_owned).collect())
+            }
+            Write::PutInline => {
+                let name = format!(
+                    "inline policy {} of {} {}",
+                    text("PolicyName"),
+                    entity.kind.name(),
+                    entity.name()
+                );
+                EntityChange::PutInline(text("PolicyName"), ctx.identity_policy(&name)?)
+            }
+            Write::DeleteInline => EntityChange::DeleteInline(text("PolicyName")),
+            Write::Attach => EntityChange::Attach(text("PolicyArn")),
+            Write::Detach => EntityChange::Detach(text("PolicyArn")),
+            Write::SetBoundary => {
+                EntityChange::SetBoundary(request.get("PermissionsBoundary").map(str::to_owned))
+            }
+            Write::SetTrust => EntityChange::SetTrust(ctx.trust_policy(entity, "PolicyDocument")?),
+            // The user's row has the membership.
+            Write::AddUser | Write::RemoveUser => {
+                let (group, name) = (entity.arn.clone(), request.text("UserName"));
+                let user = ctx.state.entity_named(EntityKind::User, ctx.account, name);
+                entity = user.ok_or_else(|| {
+                    KmsError::not_found(format!("The user with name {name} cannot be found."))
+                })?;
+                if write == Write::AddUser {
+                    EntityChange::JoinGroup(group)
+                } else {
+                    EntityChange::LeaveGroup(group)
+                }
+            }
+            Write::AddVersion => EntityChange::AddVersion {
+                document: ctx.identity_policy(&format!("policy {}", entity.name()))?,
+                is_default,
+            },
+            Write::SetDefaultVersion => EntityChange::SetDefaultVersion(ctx.version_number()),
+            Write::DeleteVersion => EntityChange::DeleteVersion(ctx.version_number()),
+        };
+        ctx.check_changeable(entity)?;
+        let command =
+            Command::ChangeEntity { arn: entity.arn.clone(), id: entity.id.clone(), change };
+        match self.host.change(ctx.deadline, command).await? {
+            Reply::PolicyVersion(number, created) if write == Write::AddVersion => {
+                Ok(json!({"PolicyVersion": version(number, is_default, created)}))
+            }
+            _ if request.action.name() == "UpdateRoleDescription" => {
+                self.describe_changed(ctx, &entity.arn).await
+            }
+            _ => Ok(json!({})),
+        }
+    }
+
+    async fn create_user_access_key(
+        &self,
+        ctx: &ActionContext<'_>,
+        user: &Entity,
+    ) -> Result<Json, KmsError> {
+        ctx.check_changeable(user)?;
+        let (id, secret, sealed) = self.generate_access_key(ctx.state, "AKIA").await?;
+        let command = Command::CreateAccessKey {
+            id: id.clone(),
+            principal: principal_arn(&user.arn)?,
+            secret: sealed,
+            replicated: true,
+        };
+        self.host.change(ctx.deadline, command).await?;
+        Ok(json!({"AccessKey": {
+            "UserName": user.name(),
+            "AccessKeyId": id,
+            "SecretAccessKey": *secret,
+            "Status": "Active",
+            "CreateDate": date(ctx.requester.now),
+        }}))
+    }
+}

@@ -1,0 +1,341 @@
+//! The actions of services. A service passes on the signature of a request that it has received. It
+//! never learns the signer's secret.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_api::ActionRequest;
+use keyward_env::Env;
+use keyward_model::{ErrorCode, KmsError, Timestamp};
+use keyward_policy::{ConditionKey, PolicyKind, PrincipalName};
+use keyward_sigv4::SigningKey;
+use keyward_state::{BoundPolicy, Command, Document, Session, SessionKind};
+use parking_lot::Mutex;
+use serde_json::{Value as Json, json};
+use time::PlainDateTime;
+use time::macros::format_description;
+
+use super::Identities;
+use super::context::{ActionContext, ActionNotes};
+use crate::access::authenticate::{Identity, authenticate};
+use crate::access::authorize::conditions::Assumptions;
+use crate::access::authorize::{Check, Requester, principals};
+use crate::access::call::Caller;
+use crate::audit::Trace;
+use crate::digest::sha256;
+use crate::resolve::{account_in, short_name};
+
+/// How long the sessions of services last.
+const SESSION_SECONDS: u32 = 15 * 60;
+/// The most by which the date of a signed request can differ from this node's clock.
+const CLOCK_SKEW_SECONDS_MAX: i64 = 5 * 60;
+/// The longest validity of a presigned URL (AWS: 7 days).
+const PRESIGNED_SECONDS_MAX: i64 = 7 * 86_400;
+/// The services of Keyward itself. No other service can ask about their requests or actions.
+const OWN_SERVICES: [&str; 4] = ["kms", "iam", "sts", "keyward"];
+/// The number of compiled resource policies that a node keeps.
+const CACHED_POLICIES_MAX: usize = 1024;
+/// A request takes a further token for this much time that its decisions need.
+const TOKEN_MICROSECONDS: u64 = 20;
+/// The most time that one decision counts for. The process may have been paused.
+const CHARGED_TIME_MAX: Duration = Duration::from_millis(200);
+/// After a decision that took this long, a request lets other tasks run for as long.
+const SLOW_DECISION: Duration = Duration::from_millis(1);
+/// Stands in for a missing resource policy. It matches no request.
+const NO_POLICY: &str =
+    r#"{"Statement":{"Effect":"Deny","Principal":"*","NotAction":"*","Resource":"*"}}"#;
+
+/// Compiled resource policies, by the hash of their text.
+#[derive(Default)]
+pub(crate) struct ResourcePolicies(Mutex<BTreeMap<[u8; 32], Document>>);
+
+impl ResourcePolicies {
+    fn compile(&self, text: &str) -> Result<Document, KmsError> {
+        let hash = sha256(text.as_bytes());
+        if let Some(document) = self.0.lock().get(&hash) {
+            return Ok(document.clone());
+        }
+        let document = Document::parse(PolicyKind::Resource, "resource policy", text)?;
+        let mut cached = self.0.lock();
+        if cached.len() >= CACHED_POLICIES_MAX {
+            cached.clear();
+        }
+        cached.insert(hash, document.clone());
+        Ok(document)
+    }
+}
+
+/// The reason why a signature proves nothing: a `Status` of AuthorizeRequest, and an error.
+struct Rejection(&'static str, KmsError);
+
+impl Rejection {
+    fn of_signature(status: &'static str, message: String) -> Self {
+        Self(status, KmsError::new(ErrorCode::InvalidSignatureException, message))
+    }
+}
+
+/// Returns the credential scope, the date in Unix seconds and the request's hash in a string to sign.
+/// Returns `None` if it is malformed, or for another service.
+fn parse_string_to_sign<'a>(text: &'a str, service: &str) -> Option<(&'a str, i64, &'a str)> {
+    let ["AWS4-HMAC-SHA256", date, scope, hash] = text.split('\n').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let [day, _, name, "aws4_request"] = scope.split('/').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let signed = PlainDateTime::parse(
+        date,
+        format_description!("[year][month][day]T[hour][minute][second]Z"),
+    )
+    .ok()?;
+    (name == service && !OWN_SERVICES.contains(&name) && date.get(..8) == Some(day))
+        .then(|| (scope, signed.assume_utc().unix_timestamp(), hash))
+}
+
+/// Returns the validity that the signer of a presigned URL has chosen, in seconds.
+fn presigned_seconds(canonical_request: &str, hash: &str) -> Option<i64> {
+    let mut query = canonical_request.split('\n').nth(2)?.split('&');
+    let seconds = query.find_map(|pair| pair.strip_prefix("X-Amz-Expires="))?.parse().ok()?;
+    let is_signed = hex::encode(sha256(canonical_request.as_bytes())) == hash;
+    (is_signed && (1..=PRESIGNED_SECONDS_MAX).contains(&seconds)).then_some(seconds)
+}
+
+/// Returns the credential scope of a signature, if the signature is for this service and valid now.
+fn current_scope<'a>(
+    request: &'a ActionRequest,
+    service: &str,
+    now: Timestamp,
+) -> Result<&'a str, Rejection> {
+    let invalid = |message| Rejection::of_signature("InvalidSignature", message);
+    let (scope, signed, hash) = parse_string_to_sign(request.text("StringToSign"), service)
+        .ok_or_else(|| {
+            invalid(format!("StringToSign must be well formed, and scoped to '{service}'."))
+        })?;
+    let seconds = match request.get("CanonicalRequest") {
+        None => CLOCK_SKEW_SECONDS_MAX,
+        Some(text) => presigned_seconds(text, hash).ok_or_else(|| {
+            invalid("CanonicalRequest must match StringToSign, and have an X-Amz-Expires of at most 7 days.".to_owned())
+        })?,
+    };
+    if !(signed - CLOCK_SKEW_SECONDS_MAX..=signed + seconds).contains(&(now.0 / 1000)) {
+        let message = "The signature has expired, or is not valid yet. Check the signer's clock.";
+        return Err(Rejection::of_signature("ExpiredSignature", message.to_owned()));
+    }
+    Ok(scope)
+}
+
+impl ActionContext<'_> {
+    fn service(&self) -> &str {
+        self.requester.identity.service().unwrap_or_default()
+    }
+
+    /// Checks that an action or a condition key begins with the first label of the service's name.
+    fn check_own_prefix(&self, name: &str) -> Result<(), KmsError> {
+        let prefix = self.service().split('.').next().unwrap_or_default();
+        let is_reserved = prefix == "aws" || OWN_SERVICES.contains(&prefix);
+        if is_reserved || name.split_once(':').is_none_or(|(found, _)| found != prefix) {
+            return Err(KmsError::validation(format!(
+                "'{name}' does not belong to {}: its actions and condition keys begin with '{prefix}:'",
+                self.service()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns the condition keys that the service states for the signer's request.
+    fn stated_context(&self) -> Result<Assumptions<'_>, KmsError> {
+        let pairs =
+            self.request.pairs("Context").map(|(name, value)| match ConditionKey::parse(name) {
+                Some(key @ (ConditionKey::SourceIp | ConditionKey::SecureTransport)) => {
+                    Ok((key, value))
+                }
+                _ => {
+                    self.check_own_prefix(name).map(|()| (ConditionKey::Other(name.into()), value))
+                }
+            });
+        pairs.collect::<Result<_, _>>().map(Assumptions)
+    }
+
+    /// Binds a resource policy to the signer, unless the signer's name stands for a principal of
+    /// another Region than its own.
+    fn bind_to(&self, signer: &Identity<'_>, document: Document) -> BoundPolicy {
+        let name = PrincipalName::Arn(signer.principal.arn.to_string());
+        let entities = principals::find(self.state, &name, &[]).into_iter().flatten();
+        BoundPolicy {
+            document,
+            principals: entities.map(|one| (one.id.clone(), one.arn.clone())).collect(),
+        }
+    }
+}
+
+impl<E: Env> Identities<E> {
+    /// Returns the principal that has signed a request to the calling service.
+    async fn signer<'a>(
+        &self,
+        ctx: &ActionContext<'a>,
+    ) -> Result<Result<(Arc<Caller>, Identity<'a>), Rejection>, KmsError> {
+        let request = ctx.request;
+        let (id, token) = (request.text("AccessKeyId"), request.get("SessionToken"));
+        let key = self.find_access_key(id, token.map(str::as_bytes)).await?;
+        Ok(current_scope(request, short_name(ctx.service()), self.host.now()).and_then(|scope| {
+            let key = key.ok_or_else(|| {
+                let message = "AccessKeyId or SessionToken is invalid.";
+                Rejection(
+                    "InvalidAccessKey",
+                    KmsError::new(ErrorCode::UnrecognizedClientException, message),
+                )
+            })?;
+            let matches =
+                hex::FromHex::from_hex(request.text("Signature")).is_ok_and(|signature| {
+                    SigningKey::derive(&key.secret, scope)
+                        .verify(request.text("StringToSign").as_bytes(), &signature)
+                });
+            if !matches {
+                let message = "Signature does not match StringToSign.".to_owned();
+                return Err(Rejection::of_signature("InvalidSignature", message));
+            }
+            let signer = authenticate(ctx.state, &key.caller, self.host.now()).map_err(
+                |error| match error.code {
+                    ErrorCode::ExpiredTokenException => Rejection("ExpiredToken", error),
+                    _ => Rejection("InvalidAccessKey", error),
+                },
+            )?;
+            // Otherwise a service could renew its session forever.
+            if signer.service().is_some()
+                || matches!(signer.session_kind(), Some(SessionKind::Forwarded { .. }))
+            {
+                let message = "a request that a service has signed cannot be forwarded";
+                return Err(Rejection("InvalidAccessKey", KmsError::access_denied(message)));
+            }
+            self.access_keys.record_call(&key.caller, id, ctx.requester.now);
+            Ok((key.caller, signer))
+        }))
+    }
+
+    /// Tells a service who has signed a request, and whether policies allow the request.
+    pub(crate) async fn authorize_request(
+        &self,
+        ctx: &ActionContext<'_>,
+        notes: &ActionNotes,
+        trace: &Trace,
+    ) -> Result<Json, KmsError> {
+        let request = ctx.request;
+        let is_complete = match request.get("ActionName") {
+            Some(action) => {
+                ctx.check_own_prefix(action).map(|()| request.list("Resources").next().is_some())?
+            }
+            None => request.list("Resources").next().is_none(),
+        };
+        if !is_complete {
+            return Err(KmsError::validation("Send both ActionName and Resources, or neither."));
+        }
+        let (caller, identity) = match self.signer(ctx).await? {
+            Ok(signer) => signer,
+            Err(Rejection(status, error)) => {
+                let response = json!({"Status": status, "Message": error.message});
+                *notes.signed_request.lock() = (None, Some(error));
+                return Ok(response);
+            }
+        };
+        let (env, payer) = (self.host.env(), identity.source().arn);
+        let pay = |tokens| self.action_limits.service_requests.take(&payer, tokens, env.boot_now());
+        let recorded_bytes: usize =
+            request.list("Resources").chain(request.list("Context")).map(str::len).sum();
+        pay(1 + recorded_bytes as u64 / 256)?;
+        let signer = Requester { identity, client: None, ..ctx.requester };
+        let document =
+            self.resource_policies.compile(request.get("ResourcePolicy").unwrap_or(NO_POLICY))?;
+        let (policy, parameters) = (&ctx.bind_to(&identity, document), &ctx.stated_context()?);
+        let account = request.text("ResourceAccount").parse().unwrap_or(signer.account());
+        let (mut denials, mut last_denial) = (Vec::new(), None);
+        for resource in request.list("Resources") {
+            let (action, began) = (request.text("ActionName"), env.boot_now());
+            let decision = match identity.is_operator() {
+                true => {
+                    Err(signer.denied(action, resource, "because operators cannot call services"))
+                }
+                false => Check {
+                    account,
+                    policy: Some(policy),
+                    parameters,
+                    ..signer.identity_check(action, resource)
+                }
+                .enforce(&notes.decisions),
+            };
+            // The signer can choose both a costly policy and long names.
+            let spent = env.boot_now().saturating_sub(began).min(CHARGED_TIME_MAX);
+            pay(spent.as_micros() as u64 / TOKEN_MICROSECONDS)?;
+            if spent > SLOW_DECISION {
+                env.sleep(spent).await;
+                pay(0)?;
+            }
+            if let Err(error) = decision.map_err(|error| trace.add_id_to_denial(error)) {
+                denials.push(json!({"Resource": resource, "Message": error.message}));
+                last_denial = Some(error);
+            }
+        }
+        *notes.signed_request.lock() = (Some(caller), last_denial);
+        let account = signer.account().to_string();
+        Ok(
+            json!({"Status": "Valid", "Arn": identity.arn(), "Account": account, "Denials": denials}),
+        )
+    }
+
+    /// Gives a service the permissions of a principal that has signed a request to it.
+    pub(crate) async fn create_forward_access_session(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<Json, KmsError> {
+        let (_, signer) = self.signer(ctx).await?.map_err(|Rejection(_, error)| error)?;
+        self.action_limits.calls.take(&signer.source().arn, 1, self.host.boot_now())?;
+        let via = match short_name(ctx.service()) {
+            name if name.ends_with(".amazonaws.com") => {
+                return Err(KmsError::access_denied(format!(
+                    "{name} cannot act for a caller, because its name can be the kms:ViaService of \
+                     another service. Register a name such as s3.amazonaws.com or backup.example."
+                )));
+            }
+            name if name == ctx.service() => name.to_owned(),
+            short => format!("{short}.{}.amazonaws.com", ctx.requester.region),
+        };
+        let (service, access_key) =
+            (ctx.requester.identity.reference(), ctx.request.text("AccessKeyId").to_owned());
+        let new = ctx.session(
+            SessionKind::Forwarded { service, via, access_key },
+            &signer,
+            SESSION_SECONDS,
+        );
+        let session = match signer.session() {
+            Some(parent) => Session {
+                kind: new.kind,
+                expires: new.expires.min(parent.expires),
+                ..parent.clone()
+            },
+            None => new,
+        };
+        self.issue_session(ctx, session, Command::CreateSession).await
+    }
+
+    pub(crate) async fn create_service_session(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<Json, KmsError> {
+        let (arn, account) = (ctx.request.get("SourceArn"), ctx.request.text("SourceAccount"));
+        if arn.and_then(account_in).is_some_and(|owner| owner.to_string() != account) {
+            return Err(KmsError::validation(
+                "SourceArn belongs to another account than SourceAccount.",
+            ));
+        }
+        let kind = SessionKind::Service {
+            source_arn: arn.map(str::to_owned),
+            source_account: account.to_owned(),
+        };
+        self.issue_session(
+            ctx,
+            ctx.session(kind, &ctx.requester.identity, SESSION_SECONDS),
+            Command::CreateSession,
+        )
+        .await
+    }
+}

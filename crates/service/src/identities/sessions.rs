@@ -1,0 +1,231 @@
+//! The actions of STS, which issue temporary credentials.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use keyward_api::actions::Handler;
+use keyward_env::Env;
+use keyward_model::limits::SESSION_POLICY_CHARS_MAX;
+use keyward_model::{EntityKind, KmsError, Timestamp};
+use keyward_policy::{PolicyKind, eq_ignore_case};
+use keyward_state::{BUILT_IN_PREFIX, Command, Document, Entity, NewSession, Session, SessionKind};
+use serde_json::{Value as Json, json};
+
+use super::Identities;
+use super::access_keys::new_session_token;
+use super::context::{ActionContext, date};
+use crate::access::authenticate::Identity;
+use crate::digest::sha256;
+
+pub(crate) const HOUR_SECONDS: u32 = 3600;
+/// Maximum number of managed session policies (AWS: 10).
+const SESSION_POLICIES_MAX: usize = 10;
+
+impl<'a> ActionContext<'a> {
+    pub(crate) fn caller_identity(&self) -> Json {
+        let (identity, account) = (&self.requester.identity, self.requester.account().to_string());
+        json!({"Arn": identity.arn(), "UserId": identity.user_id(), "Account": account})
+    }
+
+    /// Returns the transitive tags that a new role session inherits from the caller's.
+    pub(crate) fn inherited_tags(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
+        let session = self
+            .requester
+            .identity
+            .session()
+            .filter(|_| self.request.action.handler == Handler::AssumeRole);
+        let tags = session
+            .into_iter()
+            .flat_map(|of| of.tags.iter().filter(|(key, _)| of.transitive_tags.contains(*key)));
+        tags.map(|(key, value)| (key.as_str(), value.as_str()))
+    }
+
+    /// Returns a session with the permissions of `of`, without policies and tags.
+    pub(crate) fn session(&self, kind: SessionKind, of: &Identity<'_>, seconds: u32) -> Session {
+        let now = self.requester.now;
+        Session {
+            kind,
+            principal: of.reference(),
+            source: of.source(),
+            first: None,
+            disablings: 0,
+            token_hash: [0; 32],
+            issued: now,
+            expires: Timestamp(now.0 + i64::from(seconds) * 1000),
+            arn: None,
+            user_id: of.id().to_owned(),
+            policy: None,
+            policy_arns: BTreeSet::new(),
+            tags: BTreeMap::new(),
+            transitive_tags: BTreeSet::new(),
+        }
+    }
+
+    /// Returns a session of a role that the caller begins.
+    pub(crate) fn role_session(
+        &self,
+        kind: SessionKind,
+        role: &Entity,
+        name: &str,
+        seconds: u32,
+    ) -> Result<Session, KmsError> {
+        let disabled = || {
+            self.requester.denied(
+                self.request.action.permission,
+                &role.arn,
+                "because the role is disabled",
+            )
+        };
+        let of = Identity::of(self.state, role).ok_or_else(disabled)?;
+        Ok(Session {
+            source: self.requester.identity.source(),
+            arn: Some(Session::role_session_arn(&of.principal.arn, name)),
+            user_id: format!("{}:{name}", role.id),
+            ..self.session(kind, &of, seconds)
+        })
+    }
+
+    /// Returns the access key and the expiry of the first session in the caller's chain.
+    fn first_session(&self) -> Option<(&str, Timestamp)> {
+        let key = self.requester.identity.access_key?;
+        let id = key.session.as_ref()?.first.as_ref().unwrap_or(&key.id);
+        Some((id, self.state.access_key(id)?.session.as_ref()?.expires))
+    }
+
+    fn role_session_seconds(&self, role: &Entity) -> Result<u32, KmsError> {
+        let seconds = self.request.number("DurationSeconds").unwrap_or(HOUR_SECONDS);
+        let exceeded = match self.requester.identity.principal.arn.kind() {
+            EntityKind::Role if seconds > HOUR_SECONDS => {
+                "1 hour session limit for roles assumed by role chaining"
+            }
+            _ if seconds > role.session_seconds_max => "MaxSessionDuration set for this role",
+            _ => return Ok(seconds),
+        };
+        Err(KmsError::validation(format!("The requested DurationSeconds exceeds the {exceeded}.")))
+    }
+
+    fn add_session_policies(&self, role: &Entity, session: &mut Session) -> Result<(), KmsError> {
+        session.policy = self
+            .request
+            .get("Policy")
+            .map(|text| Document::parse(PolicyKind::Identity, "session policy", text))
+            .transpose()?;
+        session.policy_arns = self.request.list("PolicyArns").map(str::to_owned).collect();
+        if session.policy.as_ref().map_or(0, Document::chars) > SESSION_POLICY_CHARS_MAX
+            || session.policy_arns.len() > SESSION_POLICIES_MAX
+        {
+            return Err(KmsError::validation(format!(
+                "A session can have a policy of at most {SESSION_POLICY_CHARS_MAX} characters, and \
+                 at most {SESSION_POLICIES_MAX} managed policies."
+            )));
+        }
+        let exists = |arn: &str| {
+            let policy =
+                self.state.entity(&role.home, arn).filter(|found| found.kind == EntityKind::Policy);
+            policy.is_some_and(|policy| {
+                policy.account == role.account || arn.starts_with(BUILT_IN_PREFIX)
+            })
+        };
+        match session.policy_arns.iter().find(|arn| !exists(arn)) {
+            Some(arn) => Err(KmsError::malformed_policy(format!(
+                "Policy {arn} does not exist in the role's account."
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl<E: Env> Identities<E> {
+    /// Stores a session with `command`, and returns a response with its credentials.
+    pub(crate) async fn issue_session(
+        &self,
+        ctx: &ActionContext<'_>,
+        session: Session,
+        command: impl FnOnce(NewSession) -> Command,
+    ) -> Result<Json, KmsError> {
+        let (id, secret, sealed) = self.generate_access_key(ctx.state, "ASIA").await?;
+        let token = new_session_token(&*self.host.entropy);
+        let is_in_aws = matches!(session.kind, SessionKind::User | SessionKind::Role);
+        // Linked Regions learn the secret only if they know the caller's too.
+        let replicated = is_in_aws
+            && session.principal.home == ctx.state.region_id()
+            && ctx.requester.identity.is_local(ctx.state)
+            && ctx.requester.identity.access_key.is_some_and(|key| key.replication.is_some());
+        let session = Arc::new(Session {
+            disablings: ctx.state.disablings(&session),
+            token_hash: sha256(token.as_bytes()),
+            ..session
+        });
+        self.host
+            .change(
+                ctx.deadline,
+                command(NewSession {
+                    id: id.clone(),
+                    secret: sealed,
+                    replicated,
+                    session: Arc::clone(&session),
+                }),
+            )
+            .await?;
+        let mut response = json!({"Credentials": {
+            "AccessKeyId": id,
+            "SecretAccessKey": *secret,
+            "SessionToken": *token,
+            "Expiration": date(session.expires),
+        }});
+        let arn = session.arn.as_deref().unwrap_or(session.principal.arn.as_str());
+        match session.kind {
+            SessionKind::User => {}
+            SessionKind::Role => {
+                response["AssumedRoleUser"] = json!({"Arn": arn, "AssumedRoleId": session.user_id})
+            }
+            _ => response["Arn"] = arn.into(),
+        }
+        Ok(response)
+    }
+
+    pub(crate) async fn assume_role(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+        let (request, role) = (ctx.request, ctx.target()?);
+        let mut session = ctx.role_session(
+            SessionKind::Role,
+            role,
+            request.text("RoleSessionName"),
+            ctx.role_session_seconds(role)?,
+        )?;
+        ctx.add_session_policies(role, &mut session)?;
+        // Sessions must not renew each other forever.
+        if let Some((id, expires)) = ctx.first_session() {
+            session.first = Some(id.to_owned());
+            session.expires = session
+                .expires
+                .min(Timestamp(expires.0.saturating_add(i64::from(HOUR_SECONDS) * 1000)));
+        }
+        session.tags = ctx.tags.clone();
+        for name in
+            request.list("TransitiveTagKeys").chain(ctx.inherited_tags().map(|(key, _)| key))
+        {
+            let unknown = || {
+                KmsError::validation(format!(
+                    "The transitive tag key '{name}' must be the key of a session tag."
+                ))
+            };
+            session.transitive_tags.insert(
+                ctx.tags.keys().find(|key| eq_ignore_case(key, name)).ok_or_else(unknown)?.clone(),
+            );
+        }
+        self.issue_session(ctx, session, Command::CreateSession).await
+    }
+
+    pub(crate) async fn get_session_token(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<Json, KmsError> {
+        let seconds = ctx.request.number("DurationSeconds").unwrap_or(12 * HOUR_SECONDS);
+        self.issue_session(
+            ctx,
+            ctx.session(SessionKind::User, &ctx.requester.identity, seconds),
+            Command::CreateSession,
+        )
+        .await
+    }
+}

@@ -1,0 +1,150 @@
+//! The data-plane operations, which use keys. They write no Raft entry, and wait for no disk once a
+//! key is unsealed. This file has the steps that they share.
+
+mod data_keys;
+pub(crate) mod encryption;
+mod shared_secrets;
+mod signatures;
+
+use std::sync::Arc;
+
+use keyward_api::{GetPublicKeyRequest, GetPublicKeyResponse};
+use keyward_crypto::{CryptoError, Key};
+use keyward_env::Env;
+use keyward_hsm::{BackingKey, HsmError, PlainMaterial};
+use keyward_model::{Algorithm, ErrorCode, KeySpec, KeyUsage, KmsError};
+
+use super::Keys;
+use super::context::{CallContext, PermittedKey};
+use super::metadata::algorithms;
+use crate::errors::{hsm_error, internal_error};
+use crate::resolve;
+
+/// Rejects a request with the option DryRun, as AWS does if the request would have succeeded.
+pub(crate) fn reject_dry_run(dry_run: bool) -> Result<(), KmsError> {
+    if !dry_run {
+        return Ok(());
+    }
+    Err(KmsError::new(
+        ErrorCode::DryRunOperationException,
+        "The request would have succeeded, but the DryRun option is set.",
+    ))
+}
+
+/// A key, and the algorithm that a request uses it with. The key has this algorithm.
+#[derive(Clone, Copy)]
+struct KeyAlgorithm<'a> {
+    permitted: &'a PermittedKey,
+    algorithm: Algorithm,
+}
+
+impl<'a> KeyAlgorithm<'a> {
+    fn new(permitted: &'a PermittedKey, algorithm: &str) -> Result<Self, KmsError> {
+        Ok(Self { permitted, algorithm: resolve::algorithm(permitted.key.key_type, algorithm)? })
+    }
+
+    fn arn(self) -> String {
+        self.permitted.arn.as_str().to_owned()
+    }
+
+    fn algorithm_name(self) -> String {
+        self.algorithm.name().to_owned()
+    }
+
+    fn spec(self) -> KeySpec {
+        self.permitted.key.key_type.spec
+    }
+
+    /// Converts an error of the algorithm to AWS's error. Failed checks of ciphertexts, signatures
+    /// and MACs have no message, so they reveal nothing about the cause.
+    fn error(self, error: CryptoError) -> KmsError {
+        let (algorithm, spec) = (self.algorithm, self.spec());
+        match error {
+            CryptoError::InvalidCiphertext => KmsError::invalid_ciphertext(),
+            CryptoError::InvalidSignature => {
+                KmsError::new(ErrorCode::KMSInvalidSignatureException, "")
+            }
+            CryptoError::InvalidMac => KmsError::new(ErrorCode::KMSInvalidMacException, ""),
+            CryptoError::InvalidPublicKey => KmsError::validation(format!(
+                "PublicKey must be a key of spec {spec}, as a SubjectPublicKeyInfo in DER."
+            )),
+            CryptoError::UnsupportedMessageType => KmsError::validation(format!(
+                "The MessageType is not valid for algorithm {algorithm}."
+            )),
+            CryptoError::MessageLength { .. } => {
+                KmsError::validation(format!("Digest is invalid length for algorithm {algorithm}."))
+            }
+            CryptoError::PlaintextTooLong { bytes_max } => KmsError::validation(format!(
+                "Algorithm {algorithm} and key spec {spec} cannot encrypt data larger than \
+                 {bytes_max} bytes."
+            )),
+            CryptoError::UnsupportedAlgorithm
+            | CryptoError::InvalidKeyMaterial
+            | CryptoError::Library(_) => internal_error("a cryptographic operation failed", &error),
+        }
+    }
+}
+
+impl<E: Env> Keys<E> {
+    pub(crate) async fn get_public_key(
+        &self,
+        ctx: &CallContext<'_>,
+        _: &GetPublicKeyRequest,
+    ) -> Result<GetPublicKeyResponse, KmsError> {
+        let permitted = ctx.key()?;
+        let (key_id, key_type) = (permitted.arn.as_str().to_owned(), permitted.key.key_type);
+        if !key_type.spec.is_asymmetric() {
+            return Err(KmsError::unsupported(format!(
+                "{key_id} has key spec {}, which has no public key.",
+                key_type.spec
+            )));
+        }
+        let backing_key = self.current_key(ctx, permitted).await?;
+        let public_key = self
+            .host
+            .hsm
+            .operations(&backing_key)
+            .and_then(|key| key.public_key().ok_or(HsmError::WrongKeySpec));
+        Ok(GetPublicKeyResponse {
+            key_id,
+            public_key: public_key.map_err(|e| hsm_error(&e))?.to_vec(),
+            customer_master_key_spec: key_type.spec.to_string(),
+            key_spec: key_type.spec.to_string(),
+            key_usage: key_type.usage.to_string(),
+            encryption_algorithms: algorithms(key_type, KeyUsage::EncryptDecrypt),
+            signing_algorithms: algorithms(key_type, KeyUsage::SignVerify),
+            key_agreement_algorithms: algorithms(key_type, KeyUsage::KeyAgreement),
+            encapsulation_algorithms: algorithms(key_type, KeyUsage::EncapsulateDecapsulate),
+        })
+    }
+
+    /// Generates the material of an asymmetric or HMAC key.
+    pub(crate) async fn generate(&self, spec: KeySpec) -> Result<PlainMaterial, KmsError> {
+        self.compute.generate(self.host.env(), spec).await.map_err(|e| hsm_error(&e))
+    }
+
+    async fn current_key(
+        &self,
+        ctx: &CallContext<'_>,
+        permitted: &PermittedKey,
+    ) -> Result<Arc<BackingKey>, KmsError> {
+        self.backing_key(ctx, &permitted.key, permitted.key.current_material()).await
+    }
+
+    /// Runs one operation with an asymmetric or HMAC key. The future is boxed, so that it does not
+    /// make the futures of symmetric calls larger.
+    fn with_key<T: Send + 'static>(
+        &self,
+        ctx: &CallContext<'_>,
+        key: KeyAlgorithm<'_>,
+        operation: impl FnOnce(&Key, Algorithm) -> Result<T, CryptoError> + Send + 'static,
+    ) -> impl Future<Output = Result<T, KmsError>> + Send {
+        Box::pin(async move {
+            let backing_key = self.current_key(ctx, key.permitted).await?;
+            let (hsm, algorithm) = (Arc::clone(&self.host.hsm), key.algorithm);
+            let work = move || hsm.operations(&backing_key).map(|key| operation(key, algorithm));
+            let result = self.compute.run(self.host.env(), key.spec(), work).await;
+            result.map_err(|e| hsm_error(&e))?.map_err(|e| key.error(e))
+        })
+    }
+}

@@ -1,0 +1,98 @@
+//! Signatures and MACs.
+
+use std::sync::Arc;
+
+use keyward_api::{
+    GenerateMacRequest, GenerateMacResponse, SignRequest, SignResponse, VerifyMacRequest,
+    VerifyMacResponse, VerifyRequest, VerifyResponse,
+};
+use keyward_crypto::{Key, SecretBytes, check_message};
+use keyward_env::Env;
+use keyward_model::{KmsError, MessageType};
+
+use super::{KeyAlgorithm, reject_dry_run};
+use crate::keys::Keys;
+use crate::keys::context::CallContext;
+use crate::resolve;
+
+/// Returns the type of a message, if the algorithm can sign such a message.
+fn message_type(
+    key: KeyAlgorithm<'_>,
+    name: Option<&str>,
+    message: &[u8],
+) -> Result<MessageType, KmsError> {
+    let message_type = match name {
+        Some(name) => resolve::supported("MessageType", name, MessageType::named)?,
+        None => MessageType::Raw,
+    };
+    check_message(key.algorithm, message_type, message).map_err(|e| key.error(e))?;
+    Ok(message_type)
+}
+
+impl<E: Env> Keys<E> {
+    pub(crate) async fn sign(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &SignRequest,
+    ) -> Result<SignResponse, KmsError> {
+        let key = KeyAlgorithm::new(ctx.key()?, &request.signing_algorithm)?;
+        let message_type = message_type(key, request.message_type.as_deref(), &request.message)?;
+        reject_dry_run(request.dry_run)?;
+        let (message, entropy) =
+            (SecretBytes::new(request.message.clone()), Arc::clone(&self.host.entropy));
+        let sign =
+            move |key: &Key, algorithm| key.sign(algorithm, message_type, &message, &*entropy);
+        let signature = self.with_key(ctx, key, sign).await?;
+        Ok(SignResponse { key_id: key.arn(), signature, signing_algorithm: key.algorithm_name() })
+    }
+
+    pub(crate) async fn verify(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &VerifyRequest,
+    ) -> Result<VerifyResponse, KmsError> {
+        let key = KeyAlgorithm::new(ctx.key()?, &request.signing_algorithm)?;
+        let message_type = message_type(key, request.message_type.as_deref(), &request.message)?;
+        reject_dry_run(request.dry_run)?;
+        let (message, signature) =
+            (SecretBytes::new(request.message.clone()), request.signature.clone());
+        let verify =
+            move |key: &Key, algorithm| key.verify(algorithm, message_type, &message, &signature);
+        self.with_key(ctx, key, verify).await?;
+        Ok(VerifyResponse {
+            key_id: key.arn(),
+            signature_valid: true,
+            signing_algorithm: key.algorithm_name(),
+        })
+    }
+
+    pub(crate) async fn generate_mac(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &GenerateMacRequest,
+    ) -> Result<GenerateMacResponse, KmsError> {
+        let key = KeyAlgorithm::new(ctx.key()?, &request.mac_algorithm)?;
+        reject_dry_run(request.dry_run)?;
+        let message = SecretBytes::new(request.message.clone());
+        let mac =
+            self.with_key(ctx, key, move |key, algorithm| key.mac(algorithm, &message)).await?;
+        Ok(GenerateMacResponse { key_id: key.arn(), mac, mac_algorithm: key.algorithm_name() })
+    }
+
+    pub(crate) async fn verify_mac(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &VerifyMacRequest,
+    ) -> Result<VerifyMacResponse, KmsError> {
+        let key = KeyAlgorithm::new(ctx.key()?, &request.mac_algorithm)?;
+        reject_dry_run(request.dry_run)?;
+        let (message, mac) = (SecretBytes::new(request.message.clone()), request.mac.clone());
+        self.with_key(ctx, key, move |key, algorithm| key.verify_mac(algorithm, &message, &mac))
+            .await?;
+        Ok(VerifyMacResponse {
+            key_id: key.arn(),
+            mac_valid: true,
+            mac_algorithm: key.algorithm_name(),
+        })
+    }
+}

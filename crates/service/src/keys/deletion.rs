@@ -1,0 +1,148 @@
+//! Deletion of keys whose waiting period is over, and its status on each node.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use keyward_api::{
+    GetKeyDeletionStatusRequest, GetKeyDeletionStatusResponse, KeyDeletionNode, date,
+};
+use keyward_env::Env;
+use keyward_env::sabotage::{Bug, on};
+use keyward_model::{KeyId, KmsError, Timestamp, key_arn};
+use keyward_raft::Member;
+use keyward_state::{Command, State, Tombstone};
+
+use super::Keys;
+use super::context::CallContext;
+
+/// Maximum number of deletions in one round of housekeeping, so that a round stays short.
+pub(crate) const DELETIONS_PER_ROUND: usize = 64;
+/// How long a node may take to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Uses of keys that are pending deletion are logged at most this often. The metric counts all of
+/// them.
+const WARNING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Warns that a key is still used although it is pending deletion.
+#[derive(Debug, Default)]
+pub(crate) struct PendingDeletionAlarm {
+    /// When the next use may be logged, in nanoseconds of boot time.
+    next_log_ns: AtomicU64,
+    /// The number of uses since the last one that was logged.
+    suppressed: AtomicU64,
+}
+
+impl PendingDeletionAlarm {
+    pub(crate) fn record_use(&self, key: &str, by: &str, now: Duration) {
+        metrics::counter!("keyward_pending_deletion_uses_total").increment(1);
+        let now_ns = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+        let next = self.next_log_ns.load(Ordering::Relaxed);
+        let after = now_ns.saturating_add(u64::try_from(WARNING_INTERVAL.as_nanos()).unwrap_or(0));
+        let is_due = now_ns >= next
+            && self
+                .next_log_ns
+                .compare_exchange(next, after, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok();
+        if !is_due {
+            self.suppressed.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        let suppressed = self.suppressed.swap(0, Ordering::Relaxed);
+        tracing::warn!(
+            key,
+            by,
+            suppressed,
+            "a key that is pending deletion is still used: cancel the deletion (`keyward key \
+             cancel-deletion`) if the key is needed"
+        );
+    }
+}
+
+impl<E: Env> Keys<E> {
+    /// Deletes the keys whose waiting period is over, by Region time and by the clocks of a
+    /// majority.
+    pub(crate) async fn execute_deletions(&self, state: &State) {
+        let by_one_clock = on(Bug::DeletionByOneClock);
+        let own_clock = Timestamp(self.host.env().wall_now_ms() + state.clock_offset_ms);
+        let now = if by_one_clock { own_clock } else { self.host.node.region_now() };
+        for (key, date) in state.deletions_due(now, DELETIONS_PER_ROUND) {
+            if !by_one_clock && !self.host.node.majority_past(date) {
+                tracing::debug!(%key, "waiting until a majority of clocks has passed the deletion date");
+                return;
+            }
+            match self
+                .host
+                .change(self.host.step_deadline(), Command::DeleteKey { key, date })
+                .await
+            {
+                Ok(_) => {
+                    tracing::info!(%key, "a key was permanently deleted");
+                    self.trails.record_applied_changes();
+                }
+                Err(error) => tracing::warn!(%key, %error, "failed to delete a key; trying again"),
+            }
+        }
+    }
+
+    /// Evicts the unsealed material of deleted keys and deleted imports from this node's memory.
+    pub(crate) fn evict_deleted(&self, state: &State) {
+        let last = self.last_evicted_deletion.load(Ordering::Relaxed);
+        for tombstone in state.deleted_after(last) {
+            for material in &tombstone.materials {
+                self.host.hsm.evict(material);
+            }
+        }
+        state.materials_deleted_after(last).for_each(|material| self.host.hsm.evict(material));
+        self.last_evicted_deletion.fetch_max(state.deletion_count(), Ordering::Relaxed);
+    }
+
+    pub(crate) async fn get_key_deletion_status(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &GetKeyDeletionStatusRequest,
+    ) -> Result<GetKeyDeletionStatusResponse, KmsError> {
+        let members = self.host.node.members();
+        let requests =
+            members.iter().map(|member| self.host.node.status_of(member, STATUS_TIMEOUT));
+        let statuses = futures_util::future::join_all(requests).await;
+        let tombstone = ctx.tombstone(&request.key_id);
+        let is_purged = |status: &Option<keyward_raft::NodeStatus>| {
+            let purged = status.as_ref().map_or(0, |status| status.purged);
+            tombstone.is_some_and(|tombstone| purged >= tombstone.number)
+        };
+        let node =
+            |(member, status): (&Member, Option<keyward_raft::NodeStatus>)| KeyDeletionNode {
+                node_id: member.node,
+                address: member.address.clone(),
+                reachable: status.is_some(),
+                purged: is_purged(&status),
+            };
+        let nodes = members.iter().zip(statuses).map(node).collect();
+        if let Some(tombstone) = tombstone {
+            return Ok(GetKeyDeletionStatusResponse {
+                key_id: key_arn(ctx.region, tombstone.account, tombstone.key),
+                key_state: "Deleted".to_owned(),
+                deletion_date: Some(date(tombstone.due)),
+                deleted_date: Some(date(tombstone.deleted)),
+                nodes,
+            });
+        }
+        let permitted = ctx.key()?;
+        Ok(GetKeyDeletionStatusResponse {
+            key_id: permitted.arn.as_str().to_owned(),
+            key_state: permitted.key.state.name().to_owned(),
+            deletion_date: permitted.key.deletion_date.map(date),
+            deleted_date: None,
+            nodes,
+        })
+    }
+}
+
+impl CallContext<'_> {
+    /// Returns the tombstone of a deleted key of the caller's account, by key id or key ARN.
+    pub(crate) fn tombstone(&self, key: &str) -> Option<&Tombstone> {
+        let id: KeyId = key.rsplit_once(":key/").map_or(key, |(_, id)| id).parse().ok()?;
+        let tombstone = self.state.tombstone(&id)?;
+        (tombstone.account == self.requester.account()).then_some(tombstone)
+    }
+}

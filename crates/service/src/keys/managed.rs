@@ -1,0 +1,115 @@
+//! AWS managed keys. Each account has one for each service, with the alias `alias/aws/<service>`.
+//! The service's first call with that alias creates the key. Its key policy allows use only through
+//! the service, and allows nobody to change the key.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use keyward_api::Value as Member;
+use keyward_env::Env;
+use keyward_model::{AccountId, AliasName, KeyId, KmsError, SERVICE_ARN_PREFIX, alias_arn};
+use keyward_policy::PolicyKind;
+use keyward_state::{BoundPolicy, Command, Document, SessionKind, State};
+use serde_json::json;
+
+use super::Keys;
+use super::context::CallContext;
+use crate::errors::hsm_error;
+use crate::resolve::short_name;
+
+/// An AWS managed key that a call needs, and that does not exist yet.
+pub(crate) struct MissingKey<'a> {
+    alias: AliasName,
+    service: &'a str,
+    /// The value of `kms:ViaService`.
+    via: &'a str,
+}
+
+impl<'a> CallContext<'a> {
+    pub(crate) fn missing_managed_key(&self) -> Option<MissingKey<'a>> {
+        let SessionKind::Forwarded { service, via, .. } = self.requester.identity.session_kind()?
+        else {
+            return None;
+        };
+        let name =
+            self.request.key().filter(|name| name.alias && name.text.contains("alias/aws/"))?;
+        let service = short_name(service.arn.as_str().strip_prefix(SERVICE_ARN_PREFIX)?);
+        // An alias cannot have a dot, and the name of a service cannot have an underscore.
+        let alias: AliasName = format!("alias/aws/{}", service.replace('.', "_")).parse().ok()?;
+        let account = self.requester.account();
+        let is_missing = self.state.alias(account, &alias).is_none()
+            && (name.text == alias.as_str()
+                || name.text == alias_arn(self.region, account, &alias))
+            && !self.operation.rpc().changes
+            && !matches!(self.request.member("dryRun"), Some(Member::Flag(true)));
+        is_missing.then_some(MissingKey { alias, service, via })
+    }
+}
+
+impl MissingKey<'_> {
+    /// Returns the key policy that AWS gives `alias/aws/s3`, for this service.
+    fn policy(&self, account: AccountId) -> Result<BoundPolicy, KmsError> {
+        let name = if self.service == "s3" { "S3" } else { self.service };
+        let text = json!({
+            "Version": "2012-10-17",
+            "Id": format!("auto-{}-2", self.service),
+            "Statement": [{
+                "Sid": format!("Allow access through {name} for all principals in the account that are authorized to use {name}"),
+                "Effect": "Allow",
+                "Principal": {"AWS": "*"},
+                "Action": ["kms:Encrypt", "kms:Decrypt", "kms:ReEncrypt*", "kms:GenerateDataKey*", "kms:DescribeKey"],
+                "Resource": "*",
+                "Condition": {"StringEquals": {"kms:CallerAccount": account.to_string(), "kms:ViaService": self.via}},
+            }, {
+                "Sid": "Allow direct access to key metadata to the account",
+                "Effect": "Allow",
+                "Principal": {"AWS": account.root_arn()},
+                "Action": ["kms:Describe*", "kms:Get*", "kms:List*"],
+                "Resource": "*",
+            }],
+        });
+        let document = Document::parse(PolicyKind::Key, "key policy", &format!("{text:#}"))?;
+        Ok(BoundPolicy { document, principals: BTreeMap::new() })
+    }
+}
+
+impl<E: Env> Keys<E> {
+    /// Creates an AWS managed key, unless another call does so first. Returns a state with the key.
+    pub(crate) async fn create_managed_key(
+        &self,
+        ctx: &CallContext<'_>,
+        missing: MissingKey<'_>,
+    ) -> Result<Arc<State>, KmsError> {
+        let mut bytes = [0; 16];
+        self.host.entropy.fill(&mut bytes);
+        let (key, account) = (KeyId::from_random(bytes), ctx.requester.account());
+        let domain_key = self.host.active_domain_key(ctx.state).await?;
+        let (material, token) =
+            self.host.hsm.generate_backing_key(domain_key, key).map_err(|e| hsm_error(&e))?;
+        let data = match missing.service {
+            "s3" => "S3 objects".to_owned(),
+            service => format!("{service} data"),
+        };
+        let command = Command::CreateManagedKey {
+            key,
+            account,
+            description: format!(
+                "Default key that protects my {data} when no other key is defined"
+            ),
+            policy: Arc::new(missing.policy(account)?),
+            alias: missing.alias.clone(),
+            material,
+            token,
+        };
+        self.host.change(ctx.deadline, command).await?;
+        let state = self.host.admit(ctx.deadline).await?;
+        // Records nothing if the key of another call has won.
+        self.host.record_event(
+            "CreateKey",
+            &state,
+            key,
+            &[("aliasName", Some(missing.alias.as_str()).into())],
+        );
+        Ok(state)
+    }
+}

@@ -1,0 +1,367 @@
+//! Operations on keys, aliases and tags.
+
+use keyward_api::{
+    AliasListEntry, CancelKeyDeletionRequest, CancelKeyDeletionResponse, CreateAliasRequest,
+    CreateAliasResponse, CreateKeyRequest, CreateKeyResponse, DeleteAliasRequest,
+    DeleteAliasResponse, DescribeKeyRequest, DescribeKeyResponse, DisableKeyRequest,
+    DisableKeyResponse, EnableKeyRequest, EnableKeyResponse, KeyListEntry, KeyMetadata, KeyName,
+    ListAliasesRequest, ListAliasesResponse, ListKeysRequest, ListKeysResponse,
+    ListResourceTagsRequest, ListResourceTagsResponse, ScheduleKeyDeletionRequest,
+    ScheduleKeyDeletionResponse, Tag, TagResourceRequest, TagResourceResponse,
+    UntagResourceRequest, UntagResourceResponse, UpdateAliasRequest, UpdateAliasResponse,
+    UpdateKeyDescriptionRequest, UpdateKeyDescriptionResponse, date,
+};
+use keyward_env::Env;
+use keyward_model::limits::{PAGE_ALIASES, PAGE_KEYS, PAGE_TAGS, PENDING_WINDOW_DAYS_DEFAULT};
+use keyward_model::{
+    AliasName, ErrorCode, KeyId, KeySpec, KeyState, KeyType, KeyUsage, KmsError, Region, key_arn,
+};
+use keyward_state::{Command, Key, Reply, State};
+
+use super::Keys;
+use super::context::CallContext;
+use super::import::expiration_model;
+use super::multi_region::configuration;
+use crate::errors::{hsm_error, internal_error};
+use crate::resolve;
+use crate::resolve::key_type;
+
+impl<E: Env> Keys<E> {
+    pub(crate) async fn create_key(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &CreateKeyRequest,
+    ) -> Result<CreateKeyResponse, KmsError> {
+        let description = request.description.clone().unwrap_or_default();
+        let tags = resolve::tags(&request.tags)?;
+        let key_type = key_type(request)?;
+
+        let domain_key = self.host.active_domain_key(ctx.state).await?;
+        let mut bytes = [0; 16];
+        self.host.entropy.fill(&mut bytes);
+        let key = match request.multi_region {
+            Some(true) => KeyId::from_parts(true, bytes),
+            _ => KeyId::from_random(bytes),
+        };
+        let account = ctx.requester.account();
+        let policy = request
+            .policy
+            .as_deref()
+            .map(|text| {
+                ctx.new_key_policy(
+                    text,
+                    request.bypass_policy_lockout_safety_check,
+                    (ctx.region, key),
+                    &tags,
+                )
+            })
+            .transpose()?;
+        let command = if key_type.is_external() {
+            Command::CreateExternalKey { key, account, description, tags, key_type, policy }
+        } else {
+            let sealed = match key_type.spec {
+                KeySpec::SymmetricDefault => self.host.hsm.generate_backing_key(domain_key, key),
+                spec => self.host.hsm.seal_material(domain_key, key, &self.generate(spec).await?),
+            };
+            let (material, token) = sealed.map_err(|e| hsm_error(&e))?;
+            Command::CreateKey {
+                key,
+                account,
+                description,
+                tags,
+                material,
+                token,
+                key_type,
+                policy,
+            }
+        };
+        self.host.change(ctx.deadline, command).await?;
+        // The change is acknowledged, so this node has applied it, or will do so within a moment.
+        let state = self.state_with(ctx, |state| state.key(&key).is_some()).await;
+        let created = state.key(&key).ok_or_else(|| {
+            KmsError::unknown_outcome(format!(
+                "key {key} was created, but this node has not applied the change yet"
+            ))
+        })?;
+        Ok(CreateKeyResponse { key_metadata: Some(metadata(&state, ctx.region, created)) })
+    }
+
+    /// Returns this node's state once `condition` holds, or at the deadline.
+    pub(crate) async fn state_with(
+        &self,
+        ctx: &CallContext<'_>,
+        condition: impl Fn(&keyward_state::State) -> bool,
+    ) -> std::sync::Arc<keyward_state::State> {
+        let env = self.host.env();
+        loop {
+            let state = self.host.node.state();
+            if condition(&state) || env.boot_now() >= ctx.deadline {
+                return state;
+            }
+            env.sleep(std::time::Duration::from_millis(2)).await;
+        }
+    }
+
+    pub(crate) async fn describe_key(
+        &self,
+        ctx: &CallContext<'_>,
+        _: &DescribeKeyRequest,
+    ) -> Result<DescribeKeyResponse, KmsError> {
+        let key = &ctx.key()?.key;
+        Ok(DescribeKeyResponse { key_metadata: Some(metadata(ctx.state, ctx.region, key)) })
+    }
+
+    pub(crate) async fn list_keys(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &ListKeysRequest,
+    ) -> Result<ListKeysResponse, KmsError> {
+        let limit = resolve::limit(request.limit, PAGE_KEYS);
+        let after = resolve::marker::<KeyId>('k', request.marker.as_deref())?;
+        let account = ctx.requester.account();
+        let page = ctx.state.list_keys(account, after, limit);
+        let last = page.items.last().copied();
+        let next_marker = match (page.truncated, last) {
+            (true, Some(last)) => Some(resolve::marker_of('k', &last.to_string())),
+            _ => None,
+        };
+        let entry = |id: KeyId| KeyListEntry {
+            key_id: id.to_string(),
+            key_arn: key_arn(ctx.region, account, id),
+        };
+        Ok(ListKeysResponse {
+            keys: page.items.into_iter().map(entry).collect(),
+            truncated: next_marker.is_some(),
+            next_marker,
+        })
+    }
+
+    pub(crate) async fn update_key_description(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &UpdateKeyDescriptionRequest,
+    ) -> Result<UpdateKeyDescriptionResponse, KmsError> {
+        let key = ctx.key()?.key.id;
+        let command = Command::SetDescription { key, description: request.description.clone() };
+        self.host.change(ctx.deadline, command).await?;
+        Ok(UpdateKeyDescriptionResponse {})
+    }
+
+    pub(crate) async fn enable_key(
+        &self,
+        ctx: &CallContext<'_>,
+        _: &EnableKeyRequest,
+    ) -> Result<EnableKeyResponse, KmsError> {
+        let key = ctx.key()?.key.id;
+        self.host.change(ctx.deadline, Command::SetEnabled { key, enabled: true }).await?;
+        Ok(EnableKeyResponse {})
+    }
+
+    pub(crate) async fn disable_key(
+        &self,
+        ctx: &CallContext<'_>,
+        _: &DisableKeyRequest,
+    ) -> Result<DisableKeyResponse, KmsError> {
+        let key = ctx.key()?.key.id;
+        self.host.change(ctx.deadline, Command::SetEnabled { key, enabled: false }).await?;
+        Ok(DisableKeyResponse {})
+    }
+
+    pub(crate) async fn schedule_key_deletion(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &ScheduleKeyDeletionRequest,
+    ) -> Result<ScheduleKeyDeletionResponse, KmsError> {
+        let window_days = request.pending_window_in_days.unwrap_or(PENDING_WINDOW_DAYS_DEFAULT);
+        let permitted = ctx.key()?;
+        let command = Command::ScheduleDeletion {
+            key: permitted.key.id,
+            window_days: window_days.unsigned_abs(),
+        };
+        let (state, deletion_date) = match self.host.change(ctx.deadline, command).await? {
+            Reply::DeletionDate(time) => (KeyState::PendingDeletion, Some(date(time))),
+            Reply::WaitsForReplicas => (KeyState::PendingReplicaDeletion, None),
+            other => return Err(internal_error("unexpected response type", &format!("{other:?}"))),
+        };
+        Ok(ScheduleKeyDeletionResponse {
+            key_id: permitted.arn.as_str().to_owned(),
+            deletion_date,
+            key_state: state.name().to_owned(),
+            pending_window_in_days: window_days,
+        })
+    }
+
+    pub(crate) async fn cancel_key_deletion(
+        &self,
+        ctx: &CallContext<'_>,
+        _: &CancelKeyDeletionRequest,
+    ) -> Result<CancelKeyDeletionResponse, KmsError> {
+        let permitted = ctx.key()?;
+        self.host.change(ctx.deadline, Command::CancelDeletion { key: permitted.key.id }).await?;
+        Ok(CancelKeyDeletionResponse { key_id: permitted.arn.as_str().to_owned() })
+    }
+
+    pub(crate) async fn create_alias(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &CreateAliasRequest,
+    ) -> Result<CreateAliasResponse, KmsError> {
+        let name = resolve::alias_name(&request.alias_name)?;
+        if name.is_reserved() {
+            return Err(KmsError::new(
+                ErrorCode::InvalidAliasNameException,
+                "alias names that begin with alias/aws/ are reserved: choose another",
+            ));
+        }
+        let target = &ctx.key()?.key;
+        let command = Command::CreateAlias { account: target.account, name, target: target.id };
+        self.host.change(ctx.deadline, command).await?;
+        Ok(CreateAliasResponse {})
+    }
+
+    pub(crate) async fn update_alias(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &UpdateAliasRequest,
+    ) -> Result<UpdateAliasResponse, KmsError> {
+        let name = resolve::alias_name(&request.alias_name)?;
+        let target = &ctx.key()?.key;
+        let command = Command::UpdateAlias { account: target.account, name, target: target.id };
+        self.host.change(ctx.deadline, command).await?;
+        Ok(UpdateAliasResponse {})
+    }
+
+    pub(crate) async fn delete_alias(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &DeleteAliasRequest,
+    ) -> Result<DeleteAliasResponse, KmsError> {
+        let name = resolve::alias_name(&request.alias_name)?;
+        let account = ctx.requester.account();
+        self.host.change(ctx.deadline, Command::DeleteAlias { account, name }).await?;
+        Ok(DeleteAliasResponse {})
+    }
+
+    pub(crate) async fn list_aliases(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &ListAliasesRequest,
+    ) -> Result<ListAliasesResponse, KmsError> {
+        let limit = resolve::limit(request.limit, PAGE_ALIASES);
+        let after = resolve::marker::<AliasName>('a', request.marker.as_deref())?;
+        let resolver = ctx.resolver();
+        let target = match &request.key_id {
+            Some(text) => {
+                Some(resolver.own_key(&KeyName { text, member: "keyId", alias: false })?.id)
+            }
+            None => None,
+        };
+        let page = ctx.state.list_aliases(resolver.account, target, after.as_ref(), limit);
+        let next_marker = match (page.truncated, page.items.last()) {
+            (true, Some(last)) => Some(resolve::marker_of('a', last.name.as_str())),
+            _ => None,
+        };
+        let entry = |alias: &keyward_state::Alias| AliasListEntry {
+            alias_name: alias.name.to_string(),
+            alias_arn: keyward_model::alias_arn(ctx.region, alias.account, &alias.name),
+            target_key_id: alias.target.to_string(),
+            creation_date: Some(date(alias.created)),
+            last_updated_date: Some(date(alias.updated)),
+        };
+        Ok(ListAliasesResponse {
+            aliases: page.items.iter().map(|alias| entry(alias)).collect(),
+            truncated: next_marker.is_some(),
+            next_marker,
+        })
+    }
+
+    pub(crate) async fn tag_resource(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &TagResourceRequest,
+    ) -> Result<TagResourceResponse, KmsError> {
+        let tags = resolve::tags(&request.tags)?;
+        let key = ctx.key()?.key.id;
+        self.host.change(ctx.deadline, Command::Tag { key, tags }).await?;
+        Ok(TagResourceResponse {})
+    }
+
+    pub(crate) async fn untag_resource(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &UntagResourceRequest,
+    ) -> Result<UntagResourceResponse, KmsError> {
+        request.tag_keys.iter().try_for_each(|tag| resolve::tag_key(tag))?;
+        let key = ctx.key()?.key.id;
+        self.host
+            .change(ctx.deadline, Command::Untag { key, tag_keys: request.tag_keys.clone() })
+            .await?;
+        Ok(UntagResourceResponse {})
+    }
+
+    pub(crate) async fn list_resource_tags(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &ListResourceTagsRequest,
+    ) -> Result<ListResourceTagsResponse, KmsError> {
+        let limit = resolve::limit(request.limit, PAGE_TAGS);
+        let after = resolve::marker::<String>('t', request.marker.as_deref())?;
+        let key = &ctx.key()?.key;
+        let mut rest = key
+            .tags
+            .iter()
+            .filter(|(tag, _)| after.as_ref().is_none_or(|after| *tag > after))
+            .map(|(key, value)| Tag { tag_key: key.clone(), tag_value: value.clone() });
+        let tags: Vec<Tag> = rest.by_ref().take(limit).collect();
+        let next_marker = match (rest.next(), tags.last()) {
+            (Some(_), Some(last)) => Some(resolve::marker_of('t', &last.tag_key)),
+            _ => None,
+        };
+        Ok(ListResourceTagsResponse { tags, truncated: next_marker.is_some(), next_marker })
+    }
+}
+
+/// Returns the names of a key's algorithms if the key has this usage, and nothing otherwise.
+pub(crate) fn algorithms(key_type: KeyType, usage: KeyUsage) -> Vec<String> {
+    let algorithms = if key_type.usage == usage { key_type.algorithms() } else { &[] };
+    algorithms.iter().map(ToString::to_string).collect()
+}
+
+/// Returns what DescribeKey shows of a key.
+pub(crate) fn metadata(state: &State, region: &Region, key: &Key) -> KeyMetadata {
+    let multi_region = state.multi_region(&key.id).and_then(|row| row.replication.as_ref());
+    let key_type = key.key_type;
+    let has_material_id = key_type.is_symmetric_encryption() && !key.materials.is_empty();
+    let is_imported = key_type.is_external() && !key.needs_import();
+    KeyMetadata {
+        aws_account_id: key.account.to_string(),
+        key_id: key.id.to_string(),
+        arn: key_arn(region, key.account, key.id),
+        creation_date: Some(date(key.created)),
+        enabled: key.state == KeyState::Enabled,
+        description: key.description.clone(),
+        key_usage: key_type.usage.to_string(),
+        key_state: key.state.name().to_owned(),
+        deletion_date: key.deletion_date.map(date),
+        origin: key_type.origin.to_string(),
+        key_manager: if state.is_aws_managed(key) { "AWS" } else { "CUSTOMER" }.to_owned(),
+        key_spec: key_type.spec.to_string(),
+        customer_master_key_spec: key_type.spec.to_string(),
+        encryption_algorithms: algorithms(key_type, KeyUsage::EncryptDecrypt),
+        signing_algorithms: algorithms(key_type, KeyUsage::SignVerify),
+        mac_algorithms: algorithms(key_type, KeyUsage::GenerateVerifyMac),
+        key_agreement_algorithms: algorithms(key_type, KeyUsage::KeyAgreement),
+        encapsulation_algorithms: algorithms(key_type, KeyUsage::EncapsulateDecapsulate),
+        expiration_model: is_imported.then(|| expiration_model(key.valid_to())),
+        valid_to: key.valid_to().filter(|_| is_imported).map(date),
+        multi_region: multi_region.is_some(),
+        current_key_material_id: match has_material_id {
+            true => key.current_material().id.to_string(),
+            false => String::new(),
+        },
+        multi_region_configuration: configuration(state, region, key),
+        pending_deletion_window_in_days: multi_region
+            .and_then(|here| here.window_days)
+            .map(|days| i32::try_from(days).unwrap_or(i32::MAX)),
+    }
+}

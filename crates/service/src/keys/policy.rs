@@ -1,0 +1,107 @@
+//! Key policies.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use keyward_api::{
+    GetKeyPolicyRequest, GetKeyPolicyResponse, ListKeyPoliciesRequest, ListKeyPoliciesResponse,
+    PutKeyPolicyRequest, PutKeyPolicyResponse,
+};
+use keyward_env::Env;
+use keyward_model::{ErrorCode, KeyId, KmsError, Region, key_arn};
+use keyward_policy::{PolicyKind, evaluate};
+use keyward_state::{BoundPolicy, Command, Document};
+
+use super::Keys;
+use super::context::CallContext;
+use crate::access::authorize::conditions::KmsParameters;
+use crate::access::authorize::{Check, Requester, principals};
+
+/// The name of a key's only policy.
+const POLICY_NAME: &str = "default";
+
+impl CallContext<'_> {
+    /// Validates the policy for a key with these tags. Unless `bypass_lockout_check` is true, the
+    /// policy must let the caller replace it.
+    pub(crate) fn new_key_policy(
+        &self,
+        text: &str,
+        bypass_lockout_check: bool,
+        (region, key): (&Region, KeyId),
+        tags: &BTreeMap<String, String>,
+    ) -> Result<Arc<BoundPolicy>, KmsError> {
+        let requester = Requester { region, ..self.requester };
+        let home = requester.identity.home;
+        let homes = [home, self.state.peer_region(region).map_or(home, |peer| peer.region_id)];
+        let policy = principals::bind(
+            self.state,
+            Document::parse(PolicyKind::Key, "key policy", text)?,
+            &homes,
+        )?;
+        let arn = key_arn(region, requester.account(), key);
+        let check = Check {
+            policy: Some(&policy),
+            key: self.state.key(&key).map(|key| &**key),
+            tags: Some(tags),
+            parameters: &KmsParameters::of(self.request),
+            ..requester.identity_check("kms:PutKeyPolicy", &arn)
+        };
+        if !bypass_lockout_check
+            && !requester.identity.is_break_glass()
+            && evaluate(&check.request()).is_err()
+        {
+            return Err(KmsError::malformed_policy(
+                "The new key policy will not allow you to update the key policy in the future.",
+            ));
+        }
+        Ok(Arc::new(policy))
+    }
+}
+
+impl<E: Env> Keys<E> {
+    pub(crate) async fn put_key_policy(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &PutKeyPolicyRequest,
+    ) -> Result<PutKeyPolicyResponse, KmsError> {
+        if request.policy_name.as_deref().is_some_and(|name| name != POLICY_NAME) {
+            return Err(KmsError::unsupported(
+                "A key has only the policy 'default': omit PolicyName.",
+            ));
+        }
+        let key = &ctx.key()?.key;
+        let policy = ctx.new_key_policy(
+            &request.policy,
+            request.bypass_policy_lockout_safety_check,
+            (ctx.region, key.id),
+            &key.tags,
+        )?;
+        self.host.change(ctx.deadline, Command::PutKeyPolicy { key: key.id, policy }).await?;
+        Ok(PutKeyPolicyResponse {})
+    }
+
+    pub(crate) async fn get_key_policy(
+        &self,
+        ctx: &CallContext<'_>,
+        request: &GetKeyPolicyRequest,
+    ) -> Result<GetKeyPolicyResponse, KmsError> {
+        if request.policy_name.as_deref().is_some_and(|name| name != POLICY_NAME) {
+            return Err(KmsError::new(ErrorCode::NotFoundException, "No such policy exists"));
+        }
+        let policy = principals::shown_text(ctx.state, ctx.state.key_policy(&ctx.key()?.key));
+        Ok(GetKeyPolicyResponse { policy, policy_name: POLICY_NAME.to_owned() })
+    }
+
+    pub(crate) async fn list_key_policies(
+        &self,
+        _: &CallContext<'_>,
+        request: &ListKeyPoliciesRequest,
+    ) -> Result<ListKeyPoliciesResponse, KmsError> {
+        if request.marker.is_some() {
+            let message = "a key has only one policy, so no marker is valid: omit Marker";
+            return Err(KmsError::new(ErrorCode::InvalidMarkerException, message));
+        }
+        let policy_names = vec![POLICY_NAME.to_owned()];
+        Ok(ListKeyPoliciesResponse { policy_names, next_marker: None, truncated: false })
+    }
+}

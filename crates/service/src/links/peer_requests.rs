@@ -1,0 +1,198 @@
+//! Handles the requests of other Regions.
+
+use std::sync::Arc;
+
+use keyward_audit::Value;
+use keyward_env::Env;
+use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, PeerAction, PeerRole, Region};
+use keyward_raft::BoxFuture;
+use keyward_regions::{
+    LocalRegion, MATERIALS_PER_REQUEST, MaterialContext, RegionRequest, RegionResponse,
+    SealedMaterial, decode, serve_pull,
+};
+use keyward_state::{MultiRegionKey, PeerRegion, SealedToken, State, codec};
+use zeroize::Zeroizing;
+
+use super::RegionLinks;
+use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
+
+impl<E: Env> RegionLinks<E> {
+    /// Handles a request of another Region's node, which the connection has authenticated.
+    ///
+    /// # Errors
+    /// Fails if this version does not know the request, or if no operator has approved the Region.
+    pub fn handle_region_request(
+        self: &Arc<Self>,
+        from: Region,
+        from_id: [u8; 16],
+        body: Vec<u8>,
+    ) -> BoxFuture<'static, Result<Vec<u8>, KmsError>> {
+        let this = Arc::clone(self);
+        // A forwarded request can contain plaintexts.
+        let body = Zeroizing::new(body);
+        Box::pin(async move {
+            let request: RegionRequest = decode(&body).map_err(|e| {
+                KmsError::validation(format!("the request is of another version: {e}"))
+            })?;
+            // Use a state that this node may serve. So a Region whose link was removed gets
+            // nothing, whichever node it asks.
+            let state = this.host.node.admit_now().map_err(|error| {
+                KmsError::new(ErrorCode::DependencyTimeoutException, error.to_string())
+            })?;
+            let (peer, role) = approved(&state, &from, from_id)?;
+            let action = match &request {
+                // An announced authority has the same effect as the one in a page of the feed.
+                RegionRequest::Pull(_) | RegionRequest::Announce { .. } => PeerAction::ReadFeed,
+                RegionRequest::Materials { .. } => PeerAction::FetchKeyMaterial,
+                RegionRequest::AccessKeySecrets(_) => PeerAction::FetchAccessKeySecrets,
+                RegionRequest::Probe | RegionRequest::Forward(_) => PeerAction::ForwardRequest,
+            };
+            if !role.may(action) {
+                return Err(invalid_state(format!("Region {from} is not authorized to do that")));
+            }
+            let response = match request {
+                RegionRequest::Pull(request) => serve_pull(&*this, &from, &request).await,
+                RegionRequest::Materials { key, materials, version } => {
+                    match this.export(&state, &peer, key, &materials, &version).await {
+                        // The lease may have expired while the material was being sealed.
+                        Ok(_) if !this.host.node.still_serving() => {
+                            RegionResponse::Rejected("this node lost its lease; try another".into())
+                        }
+                        Ok(sealed) => RegionResponse::Materials(sealed),
+                        Err(error) => RegionResponse::Rejected(error.to_string()),
+                    }
+                }
+                // A follower may lack a new access key, and would omit it like a deleted one.
+                RegionRequest::AccessKeySecrets(_) if !this.leads() => RegionResponse::NotLeader,
+                RegionRequest::AccessKeySecrets(ids) => {
+                    match this.export_secrets(&state, &peer, &ids).await {
+                        Ok(_) if !this.leads() => RegionResponse::NotLeader,
+                        Ok(sealed) => RegionResponse::AccessKeySecrets(sealed),
+                        Err(error) => RegionResponse::Rejected(error.to_string()),
+                    }
+                }
+                RegionRequest::Probe => {
+                    this.forwarded_handler().map(|_| RegionResponse::Accepted)?
+                }
+                RegionRequest::Forward(request) => {
+                    return Ok(this.forwarded_handler()?.serve(from, request).await.into_message());
+                }
+                RegionRequest::Announce { ca_certificate } => {
+                    match this.trust_authority(&from, ca_certificate).await {
+                        Ok(()) => RegionResponse::Accepted,
+                        Err(error) => RegionResponse::Rejected(error.to_string()),
+                    }
+                }
+            };
+            let version = codec::version_of(&body).min(state.version());
+            codec::encode_for(version, &response).ok_or_else(|| {
+                invalid_state(format!("the response needs a later link version than {version}"))
+            })
+        })
+    }
+
+    /// Seals key materials to a Region that has a replica of the key, or will have one.
+    async fn export(
+        &self,
+        state: &State,
+        peer: &PeerRegion,
+        key: KeyId,
+        materials: &[KeyMaterialId],
+        version: &keyward_state::Version,
+    ) -> Result<Vec<SealedMaterial>, KmsError> {
+        if materials.len() > MATERIALS_PER_REQUEST {
+            return Err(KmsError::validation(format!(
+                "{} key materials were requested: at most {MATERIALS_PER_REQUEST} are allowed",
+                materials.len()
+            )));
+        }
+        // Key material must not leave the Region without an audit record.
+        self.host.audit.check()?;
+        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
+        let related = |row: &Arc<MultiRegionKey>| {
+            row.replication.as_ref().is_some_and(|here| here.related.contains_key(&peer.region))
+        };
+        if !state.multi_region(&key).is_some_and(related) {
+            return Err(KmsError::new(
+                ErrorCode::AccessDeniedException,
+                format!("{} has no replica of {key}", peer.region),
+            ));
+        }
+        if state.key(&key).is_some_and(|key| key.key_type.is_external()) {
+            return Err(KmsError::new(
+                ErrorCode::AccessDeniedException,
+                format!("the material of {key} was imported, and never leaves this Region"),
+            ));
+        }
+        let own = self.own_region_key(state).await?;
+        let mut sealed = Vec::with_capacity(materials.len());
+        for material in materials {
+            let token = self.host.node.token(*material).await;
+            let token = token.map_err(|e| internal_error("failed to read a sealed token", &e))?;
+            let token = token.map(SealedToken::from_bytes).ok_or_else(|| {
+                KmsError::new(
+                    ErrorCode::NotFoundException,
+                    format!("material {material} of {key} does not exist any more"),
+                )
+            })?;
+            let domain_key = token
+                .domain_key_id()
+                .ok_or_else(|| internal_error("a sealed token is damaged", material))?;
+            self.host.open_domain_key(state, domain_key).await?;
+            let context = MaterialContext {
+                source: &facts.region,
+                history: state.history_id(),
+                target: &peer.region,
+                target_id: peer.region_id,
+                key,
+                material: *material,
+                version,
+            };
+            let message = self
+                .host
+                .hsm
+                .export_material(&own, &peer.public_key, key, *material, &token, &context.bytes())
+                .map_err(|e| hsm_error(&e))?;
+            sealed.push(SealedMaterial { material: *material, message });
+        }
+        let ids: Vec<String> = materials.iter().map(ToString::to_string).collect();
+        let details = [
+            ("destinationRegion", Value::Str(peer.region.as_str())),
+            ("keyMaterialIds", Value::StrList(&ids)),
+        ];
+        self.host.record_event("ExportKeyMaterial", state, key, &details);
+        Ok(sealed)
+    }
+
+    /// Returns the sealed private key with which this Region opens key material of other Regions.
+    /// Opens the domain key under which it is sealed.
+    pub(super) async fn own_region_key(&self, state: &State) -> Result<SealedToken, KmsError> {
+        let key = state.region_key.as_ref().ok_or_else(|| {
+            invalid_state("this Region has no key for key material of other Regions yet: `keyward region peer-bundle` creates it".to_owned())
+        })?;
+        let domain_key = key.private_key.domain_key_id().ok_or_else(|| {
+            internal_error("the Region's key is damaged", &"it names no domain key")
+        })?;
+        self.host.open_domain_key(state, domain_key).await?;
+        Ok(key.private_key.clone())
+    }
+}
+
+/// Returns the Region that a certificate identifies, if an operator has approved it.
+fn approved(
+    state: &State,
+    from: &Region,
+    from_id: [u8; 16],
+) -> Result<(Arc<PeerRegion>, PeerRole), KmsError> {
+    let peer = state.peer_region(from).filter(|peer| peer.region_id == from_id).cloned();
+    peer.map(|peer| (peer, PeerRole::LinkedRegion)).ok_or_else(|| {
+        KmsError::new(
+            ErrorCode::AccessDeniedException,
+            format!(
+                "Region {from} ({}) is not approved here: an operator must add it (`keyward region \
+                 add`)",
+                hex::encode(from_id)
+            ),
+        )
+    })
+}

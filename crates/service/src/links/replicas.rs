@@ -1,0 +1,134 @@
+//! What the leader knows about the changes that other Regions have applied.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_audit::Value;
+use keyward_env::Env;
+use keyward_env::sabotage::{Bug, on};
+use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, Region};
+use keyward_regions::LocalRegion;
+use keyward_state::{ChangeToken, Command, RotationKind, State};
+
+use super::{ROTATION_RESPONSE_TIME, RegionLinks, WAIT_POLL_INTERVAL};
+
+impl<E: Env> RegionLinks<E> {
+    /// Waits for a change as the leader, which applies the changes of other Regions and knows when
+    /// they are fenced.
+    pub(crate) async fn wait_for_change_as_leader(
+        &self,
+        change: &ChangeToken,
+        deadline: Duration,
+    ) -> Result<(), KmsError> {
+        loop {
+            let state = self.host.node.state();
+            let cursor = state.peer_region(&change.region).map(|peer| peer.cursor);
+            if cursor.is_some_and(|at| at.history == change.history && at.index >= change.index) {
+                return LocalRegion::fence(self).await;
+            }
+            if self.host.boot_now() + WAIT_POLL_INTERVAL >= deadline {
+                let why = match cursor {
+                    Some(at) if at.history != change.history => {
+                        format!("this Region follows another history of {}", change.region)
+                    }
+                    Some(at) => format!("the latest change that has arrived is {}", at.index),
+                    None => "the link was removed meanwhile".to_owned(),
+                };
+                return Err(KmsError::new(
+                    ErrorCode::DependencyTimeoutException,
+                    format!(
+                        "change {} of {} has not arrived yet: {why}. `keyward region status` shows \
+                         the link",
+                        change.index, change.region
+                    ),
+                ));
+            }
+            self.host.env().sleep(WAIT_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Completes a rotation as the leader, without waiting for the Regions in `without`. It does
+    /// wait for all other Regions that have the key.
+    pub(crate) async fn complete_rotation_as_leader(
+        &self,
+        key: KeyId,
+        material: KeyMaterialId,
+        without: &[Region],
+        deadline: Duration,
+    ) -> Result<(), KmsError> {
+        let (state, absent) = loop {
+            let state = self.host.node.state();
+            let present = state.key(&key).filter(|key| key.material(&material).is_some());
+            if present
+                .is_some_and(|key| key.pending_material().is_none_or(|new| new.id != material))
+            {
+                // Every Region has the material, and the leader has completed the rotation already.
+                return Ok(());
+            }
+            let behind = self.replicas_behind(&state, key);
+            if let Some(behind) = &behind
+                && present.is_some()
+                && behind.iter().all(|region| without.contains(region))
+            {
+                break (Arc::clone(&state), behind.clone());
+            }
+            if self.host.boot_now() + ROTATION_RESPONSE_TIME >= deadline {
+                let behind: Vec<String> = behind
+                    .into_iter()
+                    .flatten()
+                    .filter(|region| !without.contains(region))
+                    .map(|region| region.to_string())
+                    .collect();
+                let why = match behind.as_slice() {
+                    [] => "its primary is moving to another Region".to_owned(),
+                    _ => format!("{} has not pulled the new material yet", behind.join(", ")),
+                };
+                return Err(KmsError::unknown_outcome(format!(
+                    "the rotation of {key} has started, but is not complete: {why}. It will be \
+                     completed automatically. To complete it without an absent Region, name each \
+                     one: `keyward key rotate {key} --without-region REGION`"
+                )));
+            }
+            self.host.env().sleep(WAIT_POLL_INTERVAL).await;
+        };
+        LocalRegion::fence(self).await?;
+        self.host.change(deadline, Command::ActivateMaterial { key, material }).await?;
+        let absent: Vec<String> = absent.iter().map(ToString::to_string).collect();
+        let kind = state.key(&key).and_then(|key| key.material(&material)?.kind);
+        tracing::warn!(%key, ?absent, "completed a rotation without some Regions that have the key");
+        let details = [
+            ("rotationType", Value::Str(kind.unwrap_or(RotationKind::OnDemand).name())),
+            ("keyMaterialId", Value::Str(&material.to_string())),
+            ("withoutRegions", Value::StrList(&absent)),
+        ];
+        self.host.record_event("RotateKey", &state, key, &details);
+        Ok(())
+    }
+
+    /// Returns whether every Region that has the key has applied and fenced its last change, and
+    /// the primary is not moving.
+    pub(crate) fn replicas_have(&self, state: &State, key: KeyId) -> bool {
+        self.replicas_behind(state, key).is_some_and(|behind| behind.is_empty())
+    }
+
+    /// Returns the Regions that have the key, but have not yet applied and fenced its last change.
+    /// Returns None while the primary is moving.
+    fn replicas_behind(&self, state: &State, key: KeyId) -> Option<Vec<Region>> {
+        let (Some(row), Some(facts)) = (state.multi_region(&key), &state.region) else {
+            return Some(Vec::new());
+        };
+        let Some(here) = &row.replication else { return Some(Vec::new()) };
+        if here.offer.is_some() || here.former_primary.is_some() {
+            return None;
+        }
+        if on(Bug::RotationBeforeReplicas) {
+            return Some(Vec::new());
+        }
+        let lost = |region: &Region| {
+            on(Bug::RotationIgnoresUnreachable) && self.links.get(region).failing.is_some()
+        };
+        let others = here.related.keys().filter(|region| **region != facts.region && !lost(region));
+        let behind = others.filter(|region| !self.links.has_applied(region, state, row.feed_index));
+        Some(behind.cloned().collect())
+    }
+}

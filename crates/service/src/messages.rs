@@ -1,0 +1,187 @@
+//! Messages between the service layers of two nodes. `peer` handles them.
+
+pub(crate) mod quota;
+pub(crate) mod roots;
+
+use std::time::Duration;
+
+use keyward_audit::{Filter, RecordPage, Verification};
+use keyward_hsm::{ResealRequest, RootId};
+use keyward_model::{DomainKeyId, KeyId, KeyMaterialId, KmsError, NodeId, PeerAction, Region};
+use keyward_state::{ChangeToken, Cursor, DiskCounter, Timers};
+use serde::{Deserialize, Serialize};
+
+use quota::{QuotaRequest, QuotaResponse};
+use roots::{RootCommand, RootResponse};
+
+/// A request to the service layer of another node. Serialized by position.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum AppRequest {
+    /// Asks a node that is to be added to describe itself. Sent by the leader.
+    Hello,
+    /// Requests domain keys, sealed to the sender's HSM. The sender's root must be registered.
+    Reseal { request: ResealRequest, domain_keys: Vec<DomainKeyId> },
+    /// An operator's command about the roots of the receiver. The sender has checked that the
+    /// caller is an operator.
+    Roots(RootCommand),
+    /// An operator's command for the leader. The sender has checked that the caller is an operator.
+    Operate { command: LeaderCommand, timeout_ms: u64 },
+    /// A request about quotas.
+    Quota(QuotaRequest),
+    /// Asks whether the receiver may use multi-Region keys.
+    Admitted,
+    /// Asks for the end of the receiver's audit trail.
+    TrailEnd,
+    /// Asks for the audit record of a call. The sender has authorized its caller.
+    FindRecord { request_id: String, timeout: Duration },
+    /// Asks the receiver to add its calls to the replicated totals of usage now.
+    FlushUsage,
+    /// Searches or verifies the receiver's audit trail. The sender has authorized the operator.
+    ReadTrail { request: TrailRequest, timeout: Duration },
+}
+
+impl AppRequest {
+    /// Returns the action that the sender must be authorized for.
+    pub(crate) const fn action(&self) -> PeerAction {
+        match self {
+            Self::Hello | Self::Admitted | Self::TrailEnd => PeerAction::ReadStatus,
+            Self::Reseal { .. } => PeerAction::FetchDomainKeys,
+            Self::FlushUsage
+            | Self::Roots(_)
+            | Self::Operate { .. }
+            | Self::FindRecord { .. }
+            | Self::ReadTrail { .. } => PeerAction::Operate,
+            Self::Quota(_) => PeerAction::ShareQuotas,
+        }
+    }
+}
+
+/// An operator command that only a leader can execute. Serialized by position.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum LeaderCommand {
+    AddNode {
+        node: NodeId,
+        address: String,
+        learner: bool,
+    },
+    /// Makes an invited node a voter. Sent by the node itself.
+    Promote {
+        node: NodeId,
+    },
+    RemoveNode {
+        node: NodeId,
+    },
+    Transfer {
+        to: Option<NodeId>,
+    },
+    RotateDomainKey,
+    /// Returns the status of the links with other Regions, which only the leader knows.
+    Links,
+    /// Promotes the replicas of a lost Region's keys.
+    PromoteRegion {
+        lost: Region,
+        force: bool,
+    },
+    /// Offers all primaries to another Region.
+    FailOver {
+        to: Region,
+    },
+    /// An operator confirms that the Region's disks are the latest.
+    Admit,
+    /// Waits until every node has applied a change of another Region.
+    WaitForChange(ChangeToken),
+    /// Activates new key material, although these Regions do not have it yet.
+    CompleteRotation {
+        key: KeyId,
+        material: KeyMaterialId,
+        without: Vec<Region>,
+    },
+}
+
+impl LeaderCommand {
+    /// Returns how an operator can check whether the command was executed. Returns None for a
+    /// command that can safely run twice.
+    pub(crate) const fn how_to_verify(&self) -> Option<&'static str> {
+        match self {
+            // Each of these has the same result if it runs twice.
+            Self::AddNode { .. }
+            | Self::Promote { .. }
+            | Self::RemoveNode { .. }
+            | Self::Transfer { .. }
+            | Self::Links
+            | Self::Admit
+            | Self::WaitForChange(_)
+            | Self::CompleteRotation { .. } => None,
+            Self::RotateDomainKey => Some(
+                "`keyward cluster status` shows the active domain key. If a new one was created, \
+                 it becomes active automatically",
+            ),
+            Self::PromoteRegion { .. } | Self::FailOver { .. } => Some(
+                "`keyward region status` shows how many keys have their primary in each Region. \
+                 Repeat the command for the remaining keys",
+            ),
+        }
+    }
+}
+
+/// The result of a leader command. Serialized by position.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum LeaderResponse {
+    Done,
+    NewLeader(NodeId),
+    DomainKey(DomainKeyId),
+    Links(Vec<LinkReport>),
+    Count(u64),
+}
+
+/// A response to an [`AppRequest`]. Serialized by position.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum AppResponse {
+    Hello {
+        root: RootId,
+        region_id: Option<[u8; 16]>,
+        timers: Timers,
+        wall_ms: i64,
+        disk: DiskCounter,
+    },
+    Resealed(Vec<(DomainKeyId, Vec<u8>)>),
+    Operated(Result<LeaderResponse, KmsError>),
+    Roots(Result<RootResponse, KmsError>),
+    Quota(QuotaResponse),
+    Admitted(bool),
+    /// The sequence number of the next record. None if the node has no trail.
+    TrailEnd(Option<u64>),
+    Record(Result<Option<String>, KmsError>),
+    UsageFlushed(bool),
+    Trail(Result<TrailResponse, KmsError>),
+}
+
+/// A request about a node's trail. Serialized by position.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum TrailRequest {
+    Query(Box<Filter>),
+    Verify(Box<Verification>),
+}
+
+/// A response to a [`TrailRequest`]. Serialized by position.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum TrailResponse {
+    Page(RecordPage),
+    Verified(Box<Verification>),
+}
+
+/// The part of [`RegionsStatus`] that only the leader knows, for one link. [`LinkStatus`] explains
+/// the members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LinkReport {
+    pub(crate) region: Region,
+    pub(crate) last_contact_ms: Option<u64>,
+    pub(crate) last_pull_ms: Option<u64>,
+    pub(crate) failing: Option<String>,
+    pub(crate) behind: u64,
+    pub(crate) behind_ms: Option<u64>,
+    pub(crate) unshipped: u64,
+    pub(crate) unshipped_ms: Option<u64>,
+    /// The position in this Region's feed up to which the other Region has applied all changes.
+    pub(crate) taken: Cursor,
+}

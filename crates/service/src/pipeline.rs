@@ -1,0 +1,262 @@
+//! The pipeline that every call passes: of KMS, of IAM and STS, and of operators. [`run`] has the
+//! steps, in order. A [`Kind`] of call says what a step means for it.
+
+pub(crate) mod action_call;
+pub(crate) mod kms_call;
+pub(crate) mod load;
+pub(crate) mod metrics;
+pub(crate) mod operator_call;
+pub(crate) mod parameters;
+pub(crate) mod record;
+
+use std::future::{Future, poll_fn};
+use std::ops::Deref;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use keyward_env::Env;
+use keyward_env::sabotage::{Bug, on};
+use keyward_model::limits::CALL_TIMEOUT_MAX;
+use keyward_model::{ErrorCode, KmsError, Timestamp};
+use keyward_state::State;
+
+use crate::access::authenticate::{Identity, authenticate, log_rejection};
+use crate::access::authorize::Requester;
+use crate::access::call::Caller;
+use crate::audit::Trace;
+use crate::errors::not_initialized;
+use crate::identities::approvals::GuardedCall;
+use crate::kms::Kms;
+use load::Load;
+use metrics::CallName;
+use record::{PendingRecord, Put};
+
+/// A call that checks its deadline itself knows more about its outcome. It gets this much longer.
+const DEADLINE_GRACE: Duration = Duration::from_millis(50);
+
+/// What the pipeline must know about a call. No field has a default.
+#[derive(Clone, Copy)]
+pub(crate) struct Properties<'a> {
+    pub(crate) name: CallName,
+    /// Whether the call can change something. Then it never runs twice.
+    pub(crate) changes: bool,
+    pub(crate) load: Load,
+    /// How long the call waits for a lease. `None` for calls that need none: status and repair.
+    pub(crate) lease: Option<Duration>,
+    /// `None` if the Region stores no credential of the caller. Then the handler checks the proof.
+    pub(crate) caller: Option<&'a Caller>,
+    pub(crate) trace: &'a Trace,
+    pub(crate) timeout: Duration,
+}
+
+/// One attempt to serve an authenticated call, on a state that does not change meanwhile.
+pub(crate) struct Attempt<'a, E: Env> {
+    pub(crate) kms: &'a Kms<E>,
+    pub(crate) state: &'a Arc<State>,
+    /// `None` if the Region stores no credential of the caller.
+    pub(crate) identity: Option<Identity<'a>>,
+    trace: &'a Trace,
+    /// When the attempt began, in boot time.
+    pub(crate) began: Duration,
+    /// The same in Region time.
+    date: Timestamp,
+    pub(crate) deadline: Duration,
+}
+
+impl<'a, E: Env> Attempt<'a, E> {
+    /// Returns the caller as policies see it.
+    pub(crate) fn requester(&self) -> Result<Requester<'a>, KmsError> {
+        let (state, client) = (&**self.state, self.trace.client.as_deref());
+        let (facts, identity) =
+            state.region.as_ref().zip(self.identity).ok_or_else(not_initialized)?;
+        Ok(Requester { state, identity, region: &facts.region, now: self.date, client })
+    }
+}
+
+/// A kind of call. No method has a default.
+pub(crate) trait Kind<E: Env>: Send + Sync {
+    /// What authorization has found out, for the handler.
+    type Permit: Send + Sync;
+    type Response: Send + Sync;
+
+    fn properties(&self) -> Properties<'_>;
+
+    fn take_quota(
+        &self,
+        attempt: &Attempt<'_, E>,
+    ) -> impl Future<Output = Result<(), KmsError>> + Send;
+
+    fn validate(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError>;
+
+    fn authorize(
+        &self,
+        attempt: &Attempt<'_, E>,
+    ) -> impl Future<Output = Result<Self::Permit, KmsError>> + Send;
+
+    /// Returns what a second person must approve, if the two-person rule guards the call.
+    fn guarded(
+        &self,
+        attempt: &Attempt<'_, E>,
+        permit: &Self::Permit,
+    ) -> Result<Option<GuardedCall>, KmsError>;
+
+    fn execute(
+        &self,
+        attempt: &Attempt<'_, E>,
+        permit: Self::Permit,
+    ) -> impl Future<Output = Result<Self::Response, KmsError>> + Send;
+
+    /// Forgets what an attempt has noted for the audit record.
+    fn discard_attempt(&self);
+
+    /// Returns whether a call with this result gets an audit record.
+    fn is_recorded(&self, kms: &Kms<E>, result: Result<&Self::Response, &KmsError>) -> bool;
+
+    /// Builds the audit record, and passes it to `put`.
+    fn record(&self, kms: &Kms<E>, result: Result<&Self::Response, &KmsError>, put: Put<'_>);
+}
+
+/// Serves a call. The numbers are the steps.
+pub(crate) fn run<E: Env, K: Kind<E>>(
+    kms: impl Deref<Target = Kms<E>> + Send + Sync,
+    call: K,
+) -> impl Future<Output = Result<K::Response, KmsError>> + Send {
+    let began = kms.host.boot_now();
+    let place = kms.in_flight.enter(call.properties().load);
+    async move {
+        let (kms, call) = (&*kms, &call);
+        // 2. Audit. A node that cannot record serves nothing. A call that is dropped is recorded too.
+        let result = match PendingRecord::begin(kms, call) {
+            Ok(record) => {
+                // 3. Load shedding.
+                let result = match place {
+                    // 4. Deadline.
+                    Ok(_place) => {
+                        within_deadline(kms, call.properties(), pin!(under_lease(kms, call, began)))
+                            .await
+                    }
+                    Err(error) => Err(error),
+                };
+                record.finish(result).await
+            }
+            Err(error) => Err(error),
+        };
+        // 1. Metrics, around all other steps.
+        let error = result.as_ref().err().map(|error| error.code);
+        kms.metrics.record(
+            call.properties().name,
+            error,
+            kms.host.boot_now().saturating_sub(began),
+        );
+        result
+    }
+}
+
+async fn under_lease<E: Env, K: Kind<E>>(
+    kms: &Kms<E>,
+    call: &K,
+    mut began: Duration,
+) -> Result<K::Response, KmsError> {
+    let Properties { changes, lease, caller, trace, timeout, .. } = call.properties();
+    let (host, deadline) = (&kms.host, began + timeout.min(CALL_TIMEOUT_MAX));
+    loop {
+        // 5. Lease and fence.
+        let state = match (lease, host.node.admit_at(began)) {
+            (_, Ok(state)) => state,
+            (None, Err(_)) => host.node.state(),
+            (Some(wait), Err(_)) => {
+                let state = Box::pin(host.admit_within(wait.min(host.remaining(deadline)))).await?;
+                began = host.boot_now();
+                state
+            }
+        };
+        let (epoch, wall) = (host.node.lease_epoch(), host.node.wall_at(began));
+        let result = async {
+            // 6. Authentication.
+            let identity =
+                caller.map(|caller| identify(&state, caller, wall, began)).transpose()?;
+            caller.inspect(|caller| kms.identities.record_use(caller));
+            let date = Timestamp(wall.0 + state.clock_offset_ms);
+            let attempt = &Attempt { kms, state: &state, identity, trace, began, date, deadline };
+            // 7. Quota.
+            call.take_quota(attempt).await?;
+            // 8. Validation.
+            call.validate(attempt)?;
+            // 9. Authorization.
+            let permit = call.authorize(attempt).await?;
+            // 10. Approval.
+            if let (Some(_), Some(identity)) = (&state.approval_rule, &attempt.identity)
+                && let Some(guarded) = call.guarded(attempt, &permit)?
+            {
+                Box::pin(kms.identities.use_approval(&state, identity, guarded, deadline)).await?;
+            }
+            // 11. Handler.
+            call.execute(attempt, permit).await
+        }
+        .await;
+        // 12. Lease again. A delayed call must not return what an expired lease has allowed, and the
+        // node's quota shares end with its lease. A change is valid anyway: the leader has fenced it.
+        let held = host.node.still_serving() && host.node.lease_epoch() == epoch;
+        if held || changes || lease.is_none() || on(Bug::NoLeaseRecheck) {
+            return result.map_err(|error| trace.add_id_to_denial(error));
+        }
+        call.discard_attempt();
+        began = host.boot_now();
+    }
+}
+
+/// Authenticates a caller, and logs a rejection.
+fn identify<'a>(
+    state: &'a State,
+    caller: &Caller,
+    wall: Timestamp,
+    now: Duration,
+) -> Result<Identity<'a>, KmsError> {
+    state.region.as_ref().ok_or_else(not_initialized)?;
+    authenticate(state, caller, wall).inspect_err(log_rejection(now))
+}
+
+/// Ends a call at its deadline. Most calls complete without waiting, and need no timer.
+fn within_deadline<'a, E: Env, T>(
+    kms: &'a Kms<E>,
+    Properties { name, changes, timeout, .. }: Properties<'_>,
+    mut call: Pin<&'a mut (impl Future<Output = Result<T, KmsError>> + Send)>,
+) -> impl Future<Output = Result<T, KmsError>> + Send {
+    let (mut timer, is_operation) = (None, matches!(name, CallName::Operation(_)));
+    poll_fn(move |cx| {
+        if let Poll::Ready(result) = call.as_mut().poll(cx) {
+            return Poll::Ready(result);
+        }
+        let wait = timeout.min(CALL_TIMEOUT_MAX)
+            + if is_operation && !changes { Duration::ZERO } else { DEADLINE_GRACE };
+        ready!(timer.get_or_insert_with(|| Box::pin(kms.host.env().sleep(wait))).as_mut().poll(cx));
+        Poll::Ready(Err(match changes {
+            true => KmsError::unknown_outcome(
+                "the deadline passed while the change was in progress: it may have taken effect",
+            ),
+            false => KmsError::new(
+                ErrorCode::DependencyTimeoutException,
+                "the deadline passed before the call was served: try again, or allow more time",
+            ),
+        }))
+    })
+}
+
+impl<E: Env> Kms<E> {
+    /// Rejects a caller that cannot be authenticated, before the API reads the request. Returns
+    /// `Ok` if this node has no lease and cannot decide that now. The caller is authenticated again
+    /// when the call is served.
+    pub fn check_caller(&self, caller: &Caller) -> Result<(), KmsError> {
+        let node = self.node();
+        let (now, epoch) = (node.env().boot_now(), node.lease_epoch());
+        let Ok(state) = node.admit_at(now) else { return Ok(()) };
+        let Err(error) = authenticate(&state, caller, node.wall_at(now)) else { return Ok(()) };
+        if !node.still_serving() || node.lease_epoch() != epoch {
+            return Ok(());
+        }
+        log_rejection(now)(&error);
+        Err(error)
+    }
+}

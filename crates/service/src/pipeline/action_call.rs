@@ -1,0 +1,189 @@
+//! The actions of IAM and STS, and Keyward's own actions on access, in the pipeline.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use keyward_api::actions::{Handler, Write};
+use keyward_api::{ActionRequest, ActionResponse};
+use keyward_audit::{EventSource, Record, Value};
+use keyward_env::Env;
+use keyward_model::{KmsError, SERVICE_ARN_PREFIX};
+use keyward_raft::BoxFuture;
+use serde_json::Value as Json;
+
+use super::load::Load;
+use super::metrics::CallName;
+use super::record::Put;
+use super::{Attempt, Kind, Properties};
+use crate::access::call::Caller;
+use crate::analysis::policies::Analysis;
+use crate::audit::Trace;
+use crate::host::ADMIT_TIMEOUT;
+use crate::identities::approvals::GuardedCall;
+use crate::identities::context::{ActionContext, ActionNotes};
+use crate::kms::Kms;
+
+struct ActionCall<'a> {
+    caller: &'a Caller,
+    request: &'a ActionRequest,
+    trace: &'a Trace,
+    timeout: Duration,
+    notes: ActionNotes,
+    is_throttled: AtomicBool,
+}
+
+impl<E: Env> Kms<E> {
+    /// Serves a call of an action.
+    pub fn call_action<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: &'a ActionRequest,
+        trace: &'a Trace,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<ActionResponse, KmsError>> {
+        let (notes, is_throttled) = Default::default();
+        Box::pin(super::run(
+            self,
+            ActionCall { caller, request, trace, timeout, notes, is_throttled },
+        ))
+    }
+}
+
+impl ActionCall<'_> {
+    fn context<'a, E: Env>(
+        &'a self,
+        attempt: &Attempt<'a, E>,
+    ) -> Result<ActionContext<'a>, KmsError> {
+        ActionContext::new(attempt.state, attempt.requester()?, self.request, attempt.deadline)
+    }
+}
+
+impl<E: Env> Kind<E> for ActionCall<'_> {
+    type Permit = ();
+    type Response = ActionResponse;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties {
+            name: CallName::Action(self.request.action),
+            changes: self.request.action.changes(),
+            load: Load::Identities,
+            lease: Some(ADMIT_TIMEOUT),
+            caller: Some(self.caller),
+            trace: self.trace,
+            timeout: self.timeout,
+        }
+    }
+
+    async fn take_quota(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
+        // The handler charges the signer.
+        if self.caller.asks_for_signer(self.request) {
+            return Ok(());
+        }
+        let taken = attempt.kms.identities.check_action_rate(self.caller);
+        self.is_throttled.store(taken.is_err(), Ordering::Relaxed);
+        taken
+    }
+
+    fn validate(&self, _: &Attempt<'_, E>) -> Result<(), KmsError> {
+        self.request.validate()
+    }
+
+    async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
+        self.context(attempt)?.authorize(&self.notes.decisions)
+    }
+
+    fn guarded(&self, attempt: &Attempt<'_, E>, (): &()) -> Result<Option<GuardedCall>, KmsError> {
+        GuardedCall::of_action(&self.context(attempt)?)
+    }
+
+    async fn execute(&self, attempt: &Attempt<'_, E>, (): ()) -> Result<ActionResponse, KmsError> {
+        let (kms, ctx) = (attempt.kms, &self.context(attempt)?);
+        use Handler::{ExplainRequest, GetUsage, LintPolicies, SimulateRequest, WhoCan};
+        let _turn = match ctx.request.action.handler {
+            _ if ctx.requester.identity.is_operator() => None,
+            ExplainRequest | GetUsage | LintPolicies | SimulateRequest | WhoCan => {
+                Some(kms.searches.turn_of(ctx.account, ctx.deadline).await?)
+            }
+            _ => None,
+        };
+        let response = match ctx.request.action.handler {
+            Handler::List(kind) => ctx.list_entities(kind),
+            Handler::Read(_, part) => ctx.read_entity(part),
+            Handler::Write(kind, Write::Create) => kms.identities.create_entity(ctx, kind).await,
+            Handler::Write(_, write) => kms.identities.write_entity(ctx, write).await,
+            Handler::ListVirtualMfaDevices => ctx.page("VirtualMFADevices", [], |()| Json::Null),
+            Handler::GetCallerIdentity => Ok(ctx.caller_identity()),
+            Handler::AssumeRole => kms.identities.assume_role(ctx).await,
+            Handler::GetSessionToken => kms.identities.get_session_token(ctx).await,
+            Handler::CreateForwardAccessSession => {
+                kms.identities.create_forward_access_session(ctx).await
+            }
+            Handler::CreateServiceSession => kms.identities.create_service_session(ctx).await,
+            Handler::AuthorizeRequest => {
+                kms.identities.authorize_request(ctx, &self.notes, self.trace).await
+            }
+            Handler::GetUsage => kms.analyses.get_usage(ctx).await,
+            Handler::ExplainRequest => kms.analyses.explain_request(ctx).await,
+            Handler::SimulateRequest => kms.analyses.analyze(ctx, Analysis::simulate).await,
+            Handler::WhoCan => kms.analyses.analyze(ctx, Analysis::who_can).await,
+            Handler::LintPolicies => kms.analyses.analyze(ctx, Analysis::lint).await,
+            Handler::SetApprovalRule => kms.identities.set_approval_rule(ctx).await,
+            Handler::ListApprovals => ctx.list_approvals(),
+            Handler::ApproveRequest => kms.identities.decide_approval(ctx, true).await,
+            Handler::DenyRequest => kms.identities.decide_approval(ctx, false).await,
+            Handler::SealBreakGlass => kms.identities.seal_break_glass(ctx).await,
+            Handler::OpenBreakGlass => kms.identities.open_break_glass(ctx).await,
+            Handler::CloseBreakGlass => kms.identities.close_break_glass(ctx).await,
+            Handler::ListBreakGlass => Ok(ctx.list_break_glass()),
+        };
+        response.map(ActionResponse)
+    }
+
+    fn discard_attempt(&self) {
+        self.notes.decisions.clear();
+        *self.notes.signed_request.lock() = (None, None);
+    }
+
+    fn is_recorded(&self, kms: &Kms<E>, result: Result<&ActionResponse, &KmsError>) -> bool {
+        // Strangers and throttled principals must not fill the disk through a service.
+        let (signer, error) = &*self.notes.signed_request.lock();
+        if (result.is_err() || error.is_some())
+            && self.caller.asks_for_signer(self.request)
+            && signer.is_none()
+        {
+            metrics::counter!("keyward_service_requests_rejected_total").increment(1);
+            return kms.host.audit.strangers.allow(kms.host.boot_now()).is_some();
+        }
+        !self.is_throttled.load(Ordering::Relaxed)
+    }
+
+    /// For AuthorizeRequest, the record describes the request that the service asks about.
+    fn record(&self, kms: &Kms<E>, result: Result<&ActionResponse, &KmsError>, put: Put<'_>) {
+        let (action, parameters) = (self.request.action, self.request.public_parameters());
+        let parameters: Vec<_> =
+            parameters.iter().map(|(name, value)| (name.as_str(), Value::Str(value))).collect();
+        // Later records name the new credentials by this id.
+        let issued = ["Credentials", "AccessKey"]
+            .into_iter()
+            .find_map(|member| result.ok()?.0[member]["AccessKeyId"].as_str());
+        let response = [("accessKeyId", issued.into())];
+        let (signer, error) = &*self.notes.signed_request.lock();
+        let service =
+            signer.as_ref().and(self.caller.principal.as_str().strip_prefix(SERVICE_ARN_PREFIX));
+        let caller = signer.as_deref().unwrap_or(self.caller);
+        self.notes.decisions.with_audit_member(|reasons| {
+            put(&Record {
+                source: match action.service() {
+                    "iam" => EventSource::Iam,
+                    "sts" => EventSource::Sts,
+                    _ => EventSource::Operator,
+                },
+                parameters: (!parameters.is_empty()).then_some(&parameters),
+                response: issued.map(|_| &response[..]),
+                additional: &[("service", service.into()), reasons],
+                failure: result.err().or(error.as_ref()),
+                ..kms.new_record(action.name(), action.changes(), Some(caller), self.trace)
+            })
+        });
+    }
+}

@@ -1,0 +1,289 @@
+//! The operations of KMS in the pipeline.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use keyward_api::{Operation, Plane, Response, dispatch, time, validate};
+use keyward_audit::{Record, UserIdentity, Value};
+use keyward_env::sabotage::{Bug, on};
+use keyward_env::{Env, RealEnv};
+use keyward_model::{KeyArn, KmsError, Timestamp};
+use keyward_quota::Pool;
+use keyward_raft::BoxFuture;
+use keyward_state::{KeyUse, State};
+use keyward_usage::OwnedKey;
+
+use super::load::Load;
+use super::metrics::CallName;
+use super::parameters::{arns_of, with_parameters};
+use super::record::{PendingRecord, Put, traced};
+use super::{Attempt, Kind, Properties};
+use crate::access::authorize::Requester;
+use crate::access::call::Call;
+use crate::host::ADMIT_TIMEOUT;
+use crate::identities::approvals::GuardedCall;
+use crate::keys::context::{CallContext, PermittedKey};
+use crate::keys::grants::{check_tokens, named_by_token};
+use crate::kms::Kms;
+
+/// The entry of the operations into the pipeline. It is always ready.
+pub struct Pipeline<E: Env> {
+    kms: Arc<Kms<E>>,
+    /// A pointer, so that only the crate that calls [`Self::new`] compiles the operations.
+    run: fn(Arc<Kms<E>>, Call) -> ResponseFuture,
+}
+
+/// The future of a call of KMS.
+pub type ResponseFuture = BoxFuture<'static, Result<Response, KmsError>>;
+
+impl<E: Env> Pipeline<E> {
+    /// Creates the entry to a node's service.
+    pub fn new(kms: Arc<Kms<E>>) -> Self {
+        let run = |kms, call| match on(Bug::AuditAfterResponse) {
+            true => Box::pin(record_later(kms, call)) as ResponseFuture,
+            false => Box::pin(super::run(kms, call)),
+        };
+        Self { kms, run }
+    }
+
+    /// Starts to serve a call.
+    pub fn handle(&self, call: Call) -> ResponseFuture {
+        (self.run)(Arc::clone(&self.kms), call)
+    }
+}
+
+impl Pipeline<RealEnv> {
+    /// [`Self::new`] in production. It is not generic, so the operations are compiled in this crate,
+    /// and not in the server of each protocol.
+    #[inline(never)]
+    pub fn on_host(kms: Arc<Kms<RealEnv>>) -> Self {
+        Self::new(kms)
+    }
+}
+
+impl<E: Env> Clone for Pipeline<E> {
+    fn clone(&self) -> Self {
+        Self { kms: Arc::clone(&self.kms), run: self.run }
+    }
+}
+
+impl<E: Env> tower::Service<Call> for Pipeline<E> {
+    type Response = Response;
+    type Error = KmsError;
+    type Future = ResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), KmsError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, call: Call) -> Self::Future {
+        self.handle(call)
+    }
+}
+
+/// [`Bug::AuditAfterResponse`]: writes the record some time after the response was sent.
+async fn record_later<E: Env>(kms: Arc<Kms<E>>, call: Call) -> Result<Response, KmsError> {
+    let result = super::under_lease(&kms, &call, kms.host.boot_now()).await;
+    kms.host.env().clone().spawn(async move {
+        kms.host.env().sleep(Duration::from_millis(5)).await;
+        drop(PendingRecord::begin(&kms, &call));
+    });
+    result
+}
+
+/// The keys that a call may use.
+pub(crate) struct PermittedKeys {
+    key: Option<PermittedKey>,
+    ciphertext_key: Option<PermittedKey>,
+    /// The state with the AWS managed key that the call has created.
+    later_state: Option<Arc<State>>,
+}
+
+fn context<'a, E: Env>(
+    call: &'a Call,
+    attempt: &Attempt<'a, E>,
+    later_state: Option<&'a State>,
+) -> Result<CallContext<'a>, KmsError> {
+    let state = later_state.unwrap_or(attempt.state);
+    let requester = Requester { state, ..attempt.requester()? };
+    Ok(CallContext {
+        state,
+        region: requester.region,
+        requester,
+        request: &call.request,
+        operation: call.request.operation(),
+        deadline: attempt.deadline,
+        key: None,
+        ciphertext_key: None,
+    })
+}
+
+impl<E: Env> Kind<E> for Call {
+    type Permit = PermittedKeys;
+    type Response = Response;
+
+    fn properties(&self) -> Properties<'_> {
+        let operation = self.request.operation();
+        Properties {
+            name: CallName::Operation(operation),
+            changes: operation.plane() == Plane::Manage,
+            load: if operation == Operation::WaitForChange { Load::Waits } else { Load::Keys },
+            lease: Some(ADMIT_TIMEOUT),
+            caller: Some(&self.caller),
+            trace: &self.trace,
+            timeout: self.timeout,
+        }
+    }
+
+    async fn take_quota(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
+        let Attempt { kms, state, began, deadline, .. } = *attempt;
+        kms.quotas.throttle(state, &self.caller, Pool::of(&self.request), began, deadline).await
+    }
+
+    fn validate(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
+        if attempt.identity.is_some_and(|identity| identity.is_operator()) {
+            return Err(attempt.requester()?.denied(
+                self.request.operation().action(),
+                self.request.key().map_or("*", |name| name.text),
+                "because operators can neither use nor manage keys",
+            ));
+        }
+        validate(&self.request)?;
+        check_tokens(&self.request)
+    }
+
+    async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<PermittedKeys, KmsError> {
+        let (keys, mut later_state) = (&attempt.kms.keys, None);
+        let mut ctx = context(self, attempt, None)?;
+        if let Some(missing) = ctx.missing_managed_key() {
+            later_state = Some(Box::pin(keys.create_managed_key(&ctx, missing)).await?);
+            ctx = context(self, attempt, later_state.as_deref())?;
+        }
+        ctx.authorize()?;
+        for permitted in ctx.ciphertext_key.iter().chain(&ctx.key) {
+            keys.check_state(&ctx, permitted)?;
+        }
+        Ok(PermittedKeys { key: ctx.key, ciphertext_key: ctx.ciphertext_key, later_state })
+    }
+
+    fn guarded(
+        &self,
+        attempt: &Attempt<'_, E>,
+        permit: &PermittedKeys,
+    ) -> Result<Option<GuardedCall>, KmsError> {
+        Ok(match self.request.operation().plane() {
+            Plane::Manage => GuardedCall::of_operation(
+                attempt.state,
+                &self.request,
+                permit.key.as_ref().map(|key| &key.arn),
+            ),
+            _ => None,
+        })
+    }
+
+    async fn execute(
+        &self,
+        attempt: &Attempt<'_, E>,
+        permit: PermittedKeys,
+    ) -> Result<Response, KmsError> {
+        let PermittedKeys { key, ciphertext_key, later_state } = permit;
+        let ctx =
+            CallContext { key, ciphertext_key, ..context(self, attempt, later_state.as_deref())? };
+        dispatch!(attempt.kms.keys, &ctx, &**self.request)
+    }
+
+    fn discard_attempt(&self) {
+        self.request.decisions.clear();
+    }
+
+    fn is_recorded(&self, _: &Kms<E>, _: Result<&Response, &KmsError>) -> bool {
+        true
+    }
+
+    fn record(&self, kms: &Kms<E>, result: Result<&Response, &KmsError>, put: Put<'_>) {
+        let caller = &*self.caller;
+        let operation = self.request.operation();
+        let changes = operation.plane() == Plane::Manage;
+        let keys;
+        let material: Value<'_> = result.ok().and_then(Response::used_material).into();
+        let mut date = Value::Absent;
+        let [first, second] = match result {
+            Ok(response) if response.used_keys()[0].is_some() => response.used_keys(),
+            Ok(Response::CreateKey(r)) => {
+                [r.key_metadata.as_ref().map(|key| key.arn.as_str()), None]
+            }
+            Ok(Response::ScheduleKeyDeletion(r)) => {
+                date =
+                    r.deletion_date.as_ref().map_or(Value::Absent, |date| Value::Date(time(date)));
+                [Some(r.key_id.as_str()), None]
+            }
+            Ok(Response::GetKeyDeletionStatus(r)) => [Some(r.key_id.as_str()), None],
+            _ => {
+                keys = arns_of(&kms.host.node.state(), caller, &self.request);
+                keys.each_ref().map(|key| key.as_ref().map(KeyArn::as_str))
+            }
+        };
+        let both = [first, second].map(Option::unwrap_or_default);
+        let arns = &both[..usize::from(first.is_some()) + usize::from(second.is_some())];
+        let created_grant = match result {
+            Ok(Response::CreateGrant(r)) => Value::Str(&r.grant_id),
+            _ => Value::Absent,
+        };
+        let retired_grant = named_by_token(&self.request).map(|(_, id)| hex::encode(id));
+        let response =
+            [("keyId", first.into()), ("deletionDate", date), ("grantId", created_grant)];
+        let now = Timestamp(kms.host.env().wall_now_ms());
+        with_parameters(&self.request, |parameters| {
+            let region = &kms.host.audit.region;
+            let record =
+                Record::call(operation, now, region, UserIdentity::Principal(&caller.actor));
+            self.request.decisions.with_audit_member(|reasons| {
+                let record = Record {
+                    parameters: Some(parameters),
+                    response: (changes && result.is_ok()).then_some(&response),
+                    additional: &[
+                        ("keyMaterialId", material),
+                        ("grantId", retired_grant.as_deref().into()),
+                        reasons,
+                    ],
+                    key_arns: arns,
+                    failure: result.err(),
+                    ..traced(record, &self.trace)
+                };
+                if let Some(event_id) = put(&record) {
+                    count(kms, self, &record, result, event_id);
+                }
+            });
+        });
+    }
+}
+
+/// Counts a recorded call for usage reports, and remembers the last use of its keys.
+fn count<E: Env>(
+    kms: &Kms<E>,
+    call: &Call,
+    record: &Record<'_>,
+    result: Result<&Response, &KmsError>,
+    event_id: Option<[u8; 16]>,
+) {
+    let keys = [0, 1].map(|index| owned_key(record.key_arns.get(index)?));
+    let at = kms.host.node.region_now();
+    kms.usage.count_call(&call.caller, &call.request, keys, result, at);
+    if result.is_ok_and(|response| response.used_keys()[0].is_some()) {
+        let used = KeyUse {
+            at,
+            operation: call.request.operation(),
+            request_id: call.trace.request_id,
+            event_id,
+        };
+        keys.into_iter().flatten().for_each(|(key, _)| kms.keys.record_key_use(key, used));
+    }
+}
+
+/// Returns the key and the account in a key's ARN.
+fn owned_key(arn: &str) -> Option<OwnedKey> {
+    let (rest, key) = arn.rsplit_once('/')?;
+    let (_, account) = rest.strip_suffix(":key")?.rsplit_once(':')?;
+    Some((key.parse().ok()?, account.parse().ok()?))
+}

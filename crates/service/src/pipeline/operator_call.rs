@@ -1,0 +1,229 @@
+//! The RPCs of operators and of invited machines in the pipeline. `proto/` declares their properties.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_api::{Access, RPCS, Rpc};
+use keyward_audit::{Pair, Record, Value};
+use keyward_env::Env;
+use keyward_model::KmsError;
+use keyward_model::limits::CALL_TIMEOUT_MAX;
+use keyward_raft::BoxFuture;
+use keyward_state::{InvitationId, State};
+use parking_lot::Mutex;
+
+use super::load::Load;
+use super::metrics::CallName;
+use super::record::Put;
+use super::{Attempt, Kind, Properties};
+use crate::access::authenticate::Identity;
+use crate::access::call::{Caller, OperatorCall};
+use crate::audit::Trace;
+use crate::errors::internal_error;
+use crate::host::ADMIT_TIMEOUT;
+use crate::identities::approvals::GuardedCall;
+use crate::kms::Kms;
+
+/// What a protocol knows about a call of an operator or an invited machine.
+pub struct OperatorRequest {
+    /// The declaration.
+    pub rpc: &'static Rpc,
+    /// What the audit record and approvers see of the request.
+    pub parameters: Vec<(&'static str, String)>,
+    /// The SHA-256 of the encoded request.
+    pub sha256: [u8; 32],
+    /// The origin.
+    pub trace: Trace,
+    /// How long the caller waits for the response.
+    pub timeout: Duration,
+}
+
+/// Who calls an RPC.
+pub trait Credential: Clone + Send + Sync {
+    /// Returns the caller, if it claims to be a principal.
+    fn principal(&self) -> Option<&Caller>;
+}
+
+impl Credential for Arc<Caller> {
+    fn principal(&self) -> Option<&Caller> {
+        Some(self)
+    }
+}
+
+impl Credential for InvitationId {
+    fn principal(&self) -> Option<&Caller> {
+        None
+    }
+}
+
+/// A handler without its types, so that the pipeline is compiled once for all RPCs.
+type ErasedHandler<'a> =
+    dyn Fn(Arc<State>, Duration) -> BoxFuture<'a, Result<(), KmsError>> + Sync + 'a;
+
+struct RpcCall<'a, 'h> {
+    request: &'a OperatorRequest,
+    caller: Option<&'a Caller>,
+    handler: &'a ErasedHandler<'h>,
+}
+
+impl<E: Env> Kms<E> {
+    /// Serves an RPC with `handler`. The handler of an RPC that changes nothing can run twice.
+    pub async fn call_operator<
+        C: Credential,
+        T: Send,
+        F: Future<Output = Result<T, KmsError>> + Send,
+    >(
+        &self,
+        request: OperatorRequest,
+        caller: &C,
+        handler: impl FnOnce(OperatorCall<C>) -> F + Clone + Send + Sync,
+    ) -> Result<T, KmsError> {
+        let (response, handler) = (&Mutex::new(None), &handler);
+        let erased = move |state, deadline| -> BoxFuture<'_, Result<(), KmsError>> {
+            response.lock().take();
+            let call = OperatorCall { caller: caller.clone(), state, deadline };
+            Box::pin(async move {
+                handler.clone()(call).await.map(|value| *response.lock() = Some(value))
+            })
+        };
+        self.run_rpc(RpcCall { request: &request, caller: caller.principal(), handler: &erased })
+            .await?;
+        response
+            .lock()
+            .take()
+            .ok_or_else(|| internal_error("a handler did not run", &request.rpc.name))
+    }
+
+    /// Like [`Self::call_operator`], for a call that no protocol has received, as in a simulation.
+    ///
+    /// # Panics
+    /// If no RPC has this name.
+    pub async fn operate<C: Credential, T: Send, F: Future<Output = Result<T, KmsError>> + Send>(
+        &self,
+        name: &str,
+        caller: &C,
+        timeout: Duration,
+        handler: impl FnOnce(OperatorCall<C>) -> F + Clone + Send + Sync,
+    ) -> Result<T, KmsError> {
+        let rpc = RPCS.iter().find(|rpc| rpc.name == name).expect("the name of an RPC");
+        let trace = Trace { client: None, request_id: self.host.audit.next_request_id() };
+        let request =
+            OperatorRequest { rpc, parameters: Vec::new(), sha256: [0; 32], trace, timeout };
+        self.call_operator(request, caller, handler).await
+    }
+
+    fn run_rpc<'a>(&'a self, call: RpcCall<'a, '_>) -> BoxFuture<'a, Result<(), KmsError>> {
+        Box::pin(super::run(self, call))
+    }
+
+    /// Rejects a principal that may not call an RPC, before the protocol reads the request. The
+    /// pipeline checks again, because a client can delay its request.
+    pub async fn authorize(
+        &self,
+        rpc: &Rpc,
+        caller: &Caller,
+        timeout: Duration,
+    ) -> Result<(), KmsError> {
+        if rpc.access == Access::FirstOperator {
+            return Ok(());
+        }
+        let state = match lease(rpc) {
+            Some(wait) => self.host.admit_within(wait.min(timeout)).await?,
+            None => self.host.node.state(),
+        };
+        let identity = super::identify(&state, caller, self.host.now(), self.host.boot_now())?;
+        check_access(rpc, Some(&identity))
+    }
+}
+
+fn lease(rpc: &Rpc) -> Option<Duration> {
+    match rpc.access {
+        _ if rpc.without_lease => None,
+        Access::FirstOperator => None,
+        Access::Operator => Some(CALL_TIMEOUT_MAX),
+        _ => Some(ADMIT_TIMEOUT),
+    }
+}
+
+fn check_access(rpc: &Rpc, identity: Option<&Identity<'_>>) -> Result<(), KmsError> {
+    match (rpc.access, identity) {
+        (Access::Operator, Some(identity)) if !identity.is_operator() => {
+            Err(KmsError::access_denied(format!(
+                "User: {} is not an operator: operator calls are open to operators only",
+                identity.principal.arn
+            )))
+        }
+        (Access::Operator | Access::AnyPrincipal, Some(_))
+        | (Access::FirstOperator | Access::Invitation, None) => Ok(()),
+        _ => Err(KmsError::access_denied(format!("a principal cannot call {}", rpc.name))),
+    }
+}
+
+impl<E: Env> Kind<E> for RpcCall<'_, '_> {
+    type Permit = ();
+    type Response = ();
+
+    fn properties(&self) -> Properties<'_> {
+        let OperatorRequest { rpc, trace, timeout, .. } = self.request;
+        Properties {
+            name: CallName::Rpc(rpc),
+            changes: rpc.changes,
+            load: match rpc.access {
+                _ if rpc.without_lease => Load::Repair,
+                Access::AnyPrincipal => Load::Identities,
+                _ => Load::Operators,
+            },
+            lease: lease(rpc),
+            // The node of a new Region has no principals yet.
+            caller: self.caller.filter(|_| rpc.access != Access::FirstOperator),
+            trace,
+            timeout: *timeout,
+        }
+    }
+
+    async fn take_quota(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
+        match (self.request.rpc.access, self.caller) {
+            (Access::AnyPrincipal, Some(caller)) => {
+                attempt.kms.identities.check_action_rate(caller)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The handlers parse their own requests.
+    fn validate(&self, _: &Attempt<'_, E>) -> Result<(), KmsError> {
+        Ok(())
+    }
+
+    async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
+        check_access(self.request.rpc, attempt.identity.as_ref())
+    }
+
+    fn guarded(&self, attempt: &Attempt<'_, E>, (): &()) -> Result<Option<GuardedCall>, KmsError> {
+        let OperatorRequest { rpc, parameters, sha256, .. } = self.request;
+        Ok(self.caller.and_then(|caller| {
+            GuardedCall::of_rpc(attempt.state, rpc, caller, parameters, *sha256)
+        }))
+    }
+
+    async fn execute(&self, attempt: &Attempt<'_, E>, (): ()) -> Result<(), KmsError> {
+        (self.handler)(Arc::clone(attempt.state), attempt.deadline).await
+    }
+
+    fn discard_attempt(&self) {}
+
+    fn is_recorded(&self, _: &Kms<E>, _: Result<&(), &KmsError>) -> bool {
+        true
+    }
+
+    fn record(&self, kms: &Kms<E>, result: Result<&(), &KmsError>, put: Put<'_>) {
+        let OperatorRequest { rpc, parameters, trace, .. } = self.request;
+        let pairs: Vec<Pair<'_>> =
+            parameters.iter().map(|(name, value)| (*name, Value::Str(value))).collect();
+        put(&Record {
+            parameters: (!pairs.is_empty()).then_some(&pairs),
+            failure: result.err(),
+            ..kms.new_record(rpc.name, rpc.changes, self.caller, trace)
+        });
+    }
+}

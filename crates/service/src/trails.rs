@@ -1,0 +1,35 @@
+//! The audit trails of the Region's nodes: their committed heads, service events and queries.
+
+pub(crate) mod commits;
+pub(crate) mod events;
+pub(crate) mod queries;
+
+use std::sync::Arc;
+
+use keyward_env::Env;
+use parking_lot::Mutex;
+
+use crate::host::Host;
+use crate::searches::Searches;
+use commits::ChainProgress;
+use events::RecordedChanges;
+
+/// The audit trails, as one node sees them.
+pub struct Trails<E: Env> {
+    host: Arc<Host<E>>,
+    searches: Arc<Searches<E>>,
+    /// `None` until the node has compared its files with the committed heads.
+    chain: Mutex<Option<ChainProgress>>,
+    recorded_changes: Mutex<RecordedChanges>,
+}
+
+impl<E: Env> Trails<E> {
+    pub(crate) fn new(host: &Arc<Host<E>>, searches: &Arc<Searches<E>>) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            searches: Arc::clone(searches),
+            chain: Mutex::default(),
+            recorded_changes: Mutex::new(RecordedChanges::at_start(&host.node)),
+        })
+    }
+}

@@ -1,0 +1,169 @@
+//! Commits the head of this node's audit chain through Raft
+//! (`docs/decisions/0021-audit-chain.md`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_audit::{ChainHash, ChainHead, ReadError, Trail, TrailCheckpoint, Value};
+use keyward_env::Env;
+use keyward_model::{KmsError, Timestamp};
+use keyward_state::{AuditChain, AuditCommit, AuditHead, Command};
+
+use super::Trails;
+use crate::errors::internal_error;
+
+/// Time between two commits. The rest of the promised second is for the sync and the commit.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(750);
+/// Time between two checks for a lease, while the node has none.
+const LEASE_INTERVAL: Duration = Duration::from_millis(100);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node that stops tries to commit.
+const STOP_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// What this run found at its start, and what it has committed since.
+#[derive(Clone, Default)]
+pub(crate) struct ChainProgress {
+    oldest: u64,
+    /// The sequence numbers of committed heads that the files do not match.
+    unmatched: Vec<u64>,
+    broken: bool,
+    committed: TrailCheckpoint,
+}
+
+pub(super) const fn chain_head(head: &AuditHead) -> ChainHead {
+    ChainHead { sequence: head.sequence, hash: ChainHash(head.hash) }
+}
+
+/// Compares the files with what earlier runs have committed. Blocks on the disk.
+fn compare(trail: &Trail, chain: &AuditChain) -> Result<ChainProgress, ReadError> {
+    let mut progress = ChainProgress { oldest: trail.oldest()?, ..ChainProgress::default() };
+    let Some(last) = chain.heads.last() else { return Ok(progress) };
+    // A delayed commit can follow a higher one.
+    let highest = chain.heads.iter().max_by_key(|head| head.sequence).unwrap_or(last);
+    for head in chain.heads.iter().filter(|head| head.sequence >= chain.first) {
+        if (head.pinned || head == last || head == highest) && !trail.has_head(chain_head(head))? {
+            progress.unmatched.push(head.sequence);
+        }
+    }
+    progress.broken = progress.oldest > chain.first || !progress.unmatched.is_empty();
+    progress.committed.head = chain_head(last);
+    Ok(progress)
+}
+
+impl<E: Env> Trails<E> {
+    /// Returns whether the files contradicted the committed heads when this node started.
+    #[must_use]
+    pub fn is_chain_broken(&self) -> bool {
+        self.chain.lock().as_ref().is_some_and(|progress| progress.broken)
+    }
+
+    /// Returns the number of records that no committed head covers.
+    #[must_use]
+    pub fn uncommitted_records(&self) -> u64 {
+        let Some(trail) = &self.host.audit.trail else { return 0 };
+        let covered = self.chain.lock().as_ref().map(|progress| progress.committed.head.sequence);
+        (trail.next_sequence() - 1).saturating_sub(covered.unwrap_or(trail.opened_at() - 1))
+    }
+
+    /// Commits new heads until the node stops. This is a task of its own, because a round of
+    /// housekeeping can take longer than a second.
+    pub(crate) async fn run_audit_commits(self: Arc<Self>) {
+        let Some(trail) = self.host.audit.trail.as_ref() else { return };
+        let env = self.host.env();
+        while !self.host.node.is_stopped() {
+            let began = env.boot_now();
+            // With a lease, the state has the heads of earlier runs.
+            if !self.host.node.admit_now().is_ok_and(|state| state.region.is_some()) {
+                env.sleep(LEASE_INTERVAL).await;
+                continue;
+            }
+            let commit = async {
+                self.check_chain_once(trail).await?;
+                self.commit_head(trail, COMMIT_TIMEOUT).await
+            };
+            if let Err(error) = commit.await {
+                tracing::debug!(%error, "failed to commit the head of the audit chain");
+            }
+            // Removal follows the applied state, so it never overtakes this node's own heads.
+            if let Some(chain) = self.host.node.state().audit_chains.get(&self.host.node.id()) {
+                trail.allow_removal(chain.first);
+            }
+            env.sleep((began + COMMIT_INTERVAL).saturating_sub(env.boot_now())).await;
+        }
+    }
+
+    /// Commits the last records before the node stops.
+    pub(crate) async fn commit_last_audit_head(&self) {
+        let Some(trail) = &self.host.audit.trail else { return };
+        if self.uncommitted_records() == 0 {
+            return;
+        }
+        let (env, flushed) = (self.host.env(), Arc::clone(trail));
+        let commit = async {
+            env.blocking(move || flushed.flush()).await;
+            self.commit_head(trail, STOP_TIMEOUT).await
+        };
+        if !matches!(env.timeout(STOP_TIMEOUT, commit).await, Some(Ok(()))) {
+            tracing::info!("the next start of this node commits its last audit records");
+        }
+    }
+
+    /// Checks that the trail continues the committed chain. The node serves in any case.
+    async fn check_chain_once(&self, trail: &Arc<Trail>) -> Result<(), KmsError> {
+        if self.chain.lock().is_some() {
+            return Ok(());
+        }
+        let (env, files) = (self.host.env(), Arc::clone(trail));
+        let chain = self
+            .host
+            .node
+            .state()
+            .audit_chains
+            .get(&self.host.node.id())
+            .cloned()
+            .unwrap_or_default();
+        let compared = env.blocking(move || compare(&files, &chain)).await;
+        let progress =
+            compared.map_err(|e| internal_error("failed to read the audit trail", &e))?;
+        let (committed, found) = (progress.committed.head.sequence, trail.opened_at() - 1);
+        let int = |number| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
+        let details = [("committedSequence", int(committed)), ("foundSequence", int(found))];
+        let now = Timestamp(env.wall_now_ms());
+        if progress.broken {
+            tracing::error!(
+                committed,
+                found,
+                "the audit trail does not match its committed heads: run `keyward audit verify`"
+            );
+            self.host.audit.event("DetectBrokenAuditChain", now, "", &details);
+        } else if committed < found {
+            // Nothing proves that this node wrote these records.
+            self.host.audit.event("AdoptAuditRecords", now, "", &details);
+        }
+        *self.chain.lock() = Some(progress);
+        Ok(())
+    }
+
+    async fn commit_head(&self, trail: &Trail, timeout: Duration) -> Result<(), KmsError> {
+        let checkpoint @ TrailCheckpoint { head, keep_from } = trail.checkpoint();
+        let Some(progress) = self.chain.lock().clone() else { return Ok(()) };
+        let ChainProgress { oldest, unmatched, committed, .. } = progress;
+        if head.sequence == 0 || (head == committed.head && keep_from <= committed.keep_from) {
+            return Ok(());
+        }
+        let commit = AuditCommit {
+            node: self.host.node.id(),
+            run: self.host.audit.boot,
+            sequence: head.sequence,
+            hash: head.hash.0,
+            oldest,
+            keep_from,
+            unmatched,
+        };
+        self.host.change(self.host.boot_now() + timeout, Command::CommitAuditHead(commit)).await?;
+        if let Some(progress) = &mut *self.chain.lock() {
+            progress.committed = checkpoint;
+        }
+        Ok(())
+    }
+}

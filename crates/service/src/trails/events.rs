@@ -1,0 +1,61 @@
+//! Service events for the changes that a node applies. Each node records the deletions of keys and the
+//! changes of membership. So the loss of the leader loses neither.
+
+use keyward_audit::Value;
+use keyward_env::Env;
+use keyward_model::key_arn;
+use keyward_raft::{Member, Node};
+
+use super::Trails;
+
+/// The last changes that this node has recorded.
+pub(crate) struct RecordedChanges {
+    /// `None` while a new node receives the Region's past.
+    deletions: Option<u64>,
+    members: Vec<Member>,
+}
+
+impl RecordedChanges {
+    pub(crate) fn at_start<E: Env>(node: &Node<E>) -> Self {
+        let state = node.state();
+        Self {
+            deletions: state.region.as_ref().map(|_| state.deletion_count()),
+            members: node.members(),
+        }
+    }
+}
+
+impl<E: Env> Trails<E> {
+    /// Records the changes that this node has applied since the last call. While the trail fails,
+    /// they wait.
+    pub(crate) fn record_applied_changes(&self) {
+        if self.host.audit.check().is_err() {
+            return;
+        }
+        let mut recorded = self.recorded_changes.lock();
+        let (state, members, now) =
+            (self.host.node.state(), self.host.node.members(), self.host.node.wall_now());
+        for deleted in recorded.deletions.into_iter().flat_map(|last| state.deleted_after(last)) {
+            let arn = key_arn(&self.host.audit.region, deleted.account, deleted.key);
+            self.host.audit.event(
+                "DeleteKey",
+                now,
+                &arn,
+                &[("deletionDate", Value::Date(deleted.due))],
+            );
+        }
+        if recorded.deletions.is_some() || self.host.node.still_serving() {
+            recorded.deletions = Some(state.deletion_count());
+        }
+        if members != recorded.members {
+            let [voters, learners]: [Vec<_>; 2] = [true, false].map(|voter| {
+                let selected = members.iter().filter(|member| member.voter == voter);
+                selected.map(|member| format!("{}={}", member.node, member.address)).collect()
+            });
+            let details =
+                [("voters", Value::StrList(&voters)), ("learners", Value::StrList(&learners))];
+            self.host.audit.event("ChangeMembership", now, "", &details);
+            recorded.members = members;
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Operators' queries and verifications of the trail of any member.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use keyward_audit::{CommittedHeads, Filter, RecordPage, Verification};
+use keyward_env::Env;
+use keyward_model::{ErrorCode, KmsError, NodeId};
+use keyward_state::State;
+
+use super::Trails;
+use super::commits::chain_head;
+use crate::access::call::OperatorCall;
+use crate::errors::{internal_error, invalid_state};
+use crate::messages::{AppRequest, AppResponse, TrailRequest, TrailResponse};
+
+/// After this time, a request reads no further segment.
+const READ_TIME: Duration = Duration::from_millis(400);
+
+/// Returns what a node has committed about its trail.
+fn committed_heads(state: &State, node: NodeId) -> CommittedHeads {
+    state.audit_chains.get(&node).map_or_else(CommittedHeads::default, |chain| CommittedHeads {
+        first: chain.first,
+        heads: chain.heads.iter().map(chain_head).collect(),
+    })
+}
+
+fn wrong_response(node: NodeId) -> KmsError {
+    internal_error("a node's response does not match the request", &node)
+}
+
+impl<E: Env> Trails<E> {
+    /// Returns the committed heads of members and former members.
+    pub async fn audit_heads(
+        &self,
+        call: OperatorCall,
+    ) -> Result<BTreeMap<NodeId, CommittedHeads>, KmsError> {
+        let state = call.state;
+        let members = self.host.node.members().into_iter().map(|member| member.node);
+        let nodes = members.chain(state.audit_chains.keys().copied());
+        Ok(nodes.map(|node| (node, committed_heads(&state, node))).collect())
+    }
+
+    /// Returns a page of a member's records.
+    pub async fn query_audit_trail(
+        &self,
+        call: OperatorCall,
+        node: NodeId,
+        filter: Filter,
+    ) -> Result<RecordPage, KmsError> {
+        match self
+            .read_trail(
+                node,
+                TrailRequest::Query(Box::new(filter)),
+                self.host.remaining(call.deadline),
+            )
+            .await?
+        {
+            TrailResponse::Page(page) => Ok(page),
+            TrailResponse::Verified(_) => Err(wrong_response(node)),
+        }
+    }
+
+    /// Begins or continues the verification of a member's trail. Takes and returns a
+    /// [`Verification`] as JSON.
+    pub async fn verify_audit_trail(
+        &self,
+        call: OperatorCall,
+        node: NodeId,
+        previous: Option<&str>,
+    ) -> Result<String, KmsError> {
+        let committed = committed_heads(&call.state, node);
+        let verification = match previous {
+            None => Verification::new(&committed),
+            Some(json) => serde_json::from_str(json).map_err(|_| {
+                KmsError::validation("Previous is invalid: send the Json of the previous response")
+            })?,
+        };
+        match self
+            .read_trail(
+                node,
+                TrailRequest::Verify(Box::new(verification)),
+                self.host.remaining(call.deadline),
+            )
+            .await?
+        {
+            TrailResponse::Verified(result) => serde_json::to_string(&result)
+                .map_err(|error| internal_error("failed to encode a verification", &error)),
+            TrailResponse::Page(_) => Err(wrong_response(node)),
+        }
+    }
+
+    async fn read_trail(
+        &self,
+        node: NodeId,
+        request: TrailRequest,
+        timeout: Duration,
+    ) -> Result<TrailResponse, KmsError> {
+        if node == self.host.node.id() {
+            return self.read_own_trail(request, timeout).await;
+        }
+        let Some(member) = self.host.node.members().into_iter().find(|member| member.node == node)
+        else {
+            let why = format!("node {node} is not a member: see `keyward cluster status`");
+            return Err(KmsError::new(ErrorCode::NotFoundException, why));
+        };
+        let request = AppRequest::ReadTrail { request, timeout };
+        match self.host.call_peer(node, &member.address, &request, timeout).await {
+            Ok(AppResponse::Trail(result)) => result,
+            Ok(_) => Err(wrong_response(node)),
+            // Not retryable, because no other node has these records.
+            Err(why) => Err(invalid_state(format!(
+                "node {node} does not respond ({why}): start it, or use --directory on its host"
+            ))),
+        }
+    }
+
+    pub(crate) async fn read_own_trail(
+        &self,
+        request: TrailRequest,
+        timeout: Duration,
+    ) -> Result<TrailResponse, KmsError> {
+        let trail = self.host.audit.trail.clone();
+        let trail =
+            trail.ok_or_else(|| invalid_state("this node has no audit trail".to_owned()))?;
+        let (env, broken) = (self.host.env().clone(), self.is_chain_broken());
+        let began = env.boot_now();
+        self.searches
+            .search(began + timeout, move || {
+                let goes_on = || env.boot_now() < began + READ_TIME;
+                let response = match request {
+                    TrailRequest::Query(filter) => {
+                        trail.query(&filter, &goes_on).map(|mut page| {
+                            let alarm = "the trail does not match its committed heads";
+                            page.damage.extend(broken.then(|| alarm.to_owned()));
+                            TrailResponse::Page(page)
+                        })
+                    }
+                    TrailRequest::Verify(mut check) => {
+                        trail.verify(&mut check, &goes_on).map(|()| TrailResponse::Verified(check))
+                    }
+                };
+                response.map_err(|error| invalid_state(format!("{error}: check the node's disk")))
+            })
+            .await
+    }
+}
