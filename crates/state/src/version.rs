@@ -19,8 +19,10 @@ impl RegionVersion {
     pub const OLDEST: Self = Self(3);
     /// Added certificate families, and versions of Regions and links.
     pub const CERTIFICATE_FAMILIES: Self = Self(4);
+    /// Added what the guards of `docs/security.md` store.
+    pub const GUARDS: Self = Self(5);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::CERTIFICATE_FAMILIES;
+    pub const NEWEST: Self = Self::GUARDS;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.
