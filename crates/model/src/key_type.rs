@@ -95,6 +95,38 @@ aws_enum! {
     }
 }
 
+// Each method is exhaustive, so that a new origin must answer each question. The negation of one
+// is never the answer to another. Where each origin has code of its own, use `match`.
+impl Origin {
+    /// Returns whether Keyward can generate new material for such a key.
+    #[must_use]
+    pub const fn is_generated(self) -> bool {
+        match self {
+            Self::Generated => true,
+            Self::External => false,
+        }
+    }
+
+    /// Returns whether an administrator imports the material, so that it can be staged or missing.
+    #[must_use]
+    pub const fn is_imported(self) -> bool {
+        match self {
+            Self::Generated => false,
+            Self::External => true,
+        }
+    }
+
+    /// Returns whether the material is never sent to the key's replicas. They cannot then prove by
+    /// their material that they are valid.
+    #[must_use]
+    pub const fn stays_in_region(self) -> bool {
+        match self {
+            Self::Generated => false,
+            Self::External => true,
+        }
+    }
+}
+
 aws_enum! {
     /// An algorithm for encryption, signatures, MACs, key agreement or key encapsulation.
     Algorithm {
@@ -237,11 +269,5 @@ impl KeyType {
     #[must_use]
     pub const fn is_symmetric_encryption(self) -> bool {
         matches!(self.spec, KeySpec::SymmetricDefault)
-    }
-
-    /// Returns whether an administrator imports the key material.
-    #[must_use]
-    pub const fn is_external(self) -> bool {
-        matches!(self.origin, Origin::External)
     }
 }

@@ -3,7 +3,7 @@
 //! The ids of a key's materials are shared between Regions, but imported material itself is not:
 //! an administrator imports it into each Region.
 
-use keyward_model::{KeyId, KeyMaterialId, KmsError, Region, Timestamp};
+use keyward_model::{KeyId, KeyMaterialId, KmsError, Origin, Region, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::rows::{Key, Material};
@@ -61,21 +61,23 @@ impl Key {
     #[must_use]
     pub fn staged_material(&self) -> Option<&Material> {
         self.pending_material()
-            .filter(|material| self.key_type.is_external() && material.kind.is_none())
+            .filter(|material| self.key_type.origin.is_imported() && material.kind.is_none())
     }
 
     /// Whether this Region has the sealed token of one of the key's materials.
     #[must_use]
     pub fn has_token(&self, material: &KeyMaterialId) -> bool {
-        !self.key_type.is_external()
-            || self.imports.get(material).is_some_and(|import| import.imported.is_some())
+        match self.key_type.origin {
+            Origin::Generated => true,
+            Origin::External => self.imports.get(material).is_some_and(|it| it.imported.is_some()),
+        }
     }
 
     /// Whether the key cannot be used before an administrator imports material.
     #[must_use]
     pub fn needs_import(&self) -> bool {
         let is_missing = |import: &Import| import.required && import.imported.is_none();
-        self.key_type.is_external()
+        self.key_type.origin.is_imported()
             && (self.materials.is_empty() || self.imports.values().any(is_missing))
     }
 

@@ -157,7 +157,7 @@ pub(crate) fn expiration_model(valid_to: Option<Timestamp>) -> String {
 /// Returns the key of the call, if its origin is EXTERNAL.
 fn external_key<'a>(ctx: &'a CallContext<'_>) -> Result<&'a PermittedKey, KmsError> {
     let permitted = ctx.key()?;
-    if !permitted.key.key_type.is_external() {
+    if !permitted.key.key_type.origin.is_imported() {
         return Err(permitted.key.wrong_origin(permitted.arn.as_str()));
     }
     Ok(permitted)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use keyward_env::Env;
 use keyward_hsm::{BackingKey, HsmError};
-use keyward_model::{ErrorCode, KmsError};
+use keyward_model::{ErrorCode, KmsError, Origin};
 use keyward_state::{Key, Material};
 
 use super::Keys;
@@ -53,10 +53,10 @@ impl<E: Env> Keys<E> {
             .token(material.id)
             .await
             .map_err(|error| internal_error("failed to read a sealed token", &error))?
-            .ok_or_else(|| match key.key_type.is_external() {
+            .ok_or_else(|| match key.key_type.origin {
                 // The material was deleted after this call began.
-                true => not_imported(),
-                false => internal_error("a sealed token is missing", &material.id),
+                Origin::External => not_imported(),
+                Origin::Generated => internal_error("a sealed token is missing", &material.id),
             })?;
         let token = keyward_hsm::SealedToken::from_bytes(token);
         let domain_key = token

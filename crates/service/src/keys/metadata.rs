@@ -56,23 +56,26 @@ impl<E: Env> Keys<E> {
                 )
             })
             .transpose()?;
-        let command = if key_type.is_external() {
-            Command::CreateExternalKey { key, account, description, tags, key_type, policy }
-        } else {
-            let sealed = match key_type.spec {
-                KeySpec::SymmetricDefault => self.host.hsm.generate_backing_key(domain_key, key),
-                spec => self.host.hsm.seal_material(domain_key, key, &self.generate(spec).await?),
-            };
-            let (material, token) = sealed.map_err(|e| hsm_error(&e))?;
-            Command::CreateKey {
-                key,
-                account,
-                description,
-                tags,
-                material,
-                token,
-                key_type,
-                policy,
+        let command = match key_type.origin {
+            Origin::External => {
+                Command::CreateExternalKey { key, account, description, tags, key_type, policy }
+            }
+            Origin::Generated => {
+                let sealed = match key_type.spec {
+                    KeySpec::SymmetricDefault => self.host.hsm.generate_backing_key(domain_key, key),
+                    spec => self.host.hsm.seal_material(domain_key, key, &self.generate(spec).await?),
+                };
+                let (material, token) = sealed.map_err(|e| hsm_error(&e))?;
+                Command::CreateKey {
+                    key,
+                    account,
+                    description,
+                    tags,
+                    material,
+                    token,
+                    key_type,
+                    policy,
+                }
             }
         };
         self.host.change(ctx.deadline, command).await?;
@@ -332,7 +335,7 @@ pub(crate) fn metadata(state: &State, region: &Region, key: &Key) -> KeyMetadata
     let multi_region = state.multi_region(&key.id).and_then(|row| row.replication.as_ref());
     let key_type = key.key_type;
     let has_material_id = key_type.is_symmetric_encryption() && !key.materials.is_empty();
-    let is_imported = key_type.is_external() && !key.needs_import();
+    let is_imported = key_type.origin.is_imported() && !key.needs_import();
     KeyMetadata {
         aws_account_id: key.account.to_string(),
         key_id: key.id.to_string(),

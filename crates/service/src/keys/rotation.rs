@@ -12,7 +12,7 @@ use keyward_api::{
 use keyward_audit::Value;
 use keyward_env::Env;
 use keyward_model::limits::{PAGE_KEYS, ROTATION_PERIOD_DAYS_DEFAULT};
-use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, Region};
+use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, Origin, Region};
 use keyward_state::{Command, Key, Material, Reply, RotationKind, State};
 
 use super::Keys;
@@ -88,13 +88,15 @@ impl<E: Env> Keys<E> {
         let pending = permitted.key.pending_material().filter(|_| {
             is_primary && !without.is_empty() && permitted.key.staged_material().is_none()
         });
-        let material = match pending {
-            Some(pending) => pending.id,
-            None if permitted.key.key_type.is_external() => {
+        let material = match (pending, permitted.key.key_type.origin) {
+            (Some(pending), _) => pending.id,
+            (None, Origin::External) => {
                 let command = Command::RotateToStagedMaterial { key, without: without.clone() };
                 introduced(self.host.change(ctx.deadline, command).await?)?
             }
-            None => self.introduce(ctx.state, ctx.deadline, key, RotationKind::OnDemand).await?,
+            (None, Origin::Generated) => {
+                self.introduce(ctx.state, ctx.deadline, key, RotationKind::OnDemand).await?
+            }
         };
         // Other Regions may have the key. The leader activates the new material once they have it
         // too.
@@ -257,7 +259,7 @@ fn entry(state: &State, key: &Key, position: usize, material: &Material) -> Rota
         key_material_state: state.to_owned(),
         rotation_date: material.rotated.map(|(time, _)| date(time)),
         rotation_type: material.rotated.map(|(_, kind)| kind.name().to_owned()),
-        import_state: key.key_type.is_external().then(|| import_state.to_owned()),
+        import_state: key.key_type.origin.is_imported().then(|| import_state.to_owned()),
         key_material_description: import.and_then(|import| import.description.clone()),
         expiration_model: imported.map(|import| expiration_model(import.valid_to)),
         valid_to: imported.and_then(|import| import.valid_to).map(date),

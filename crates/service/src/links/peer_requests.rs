@@ -118,7 +118,7 @@ impl<E: Env> RegionLinks<E> {
                 format!("{} has no replica of {key}", peer.region),
             ));
         }
-        if state.key(&key).is_some_and(|key| key.key_type.is_external()) {
+        if state.key(&key).is_some_and(|key| key.key_type.origin.stays_in_region()) {
             return Err(KmsError::new(
                 ErrorCode::AccessDeniedException,
                 format!("the material of {key} was imported, and never leaves this Region"),

@@ -25,7 +25,7 @@ fn incorrect_material(message: String) -> KmsError {
 impl Tx<'_> {
     fn external_key_for(&self, operation: Operation, id: KeyId) -> Result<Key, KmsError> {
         let key = self.key_for(operation, id)?;
-        if !key.key_type.is_external() {
+        if !key.key_type.origin.is_imported() {
             return Err(key.wrong_origin(&self.key_arn(&key)));
         }
         Ok(Key::clone(&key))

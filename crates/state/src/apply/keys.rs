@@ -137,7 +137,7 @@ impl Tx<'_> {
     fn rotatable_key_for(&self, operation: Operation, id: KeyId) -> Result<Arc<Key>, KmsError> {
         let key = self.key_for(operation, id)?;
         let arn = self.key_arn(&key);
-        if key.key_type.is_external() {
+        if !key.key_type.origin.is_generated() {
             return Err(key.wrong_origin(&arn));
         }
         check_symmetric(&key, &arn)?;

@@ -47,7 +47,7 @@ fn primary_has_missed_replica(
 ) -> bool {
     let (Some(own), Some(shared)) = (&row.replication, &view.shared) else { return false };
     let is_being_created = shared.related.get(own_region).is_some_and(|key| key.initial.is_some());
-    shared.key_type.is_external()
+    shared.key_type.origin.stays_in_region()
         && shared.version.epoch.region == *from
         && (is_being_created || shared.version < own.version)
 }
@@ -287,7 +287,7 @@ impl Tx<'_> {
             imports: BTreeMap::new(),
             policy,
         };
-        if key.key_type.is_external() {
+        if key.key_type.origin.is_imported() {
             key.imports
                 .extend(key.materials.iter().map(|material| (material.id, Import::default())));
             self.update_import_state(&mut key);
@@ -502,7 +502,7 @@ impl Tx<'_> {
         let related = replication.related.get(from);
         if related.is_some_and(|related| related.generation == *generation) {
             replication.related.remove(from);
-            if key.key_type.is_external() {
+            if key.key_type.origin.stays_in_region() {
                 row.revoke_replica(from);
             }
             replication.version.sequence += 1;

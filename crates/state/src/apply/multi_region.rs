@@ -168,7 +168,7 @@ impl Tx<'_> {
         let related = RelatedKey { generation, initial: Some(initial.clone()) };
         replication.related.insert(to.clone(), related);
         // Such a replica cannot prove by its material that it is valid (`State::may_update_key`).
-        if key.key_type.is_external() || row.deletions.contains_key(to) {
+        if key.key_type.origin.stays_in_region() || row.deletions.contains_key(to) {
             row.deletions.entry(to.clone()).or_default().replicated = generation;
         }
         replication.version.sequence += 1;

@@ -122,7 +122,7 @@ impl Tx<'_> {
                 }
             }
             let id = row.key;
-            if self.state.key(&id).is_some_and(|key| key.key_type.is_external()) {
+            if self.state.key(&id).is_some_and(|key| key.key_type.origin.stays_in_region()) {
                 row.revoke_replica(region);
             }
             self.publish_multi_region(row);

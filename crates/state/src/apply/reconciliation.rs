@@ -80,7 +80,7 @@ impl Tx<'_> {
         let key = self.key_for(Operation::RotateKeyOnDemand, id)?;
         self.check_primary(&key)?;
         // Replicas may not have imported the lost material, and could not encrypt with it.
-        if key.key_type.is_external() && key.current_material().id != current {
+        if key.key_type.origin.stays_in_region() && key.current_material().id != current {
             return Err(KmsError::unsupported(format!(
                 "a lost rotation to imported material cannot be applied to {}: discard it, then \
                  import new material and rotate the key",

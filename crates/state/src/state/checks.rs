@@ -94,7 +94,7 @@ fn defect_of(shared: &SharedProperties, counter_max: u64) -> Option<&'static str
     let mut rotated = shared.materials.iter().filter_map(|material| material.rotated);
     let key_type = shared.key_type;
     let can_rotate = key_type.is_symmetric_encryption();
-    let can_rotate_automatically = can_rotate && !key_type.is_external();
+    let can_rotate_automatically = can_rotate && key_type.origin.is_generated();
     [
         (!key_type.algorithms().is_empty(), "with a key usage that does not fit its key spec"),
         (can_rotate || materials.len() == 1, "with several materials, but it cannot be rotated"),

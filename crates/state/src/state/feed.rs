@@ -162,7 +162,7 @@ impl State {
     pub fn missing_materials(&self, view: &KeyView) -> Vec<KeyMaterialId> {
         let (Some(shared), Some(facts)) = (&view.shared, &self.region) else { return Vec::new() };
         // Imported material never leaves a Region.
-        if shared.key_type.is_external() {
+        if shared.key_type.origin.stays_in_region() {
             return Vec::new();
         }
         let own_region = &facts.region;
@@ -195,7 +195,7 @@ impl State {
         if !self.may_update_key(from, view, &[]) {
             // `from` sends materials only to Regions that have a replica according to its own view.
             let shared = view.shared.as_deref().filter(|shared| {
-                !shared.key_type.is_external()
+                !shared.key_type.origin.stays_in_region()
                     && self
                         .region
                         .as_ref()
@@ -239,7 +239,7 @@ impl State {
         let is_here = |id: &KeyMaterialId| key.is_some_and(|key| key.material(id).is_some());
         let is_replicated = ReplicaDeletion::is_replicated_since;
         let record = row.deletions.get(from);
-        let has_key = match key.is_some_and(|key| key.key_type.is_external()) {
+        let has_key = match key.is_some_and(|key| key.key_type.origin.stays_in_region()) {
             true => record.is_some_and(is_replicated),
             false => record.is_none_or(is_replicated) && received.iter().any(is_here),
         };
