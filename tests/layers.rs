@@ -16,6 +16,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-crypto", 2),
     ("keyward-policy", 2),
     ("keyward-sigv4", 2),
+    ("keyward-listener", 2),
     ("keyward-usage", 3),
     ("keyward-hsm", 3),
     ("keyward-proto", 3),

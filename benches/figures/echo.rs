@@ -17,7 +17,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_proto::v1::{EncryptRequest, EncryptResponse};
 use keyward_raft::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::server::{Grpc, NamedService, UnaryService};
@@ -26,12 +26,23 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
 use tower::Service;
 
+/// Returns the connections to an address, once their handshakes are done.
+async fn accept(listen: &str, tls: &TlsFiles, mode: TlsMode) -> mpsc::Receiver<Connection> {
+    let listener = keyward_listener::Listener::bind(listen.parse().expect("an address"));
+    let listener = listener.await.expect("a free address");
+    let (connections, incoming) = mpsc::channel(64);
+    let pass_on = move |connection, _| {
+        let connections = connections.clone();
+        async move { drop(connections.send(connection).await) }
+    };
+    let terminator = Terminator::new(tls).expect("TLS");
+    RealEnv.spawn(terminator.serve(listener, mode, std::future::pending(), pass_on));
+    incoming
+}
+
 /// Returns `response` to every Encrypt call. Runs until the process ends.
 pub async fn serve(listen: &str, tls: &TlsFiles, response: EncryptResponse) {
-    let terminator = Terminator::new(tls).expect("TLS");
-    let listener = TcpListener::bind(listen).await.expect("an address");
-    let (connections, incoming) = tokio::sync::mpsc::channel(64);
-    RealEnv.spawn(async move { terminator.accept(listener, connections).await });
+    let incoming = accept(listen, tls, TlsMode::Mutual).await;
     let server = Server::builder().add_service(Echo(response));
     let incoming =
         ReceiverStream::new(incoming).map(|one| Ok::<_, Infallible>(EchoConnection(one)));
@@ -41,10 +52,7 @@ pub async fn serve(listen: &str, tls: &TlsFiles, response: EncryptResponse) {
 /// Reads the body of every `POST /`, and returns `response` with the same headers as a node. Runs
 /// until the process ends.
 pub async fn serve_aws(listen: &str, tls: &TlsFiles, response: Bytes) {
-    let terminator = Terminator::new(tls).expect("TLS");
-    let listener = TcpListener::bind(listen).await.expect("an address");
-    let (connections, incoming) = tokio::sync::mpsc::channel(64);
-    RealEnv.spawn(terminator.accept_with(TlsMode::ServerOnly, listener, connections));
+    let incoming = accept(listen, tls, TlsMode::ServerOnly).await;
     // hyper adds the date and the length.
     let headers = [
         ("content-type", "application/x-amz-json-1.1"),
@@ -56,7 +64,7 @@ pub async fn serve_aws(listen: &str, tls: &TlsFiles, response: Bytes) {
 }
 
 /// Passes established TLS connections to axum.
-struct EchoListener(tokio::sync::mpsc::Receiver<Connection>);
+struct EchoListener(mpsc::Receiver<Connection>);
 
 impl Listener for EchoListener {
     type Io = Connection;

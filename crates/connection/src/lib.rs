@@ -1,12 +1,12 @@
 //! Connections, for every protocol: TLS, the identity of the other end, and limits on what one
 //! client can use.
 //!
-//! A server creates a [`Terminator`] from the node's certificate. [`Terminator::accept`] delivers
+//! A server creates a [`Terminator`] from the node's certificate. [`Terminator::serve`] delivers
 //! connections whose handshake is done. [`Connection::peer`] returns the identity of the other end,
 //! and [`Connection::limits`] counts what this identity uses on all of its connections.
 //!
-//! Some protocols identify clients by their requests instead of a certificate.
-//! [`Terminator::accept_with`] accepts their connections. Their limits apply to each address.
+//! Some protocols identify clients by their requests instead of a certificate ([`TlsMode`]). Their
+//! limits apply to each address.
 //!
 //! **Invariant:** this crate knows no protocol above TLS.
 //!

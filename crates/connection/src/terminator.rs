@@ -1,6 +1,7 @@
 //! TLS termination: handshakes with clients, and authenticated connections to other nodes.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use keyward_audit::ConnectionInfo;
 use keyward_env::{Env, RealEnv};
+use keyward_listener::{Listener, StopSignal};
 use keyward_model::NodeId;
 use keyward_state::State;
 use parking_lot::Mutex;
@@ -16,8 +18,7 @@ use rustls::time_provider::TimeProvider;
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::CertificateDer;
 use tokio::io::BufWriter;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, mpsc};
+use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -28,11 +29,14 @@ use super::rejections::{record_failed_handshake, record_rejection};
 use super::trust::{OutsideVerifier, RegionAuthorities, TrustedAuthorities};
 use super::verifier::{CertificateVerifier, HandshakeClock};
 use super::{Connection, PeerIdentity, PeerInfo};
-use crate::limits::{ConnectionLimits, network_of};
+use crate::limits::{ConnectionLimits, PendingHandshake, network_of};
 
 /// A handshake takes two round trips. A client that takes longer than this is disconnected, so that
 /// it does not occupy one of the limited handshakes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a server that stops waits for handshakes in progress. A client can send a request as
+/// soon as its side of the handshake is done.
+const LAST_HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How the clients of a listener use TLS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,7 +58,6 @@ pub struct Terminator {
     pub(super) context: Arc<ArcSwap<TlsContext>>,
     /// What clients use on all listeners together.
     limits: ConnectionLimits,
-    stop_accepting: Arc<Notify>,
     /// How often the files were replaced.
     replacements: Arc<AtomicU64>,
 }
@@ -164,16 +167,8 @@ impl Terminator {
             clock,
             context: Arc::new(ArcSwap::from_pointee(context)),
             limits: ConnectionLimits::default(),
-            stop_accepting: Arc::default(),
             replacements: Arc::default(),
         })
-    }
-
-    /// Returns a terminator for another listener of the same node. Both share everything except
-    /// [`Self::stop_accepting`].
-    #[must_use]
-    pub fn for_another_listener(&self) -> Self {
-        Self { stop_accepting: Arc::default(), ..self.clone() }
     }
 
     /// Uses these files for each handshake from now on. Open connections stay open.
@@ -280,84 +275,79 @@ impl Terminator {
         &self.limits
     }
 
-    /// Stops [`Self::accept`]. Handshakes in progress continue.
-    pub fn stop_accepting(&self) {
-        self.stop_accepting.notify_one();
-    }
-
-    /// Accepts connections until `ready` is closed. Every client must present a certificate. Sends
-    /// each connection to `ready` once its handshake is done. Rejected connections are logged and
-    /// counted.
-    pub async fn accept(self, listener: TcpListener, ready: mpsc::Sender<Connection>) {
-        self.accept_with(TlsMode::Mutual, listener, ready).await;
-    }
-
-    /// Does the same as [`Self::accept`], for clients that may use TLS differently.
-    pub async fn accept_with(
+    /// Passes each connection to `serve` once its handshake is done, until `stop` completes. Then
+    /// waits for the connections. Rejected connections are logged and counted.
+    pub async fn serve<F: Future<Output = ()> + Send + 'static>(
         self,
+        listener: Listener,
         mode: TlsMode,
-        listener: TcpListener,
-        ready: mpsc::Sender<Connection>,
+        stop: impl Future<Output = ()>,
+        serve: impl Fn(Connection, StopSignal) -> F + Send + Sync + 'static,
     ) {
-        loop {
-            let accepted = tokio::select! {
-                // Connections that the system has already established are accepted before the
-                // listener is closed, because their clients may have sent something.
-                biased;
-                accepted = listener.accept() => accepted,
-                () = self.stop_accepting.notified() => return,
-            };
-            let (socket, peer) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    // Most likely the process has no file descriptors left, and others will be
-                    // closed soon.
-                    tracing::warn!(%error, "failed to accept a connection");
-                    RealEnv.sleep(Duration::from_millis(50)).await;
-                    continue;
-                }
-            };
-            if ready.is_closed() {
-                return;
-            }
-            let begun = self.limits.begin_handshake(peer.ip(), RealEnv.boot_now());
-            let Some(mut pending) = begun else {
+        let serve = Arc::new(serve);
+        let admit = |socket, peer: SocketAddr, mut stop: StopSignal| {
+            let Some(pending) = self.limits.begin_handshake(peer.ip(), RealEnv.boot_now()) else {
                 let why = "too many handshakes are in progress";
                 record_rejection("too_many_handshakes", &why, peer);
-                continue;
+                return None;
             };
-            let (this, ready) = (self.clone(), ready.clone());
-            RealEnv.spawn(async move {
-                let timed_out = || Err(io::Error::from(io::ErrorKind::TimedOut));
-                let handshake = async {
-                    tokio::select! {
-                        result = this.handshake(mode, socket) => result,
-                        () = pending.evicted() => timed_out(),
-                    }
+            let (this, serve) = (self.clone(), Arc::clone(&serve));
+            Some(async move {
+                let too_late = async {
+                    stop.wait().await;
+                    RealEnv.sleep(LAST_HANDSHAKES_TIMEOUT).await;
                 };
-                let result = RealEnv.timeout(HANDSHAKE_TIMEOUT, handshake).await;
-                let unidentified = (mode != TlsMode::Mutual).then_some(pending);
-                let (stream, info) = match result.unwrap_or_else(timed_out) {
-                    Ok(accepted) => accepted,
-                    Err(error) => return record_failed_handshake(&error, peer),
+                let opened = tokio::select! {
+                    opened = this.open(mode, socket, peer, pending) => opened,
+                    () = too_late => None,
                 };
-                if let PeerIdentity::Node(_) = info.identity {
-                    this.limits.add_node_address(peer.ip());
+                if let Some(connection) = opened {
+                    serve(connection, stop).await;
                 }
-                let name = match mode {
-                    TlsMode::Mutual => info.identity.name_in_limits(peer.ip()),
-                    TlsMode::ServerOnly | TlsMode::Off => {
-                        format!("clients at {}", network_of(peer.ip()))
-                    }
-                };
-                let Some(reservation) = this.limits.open(name) else {
-                    let why = "its certificate or its address has too many connections open";
-                    return record_rejection("too_many_connections", &why, peer);
-                };
-                let connection = Connection { stream, peer: info, reservation, unidentified };
-                drop(ready.send(connection).await);
-            });
+            })
+        };
+        listener.accept(stop, admit).await.closed().await;
+    }
+
+    /// Does the handshake, and counts the connection against the limit of its client.
+    async fn open(
+        &self,
+        mode: TlsMode,
+        socket: TcpStream,
+        peer: SocketAddr,
+        mut pending: PendingHandshake,
+    ) -> Option<Connection> {
+        let timed_out = || Err(io::Error::from(io::ErrorKind::TimedOut));
+        let handshake = async {
+            tokio::select! {
+                result = self.handshake(mode, socket) => result,
+                () = pending.evicted() => timed_out(),
+            }
+        };
+        let result = RealEnv.timeout(HANDSHAKE_TIMEOUT, handshake).await;
+        let unidentified = (mode != TlsMode::Mutual).then_some(pending);
+        let (stream, info) = match result.unwrap_or_else(timed_out) {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                record_failed_handshake(&error, peer);
+                return None;
+            }
+        };
+        if let PeerIdentity::Node(_) = info.identity {
+            self.limits.add_node_address(peer.ip());
         }
+        let name = match mode {
+            TlsMode::Mutual => info.identity.name_in_limits(peer.ip()),
+            TlsMode::ServerOnly | TlsMode::Off => {
+                format!("clients at {}", network_of(peer.ip()))
+            }
+        };
+        let Some(reservation) = self.limits.open(name) else {
+            let why = "its certificate or its address has too many connections open";
+            record_rejection("too_many_connections", &why, peer);
+            return None;
+        };
+        Some(Connection { stream, peer: info, reservation, unidentified })
     }
 
     async fn handshake(
@@ -365,7 +355,6 @@ impl Terminator {
         mode: TlsMode,
         socket: TcpStream,
     ) -> io::Result<(BufWriter<Stream>, PeerInfo)> {
-        socket.set_nodelay(true)?;
         let no_certificate =
             || PeerIdentity::Unrecognized("the client presented no certificate".to_owned());
         let acceptor = match mode {

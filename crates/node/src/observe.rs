@@ -1,7 +1,6 @@
 //! Observability: logs, metrics, `/livez` and `/readyz`.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -10,15 +9,18 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use keyward_api::Operation;
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RootHealth, RootStatus};
+use keyward_listener::{Listener, http};
 use keyward_model::{ErrorCode, Region};
 use keyward_service::Kms;
 use keyward_usage::Grouping;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use tokio::net::TcpListener;
+use tower::ServiceExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
@@ -301,32 +303,29 @@ struct ObserveState {
     metrics: Option<PrometheusHandle>,
 }
 
-/// Binds the address of the server for health checks and metrics.
-pub async fn bind(address: SocketAddr) -> Result<TcpListener, String> {
-    TcpListener::bind(address).await.map_err(|e| {
-        format!(
-            "cannot listen on {address} for health and metrics: {e}; is another process using it?"
-        )
-    })
-}
-
 /// Serves health checks and metrics until the process ends.
 pub async fn serve(
-    listener: TcpListener,
+    listener: Listener,
     kms: Arc<Kms<RealEnv>>,
     metrics: Option<PrometheusHandle>,
     usage_by: Vec<Grouping>,
 ) {
     let usage = UsageMetrics::new(Arc::clone(&kms), usage_by);
-    let router = Router::new()
+    let router: Router = Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics_page))
         .route("/metrics/usage", get(UsageMetrics::serve).with_state(usage))
         .with_state(ObserveState { kms, metrics });
-    if let Err(error) = axum::serve(listener, router).await {
-        tracing::error!(%error, "health checks and metrics are no longer served");
-    }
+    let connections = listener.accept(std::future::pending(), |socket, peer, mut stop| {
+        let router = router.clone();
+        let service = service_fn(move |request| router.clone().oneshot(request));
+        let served = http::http1_or_2().serve_connection(TokioIo::new(socket), service).into_owned();
+        Some(async move {
+            http::serve(served, peer.ip(), stop.wait()).await;
+        })
+    });
+    connections.await.closed().await;
 }
 
 async fn livez(State(state): State<ObserveState>) -> (StatusCode, String) {

@@ -211,7 +211,10 @@ async fn run_node(
         _ => None,
     };
     let observe_listener = match config.observe.listen {
-        Some(address) => Some(observe::bind(address).await.map_err(Failure::new)?),
+        Some(address) => {
+            let bound = keyward_listener::Listener::bind(address).await;
+            Some(bound.map_err(|error| Failure::from_error(error).next("check observe.listen"))?)
+        }
         None => None,
     };
     // Without an endpoint that serves them, no metrics are collected.

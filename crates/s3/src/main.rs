@@ -35,8 +35,8 @@ use std::sync::Arc;
 
 use clap::Parser;
 use keyward_env::{Env, RealEnv};
+use keyward_listener::Listener;
 use rustix::process::{self, DumpableBehavior, Resource, Rlimit, Signal};
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -75,7 +75,7 @@ fn main() -> ExitCode {
         .log_internal_errors(false);
     tracing_subscriber::registry()
         .with(log)
-        .with(Targets::new().with_target("keyward_s3", level))
+        .with(Targets::new().with_targets([("keyward_s3", level), ("keyward_listener", level)]))
         .init();
     match run(&arguments.config) {
         Ok(()) => ExitCode::SUCCESS,
@@ -105,9 +105,9 @@ fn run(config: &Path) -> Result<(), StartError> {
         }
     };
     let socket = runtime
-        .block_on(TcpListener::bind(config.listen))
-        .map_err(|error| StartError::Listen(config.listen, error))?;
-    writeln!(io::stdout(), "listening on https://{}", socket.local_addr()?)?;
+        .block_on(Listener::bind(config.listen))
+        .map_err(|error| StartError::Listen(error.address, error.why))?;
+    writeln!(io::stdout(), "listening on https://{}", socket.address()?)?;
     RealEnv.spawn(server.keyward.clone().check_access_key());
     RealEnv.spawn(server.clone().expire_secrets());
     runtime.block_on(listener::serve(socket, tls, server, stop));

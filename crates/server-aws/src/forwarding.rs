@@ -7,6 +7,7 @@ use std::sync::Arc;
 use http::Request;
 use http::header::HOST;
 use http::request::Parts;
+use keyward_listener::http::HEADER_BYTES_MAX;
 use keyward_model::{KmsError, Region};
 use keyward_service::{
     ClientDetails, ForwardedHandler, ForwardedRequest, ForwardedResponse, SecretBody, Trace,
@@ -14,7 +15,6 @@ use keyward_service::{
 
 use crate::body::RequestBody;
 use crate::request::{Client, Services, user_agent};
-use crate::server::HEADER_BYTES_MAX;
 
 /// Returns a request with everything that another Region needs to verify its signature.
 pub(crate) fn forwarded_request(

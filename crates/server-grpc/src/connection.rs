@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll, ready};
@@ -10,15 +10,14 @@ use std::time::Duration;
 
 use http::{Request, Response};
 use hyper::body::Incoming;
-use hyper::rt::Executor;
-use hyper::server::conn::http2;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use keyward_api::{Access, Rpc};
 use keyward_env::{Env, LogLimit, RealEnv};
+use keyward_listener::StopSignal;
 use keyward_model::limits::REJECTED_CALLS_PER_CONNECTION_MAX;
 use keyward_model::{ErrorCode, KmsError};
 use keyward_raft::Node;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::Notify;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::Service;
@@ -35,24 +34,12 @@ use keyward_connection::{IdentityLimits, Reservation, Resource};
 
 /// The most calls in flight on one connection.
 const STREAMS_PER_CONNECTION: u32 = 1024;
-/// The most bytes of a request's headers.
-const HEADER_BYTES_MAX: u32 = 16 * 1024;
-/// The HTTP/2 flow-control window of a stream: the most bytes that a client can send before the
-/// server reads them. Connections of nodes have hyper's larger windows, because nodes send large
-/// messages to each other.
-const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// The flow-control window of all streams of a connection together.
-const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
-/// The server sends an HTTP/2 ping when it has received nothing for this long.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// The server closes a connection that does not respond to a ping within this time.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The flow-control windows for nodes, which send large messages to each other.
+const NODE_WINDOW_BYTES: u32 = 1024 * 1024;
 
 /// A server that stops keeps a new connection open for this long. A client that has just connected
 /// is about to send its first request, and may not be able to repeat it on another node.
 const FIRST_REQUEST_TIME: Duration = Duration::from_millis(250);
-/// How long a server that stops waits for handshakes in progress.
-const LAST_HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a server that stops checks whether its node has stopped.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -161,122 +148,53 @@ impl ConnectionContext {
     }
 }
 
-/// Serves connections until `stop` completes, then waits for the calls in flight.
+/// Serves a connection. After the stop, it is closed once its calls have their responses.
 ///
-/// Connections of other nodes stay open until this node has stopped, even after this has returned.
+/// Connections of other nodes stay open until this node has stopped, and no server waits for them.
 /// Calls in flight need the leader's log entries, and the leader must reach this node to move its
 /// quota shares.
-pub(crate) async fn serve(
-    mut connections: mpsc::Receiver<Connection>,
-    services: Arc<Services>,
-    stop: impl Future<Output = ()>,
-) {
-    let mut http = http2::Builder::new(TaskExecutor);
-    http.timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .max_header_list_size(HEADER_BYTES_MAX)
-        .keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        // gRPC does not use the Date header.
-        .auto_date_header(false);
-    let node_http = http.clone();
-    http.initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    let (stopping, stopped) = watch::channel(());
-    let serve = |connection: Connection| {
-        let context = Arc::new(ConnectionContext {
-            peer: Peer::new(connection.peer().clone()),
-            limits: Arc::clone(connection.limits()),
-            rejected: AtomicU32::new(0),
-            close: Notify::new(),
-            finish: Notify::new(),
-        });
-        let router =
-            RequestRouter { connection: Arc::clone(&context), services: Arc::clone(&services) };
-        let is_node = matches!(context.peer.identity, PeerIdentity::Node(_));
-        let http = if is_node { &node_http } else { &http };
-        let served = http.serve_connection(TokioIo::new(connection), router);
-        let (stopped, began) = (stopped.clone(), RealEnv.boot_now());
-        let (node, in_progress) = match is_node {
-            true => (Some(Arc::clone(services.key_service.kms.node())), None),
-            // The server waits until all receivers are dropped.
-            false => (None, Some(stopped.clone())),
-        };
-        RealEnv.spawn(async move {
-            let _in_progress = in_progress;
-            let mut served = pin!(served);
-            let finish = async {
-                tokio::select! {
-                    () = context.finish.notified() => {}
-                    () = wait_for_stop(stopped, began, node) => {}
-                }
-            };
-            let ended = tokio::select! {
-                ended = served.as_mut() => Some(ended),
-                () = context.close.notified() => return,
-                () = finish => None,
-            };
-            let ended = match ended {
-                Some(ended) => ended,
-                None => {
-                    served.as_mut().graceful_shutdown();
-                    tokio::select! {
-                        ended = served => ended,
-                        () = context.close.notified() => return,
-                    }
-                }
-            };
-            if let Err(error) = ended {
-                tracing::debug!(error = crate::describe(&error), "a connection broke");
-            }
-        });
+pub(crate) async fn serve(connection: Connection, services: Arc<Services>, stop: StopSignal) {
+    let context = Arc::new(ConnectionContext {
+        peer: Peer::new(connection.peer().clone()),
+        limits: Arc::clone(connection.limits()),
+        rejected: AtomicU32::new(0),
+        close: Notify::new(),
+        finish: Notify::new(),
+    });
+    let mut http = keyward_listener::http::http2();
+    // gRPC does not use the Date header.
+    http.max_concurrent_streams(STREAMS_PER_CONNECTION).auto_date_header(false);
+    let (node, _in_progress) = if matches!(context.peer.identity, PeerIdentity::Node(_)) {
+        http.initial_stream_window_size(NODE_WINDOW_BYTES)
+            .initial_connection_window_size(NODE_WINDOW_BYTES);
+        (Some(Arc::clone(services.key_service.kms.node())), None)
+    } else {
+        (None, Some(stop.clone()))
     };
-    let mut stop = pin!(stop);
-    loop {
-        let connection = tokio::select! {
-            biased;
-            () = &mut stop => break,
-            connection = connections.recv() => connection,
-        };
-        let Some(connection) = connection else { break };
-        serve(connection);
-    }
-    stopping.send_replace(());
-    // A client can send a request as soon as its side of the handshake is done. So connections
-    // whose handshake was in progress are served too.
-    let accepted = async {
-        while let Some(connection) = connections.recv().await {
-            serve(connection);
+    let (address, began) = (connection.peer().origin.ip(), RealEnv.boot_now());
+    let router = RequestRouter { connection: Arc::clone(&context), services };
+    let served = http.serve_connection(TokioIo::new(connection), router);
+    let finish = async {
+        tokio::select! {
+            () = context.finish.notified() => {}
+            () = wait_for_stop(stop, began, node) => {}
         }
     };
-    RealEnv.timeout(LAST_HANDSHAKES_TIMEOUT, accepted).await;
-    drop((connections, stopped));
-    stopping.closed().await;
+    tokio::select! {
+        _ = keyward_listener::http::serve(served, address, finish) => {}
+        () = context.close.notified() => {}
+    }
 }
 
 /// Completes when a connection must finish because the server stops. `node` is this node, if the
 /// connection must stay open as long as the node runs.
-async fn wait_for_stop(
-    mut stopped: watch::Receiver<()>,
-    began: Duration,
-    node: Option<Arc<Node<RealEnv>>>,
-) {
-    let _ = stopped.changed().await;
-    drop(stopped);
+async fn wait_for_stop(mut stop: StopSignal, began: Duration, node: Option<Arc<Node<RealEnv>>>) {
+    stop.wait().await;
+    drop(stop);
     while node.as_ref().is_some_and(|node| !node.is_stopped()) {
         RealEnv.sleep(STOP_POLL_INTERVAL).await;
     }
     RealEnv.sleep(FIRST_REQUEST_TIME.saturating_sub(RealEnv.boot_now() - began)).await;
-}
-
-/// Runs the tasks of hyper.
-#[derive(Clone)]
-struct TaskExecutor;
-
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for TaskExecutor {
-    fn execute(&self, task: F) {
-        RealEnv.spawn(task);
-    }
 }
 
 /// Routes the requests of one connection.

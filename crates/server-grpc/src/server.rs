@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::{BoxFuture, Env, RealEnv};
+use keyward_listener::{BindError, Listener};
 use keyward_model::Region;
 use keyward_model::limits::REQUEST_BYTES_MAX;
 use keyward_proto::DESCRIPTOR_SET;
@@ -21,8 +22,7 @@ use keyward_proto::v1::region_service_server::RegionServiceServer;
 use keyward_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use keyward_service::{Kms, Pipeline};
 use keyward_state::Timers;
-use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 
@@ -38,12 +38,10 @@ use crate::peer::{PEER_BYTES_MAX, PeerServiceHandler};
 use crate::quota::QuotaServiceHandler;
 use crate::region::RegionServiceHandler;
 use crate::snapshot::SnapshotServiceHandler;
-use keyward_connection::{Terminator, TlsFiles, TrustedAuthorities};
+use keyward_connection::{Terminator, TlsFiles, TlsMode, TrustedAuthorities};
 
 /// The most bytes of a request to gRPC's own services, which every connection may call.
 const PUBLIC_REQUEST_BYTES_MAX: usize = 4 * 1024;
-/// The most accepted connections that wait to be served.
-const QUEUED_CONNECTIONS_MAX: usize = 64;
 /// The interval at which the node's health is updated, for `grpc.health.v1`.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval at which the trusted authorities are read from the state.
@@ -68,13 +66,8 @@ pub struct ServerConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The address cannot be used.
-    #[error("cannot listen on {address}: {why}; is another process using it?")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// The cause.
-        why: std::io::Error,
-    },
+    #[error(transparent)]
+    Listen(#[from] BindError),
     /// A certificate or the key cannot be used.
     #[error(transparent)]
     Tls(#[from] keyward_connection::TlsError),
@@ -85,7 +78,7 @@ pub enum ServerError {
 
 /// A server that is bound to its address and does not serve yet.
 pub struct GrpcServer {
-    listener: TcpListener,
+    listener: Listener,
     config: ServerConfig,
     terminator: Terminator,
 }
@@ -94,9 +87,7 @@ impl GrpcServer {
     /// Binds the address, so that a port conflict shows before anything else starts.
     pub async fn bind(config: ServerConfig) -> Result<Self, ServerError> {
         let terminator = Terminator::new(&config.tls)?;
-        let listener = TcpListener::bind(config.listen)
-            .await
-            .map_err(|why| ServerError::Listen { address: config.listen, why })?;
+        let listener = Listener::bind(config.listen).await?;
         Ok(Self { listener, config, terminator })
     }
 
@@ -120,17 +111,14 @@ impl GrpcServer {
         kms: Arc<Kms<RealEnv>>,
         stop: BoxFuture<'static, ()>,
     ) -> Result<(), ServerError> {
-        let (connections, incoming) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
         self.terminator.clock().use_region_time(kms.node());
         RealEnv.spawn(update_trust(self.terminator.clone(), Arc::clone(&kms)));
-        RealEnv.spawn(self.terminator.clone().accept(self.listener, connections));
 
         let pipeline = Pipeline::on_host(Arc::clone(&kms));
         let (stop_streams, stopping) = watch::channel(false);
         let terminator = self.terminator.clone();
         let stop = async move {
             stop.await;
-            terminator.stop_accepting();
             stop_streams.send_replace(true);
         };
         let data_plane = DataPlaneServer::new(DataPlaneHandler {
@@ -197,7 +185,8 @@ impl GrpcServer {
             .add_service(data_plane)
             .prepare();
         let services = Arc::new(Services { key_service, routes, small_message_routes });
-        connection::serve(incoming, services, stop).await;
+        let serve = move |opened, stop| connection::serve(opened, Arc::clone(&services), stop);
+        terminator.serve(self.listener, TlsMode::Mutual, stop, serve).await;
         Ok(())
     }
 }

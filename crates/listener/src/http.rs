@@ -1,0 +1,107 @@
+//! HTTP/1.1 and HTTP/2 on accepted connections. A protocol can change each setting in the builder
+//! that it gets.
+
+use std::error::Error;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::time::Duration;
+
+use hyper::rt::Executor;
+use hyper::server::conn::{http1, http2};
+use hyper_util::rt::TokioTimer;
+use hyper_util::server::conn::auto;
+use hyper_util::server::graceful::GracefulConnection;
+use keyward_env::{Env, RealEnv};
+
+/// The most bytes of a request's headers.
+pub const HEADER_BYTES_MAX: u32 = 16 * 1024;
+/// How long an HTTP/1.1 connection may take until the headers of the next request have arrived.
+/// Most SDKs close idle connections earlier, after 60 or 90 s. So a client rarely sends a request
+/// just when the server closes the connection.
+pub const NEXT_REQUEST_TIMEOUT: Duration = Duration::from_secs(100);
+/// The HTTP/2 flow-control window of a request: the most bytes that a client can send before the
+/// server reads them.
+const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+/// The flow-control window of all requests on an HTTP/2 connection together.
+const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
+/// The server sends an HTTP/2 ping when it has received nothing for this long.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+/// The server closes an HTTP/2 connection that does not respond to a ping within this time.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Applies the settings of a version. hyper's builders have the same methods, but no common trait.
+macro_rules! configure {
+    (http1, $builder:expr) => {
+        $builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(NEXT_REQUEST_TIMEOUT)
+            .max_buf_size(HEADER_BYTES_MAX as usize)
+    };
+    (http2, $builder:expr) => {
+        $builder
+            .timer(TokioTimer::new())
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+    };
+}
+
+/// Returns the settings for a protocol that has only HTTP/1.1.
+#[must_use]
+pub fn http1() -> http1::Builder {
+    configure!(http1, http1::Builder::new()).clone()
+}
+
+/// Returns the settings for a protocol that has only HTTP/2.
+#[must_use]
+pub fn http2() -> http2::Builder<TaskExecutor> {
+    configure!(http2, http2::Builder::new(TaskExecutor)).clone()
+}
+
+/// Returns the settings for both versions. The first bytes of a connection show its version.
+#[must_use]
+pub fn http1_or_2() -> auto::Builder<TaskExecutor> {
+    let mut builder = auto::Builder::new(TaskExecutor);
+    configure!(http1, builder.http1());
+    configure!(http2, builder.http2());
+    builder
+}
+
+/// Serves a connection until it ends. Once `finish` completes, the connection is closed when its
+/// requests have their responses. Returns false if the connection broke.
+#[expect(clippy::manual_async_fn, reason = "callers cannot prove `Send` for hyper's boxed errors")]
+pub fn serve<C>(
+    connection: C,
+    address: IpAddr,
+    finish: impl Future<Output = ()> + Send,
+) -> impl Future<Output = bool> + Send
+where
+    C: GracefulConnection<Error: Into<Box<dyn Error + Send + Sync>> + Send> + Send,
+{
+    async move {
+        let mut connection = pin!(connection);
+        let ended = tokio::select! {
+            ended = connection.as_mut() => ended,
+            () = finish => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        let Err(error) = ended else { return true };
+        let error: Box<dyn Error + Send + Sync> = error.into();
+        tracing::debug!(%address, error = keyward_model::describe(&*error), "a connection broke");
+        false
+    }
+}
+
+/// Runs the tasks of hyper.
+#[derive(Clone)]
+pub struct TaskExecutor;
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for TaskExecutor {
+    fn execute(&self, task: F) {
+        RealEnv.spawn(task);
+    }
+}
