@@ -3,14 +3,13 @@
 
 use std::error::Error;
 use std::net::IpAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use hyper::rt::Executor;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::TokioTimer;
 use hyper_util::server::conn::auto;
-use hyper_util::server::graceful::GracefulConnection;
 use keyward_env::{Env, RealEnv};
 
 /// The most bytes of a request's headers.
@@ -69,23 +68,26 @@ pub fn http1_or_2() -> auto::Builder<TaskExecutor> {
     builder
 }
 
-/// Serves a connection until it ends. Once `finish` completes, the connection is closed when its
-/// requests have their responses. Returns false if the connection broke.
+/// Serves a connection until it ends. Once `finish` completes, `shut_down` gets the connection, to
+/// call its `graceful_shutdown`: hyper's trait for that excludes borrowed streams. Returns false if
+/// the connection broke.
 #[expect(clippy::manual_async_fn, reason = "callers cannot prove `Send` for hyper's boxed errors")]
-pub fn serve<C>(
+pub fn serve<C, E>(
     connection: C,
     address: IpAddr,
     finish: impl Future<Output = ()> + Send,
+    shut_down: impl FnOnce(Pin<&mut C>) + Send,
 ) -> impl Future<Output = bool> + Send
 where
-    C: GracefulConnection<Error: Into<Box<dyn Error + Send + Sync>> + Send> + Send,
+    C: Future<Output = Result<(), E>> + Send,
+    E: Into<Box<dyn Error + Send + Sync>> + Send,
 {
     async move {
         let mut connection = pin!(connection);
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
             () = finish => {
-                connection.as_mut().graceful_shutdown();
+                shut_down(connection.as_mut());
                 connection.await
             }
         };

@@ -143,7 +143,9 @@ mod tests {
                 }
             });
             let http = http::http1_or_2().serve_connection(TokioIo::new(socket), service).into_owned();
-            Some(async move { assert!(http::serve(http, peer.ip(), stop.wait()).await) })
+            Some(async move {
+                assert!(http::serve(http, peer.ip(), stop.wait(), |it| it.graceful_shutdown()).await);
+            })
         });
         let open = open.await;
         assert!(open.closed().now_or_never().is_none());

@@ -322,7 +322,7 @@ pub async fn serve(
         let service = service_fn(move |request| router.clone().oneshot(request));
         let served = http::http1_or_2().serve_connection(TokioIo::new(socket), service).into_owned();
         Some(async move {
-            http::serve(served, peer.ip(), stop.wait()).await;
+            http::serve(served, peer.ip(), stop.wait(), |it| it.graceful_shutdown()).await;
         })
     });
     connections.await.closed().await;

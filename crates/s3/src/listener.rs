@@ -79,7 +79,9 @@ async fn serve_one(
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(BUFFER_BYTES_MAX)
         .serve_connection(TokioIo::new(&mut stream), service);
-    if !keyward_listener::http::serve(served, address, stop.wait()).await {
+    let served =
+        keyward_listener::http::serve(served, address, stop.wait(), |it| it.graceful_shutdown());
+    if !served.await {
         return;
     }
     drop(stop);

@@ -10,7 +10,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use keyward_connection::{Connection, PendingHandshake, Terminator, TlsMode};
 use keyward_env::{BoxFuture, Env, RealEnv};
-use keyward_listener::http::{NEXT_REQUEST_TIMEOUT, http1_or_2};
+use keyward_listener::http::{NEXT_REQUEST_TIMEOUT, http1_or_2, serve};
 use keyward_listener::{BindError, Listener, StopSignal};
 use keyward_model::Region;
 use keyward_service::{Kms, Pipeline};
@@ -108,7 +108,7 @@ async fn serve_connection(
     };
     let served = http.serve_connection(TokioIo::new(connection), service).into_owned();
     tokio::select! {
-        _ = keyward_listener::http::serve(served, address, stop.wait()) => {}
+        _ = serve(served, address, stop.wait(), |it| it.graceful_shutdown()) => {}
         () = evicted(unidentified, &client) => {}
     }
 }

@@ -181,7 +181,7 @@ pub(crate) async fn serve(connection: Connection, services: Arc<Services>, stop:
         }
     };
     tokio::select! {
-        _ = keyward_listener::http::serve(served, address, finish) => {}
+        _ = keyward_listener::http::serve(served, address, finish, |it| it.graceful_shutdown()) => {}
         () = context.close.notified() => {}
     }
 }

@@ -13,9 +13,7 @@ use keyward_api::{
 };
 use keyward_env::Env;
 use keyward_model::limits::{PAGE_ALIASES, PAGE_KEYS, PAGE_TAGS, PENDING_WINDOW_DAYS_DEFAULT};
-use keyward_model::{
-    AliasName, ErrorCode, KeyId, KeySpec, KeyState, KeyType, KeyUsage, KmsError, Region, key_arn,
-};
+use keyward_model::{AliasName, ErrorCode, KeyId, KeySpec, KeyState, KeyType, KeyUsage, KmsError, Origin, Region, key_arn};
 use keyward_state::{Command, Key, Reply, State};
 
 use super::Keys;
