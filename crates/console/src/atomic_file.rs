@@ -3,6 +3,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// A new version of a file, which replaces the old one atomically. If this value is dropped before
@@ -16,18 +17,41 @@ pub struct AtomicFile {
 }
 
 impl AtomicFile {
-    /// Creates a temporary file beside `path`.
+    /// Creates a temporary file beside `path`. If `path` exists, the new version gets its
+    /// permissions.
     pub fn open(path: &Path) -> io::Result<Self> {
+        Self::with_mode(path, 0o666)
+    }
+
+    /// Does the same as [`Self::open`]. The file has at most these permissions, from the start.
+    pub fn with_mode(path: &Path, mode: u32) -> io::Result<Self> {
         let mut name = path.as_os_str().to_owned();
         name.push(format!(".{}.new", std::process::id()));
         let new = PathBuf::from(name);
-        let file = OpenOptions::new().write(true).create(true).truncate(true).open(&new)?;
-        Ok(Self { file, new, path: path.to_owned() })
+        // A killed process with the same id may have left this file, with other permissions.
+        let _ = fs::remove_file(&new);
+        let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
+        let opened = Self { file, new, path: path.to_owned() };
+        if let Ok(old) = fs::metadata(path) {
+            opened.file.set_permissions(old.permissions())?;
+        }
+        Ok(opened)
+    }
+
+    /// Returns the temporary file and its path, to write the content in pieces or to check it.
+    #[must_use]
+    pub fn draft(&self) -> (&File, &Path) {
+        (&self.file, &self.new)
     }
 
     /// Writes the content and replaces the old file. If that fails, the old file stays as it is.
     pub fn write(mut self, content: &[u8]) -> io::Result<()> {
         self.file.write_all(content)?;
+        self.commit()
+    }
+
+    /// Replaces the old file with what was written to the draft.
+    pub fn commit(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.new, &self.path)?;
         let directory = self.path.parent().filter(|directory| *directory != Path::new(""));

@@ -297,6 +297,7 @@ pub fn check(regions: &[String], nodes: u16, command: &FaultCommand) -> Result<(
         port_base: 0,
         aws_like_delays: false,
         root_grace_seconds: None,
+        trust_keys: None,
         ready: true,
     };
     match command {
@@ -421,9 +422,8 @@ pub fn run(directory: &Path, command: FaultCommand, format: Format) -> Result<()
     };
     // Replaced atomically, because the supervisor may read the file at any time.
     let text = serde_json::to_string_pretty(&faults).map_err(|e| Failure::new(e.to_string()))?;
-    let (to, temporary) = (path(directory), directory.join("faults.json.new"));
-    fs::write(&temporary, text).map_err(io_failure("write", &temporary))?;
-    fs::rename(&temporary, &to).map_err(io_failure("write", &to))?;
+    let file = path(directory);
+    keyward_console::replace_file(&file, text.as_bytes()).map_err(io_failure("write", &file))?;
     print_done(format, &message);
     Ok(())
 }

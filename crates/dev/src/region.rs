@@ -284,9 +284,8 @@ impl DevRegion {
     /// Isolates these nodes from the other ones, and ends the isolation of all others.
     pub(super) fn isolate(&self, nodes: &[u16]) -> Result<(), Failure> {
         let text = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
-        let (to, temporary) = (self.isolated_file(), self.directory.join("isolated-nodes.new"));
-        fs::write(&temporary, text).map_err(io_failure("write", &temporary))?;
-        fs::rename(&temporary, &to).map_err(io_failure("write", &to))
+        let path = self.isolated_file();
+        keyward_console::replace_file(&path, text.as_bytes()).map_err(io_failure("write", &path))
     }
 
     /// Moves a node's root key away, or back.

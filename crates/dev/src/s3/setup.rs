@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use keyward_client::Retry;
-use keyward_console::{Failure, pem};
+use keyward_console::{AtomicFile, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{ErrorCode, SERVICE_ARN_PREFIX};
 use keyward_proto::v1;
@@ -70,6 +70,19 @@ async fn register(region: &DevRegion, arn: &str) -> Result<Zeroizing<String>, Fa
         .await;
     if let Err(error) = created
         && error.code.as_deref() != Some(ErrorCode::AlreadyExistsException.name())
+    {
+        return Err(error.into());
+    }
+    let scope = [
+        ("Principal", arn),
+        ("Operations.member.1", "GenerateDataKey"),
+        ("Operations.member.2", "Decrypt"),
+        ("ContextName", "aws:s3:arn"),
+    ];
+    let scope = scope.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    // A Region whose upgrade is not finalized cannot store the limits.
+    if let Err(error) = operator.call_action("SetServiceScope", scope.into()).await
+        && error.code.as_deref() != Some(ErrorCode::UnsupportedOperationException.name())
     {
         return Err(error.into());
     }
@@ -159,9 +172,6 @@ fn certify(key: &KeyPair) -> Result<(String, String), rcgen::Error> {
 
 /// Creates or replaces a file atomically.
 fn replace(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let temporary = path.with_extension("new");
-    // The file exists only after an interrupted setup.
-    let _ = fs::remove_file(&temporary);
-    pem::write_text(&temporary, text, mode)?;
-    fs::rename(&temporary, path).map_err(io_failure("write", path))
+    let written = AtomicFile::with_mode(path, mode).and_then(|file| file.write(text.as_bytes()));
+    written.map_err(io_failure("write", path))
 }

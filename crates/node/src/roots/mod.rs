@@ -2,7 +2,7 @@
 //! removes roots, and retries those that are unavailable.
 
 use std::fs;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -340,13 +340,7 @@ impl Roots {
         let write = || -> std::io::Result<()> {
             let record = RootsFile { root: entries.clone() };
             let text = toml::to_string_pretty(&record).map_err(std::io::Error::other)?;
-            let draft = self.path.with_extension("toml.new");
-            let mut file = fs::File::create(&draft)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&draft, &self.path)?;
-            let directory = self.path.parent().unwrap_or(Path::new("."));
-            fs::File::open(directory)?.sync_all()
+            keyward_console::replace_file(&self.path, text.as_bytes())
         };
         write().map_err(|e| format!("cannot write {}: {e}", self.path.display()))?;
         *self.entries.lock() = entries;

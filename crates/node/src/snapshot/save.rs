@@ -2,13 +2,12 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use keyward_client::{CallError, Retry};
 use keyward_console::output::{self, Format, print_fields};
-use keyward_console::{ConnectArgs, Failure, progress};
+use keyward_console::{AtomicFile, ConnectArgs, Failure, progress};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_snapshot::Reader;
@@ -53,12 +52,9 @@ pub async fn save(connect: &ConnectArgs, format: Format, args: SaveArgs) -> Resu
         return Err(Failure::usage(format!("{file} is not a file"))
             .next(format!("redirect the output instead: keyward snapshot save - > {file}")));
     }
-    let mut draft = args.file.clone().into_os_string();
-    draft.push(format!(".{}.part", std::process::id()));
-    let draft = PathBuf::from(draft);
     let operator = connect.operator()?;
     // Opened first, so that the Region creates no snapshot that cannot be saved.
-    let file = if to_stdout { None } else { Some(open(&draft)?) };
+    let file = if to_stdout { None } else { Some(open(&args.file)?) };
     let began = RealEnv.boot_now();
     let stream = operator
         .snapshot(Retry::Safe, v1::SaveSnapshotRequest {}, |mut c, r| async move {
@@ -66,20 +62,8 @@ pub async fn save(connect: &ConnectArgs, format: Format, args: SaveArgs) -> Resu
         })
         .await;
     let Some(file) = file else { return write_to_stdout(stream?).await };
-    let saved = match stream {
-        Ok(stream) => receive(stream, (file, &draft)).await,
-        Err(error) => Err(error.into()),
-    };
-    let saved = saved.and_then(|header| {
-        fs::rename(&draft, &args.file).map_err(io_error("write", &args.file))?;
-        let directory = args.file.parent().filter(|directory| *directory != Path::new(""));
-        let directory = directory.unwrap_or(Path::new("."));
-        File::open(directory)
-            .and_then(|directory| directory.sync_all())
-            .map_err(io_error("sync", directory))?;
-        Ok(header)
-    });
-    let (header, bytes) = saved.inspect_err(|_| drop(fs::remove_file(&draft)))?;
+    let (header, bytes) = receive(stream?, file.draft()).await?;
+    file.commit().map_err(io_error("write", &args.file))?;
     print_fields(
         format,
         &[
@@ -103,17 +87,17 @@ async fn write_to_stdout(mut stream: SnapshotStream) -> Result<(), Failure> {
 }
 
 /// Creates the file that holds the snapshot until it is complete.
-fn open(draft: &Path) -> Result<File, Failure> {
+fn open(path: &Path) -> Result<AtomicFile, Failure> {
     let hint = "choose a file in a directory that exists and is writable; nothing was saved";
-    let opened = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(draft);
-    opened.map_err(io_error("write", draft)).map_err(|error| Failure::from(error).next(hint))
+    let opened = AtomicFile::with_mode(path, 0o600);
+    opened.map_err(io_error("write", path)).map_err(|error| Failure::from(error).next(hint))
 }
 
 /// Writes the snapshot to a file and syncs the file. Then reads the file back, and fails unless it
 /// is complete and signed. Returns the header and the size in bytes.
 async fn receive(
     mut stream: SnapshotStream,
-    (mut file, draft): (File, &Path),
+    (mut file, draft): (&File, &Path),
 ) -> Result<(keyward_snapshot::Header, u64), Failure> {
     let (mut bytes, mut show) = (0, progress(None, "saving"));
     while let Some(chunk) = next_chunk(&mut stream).await? {
