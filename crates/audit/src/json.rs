@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use keyward_model::Timestamp;
 use serde::Serialize;
+use time::OffsetDateTime;
 
 /// A value of a request parameter, a response element or additional data. This type is a closed
 /// list without any type for secrets, so a plaintext, a ciphertext or key material cannot get into
@@ -221,71 +222,40 @@ pub(crate) fn uuid(out: &mut Vec<u8>, bytes: &[u8; 16]) {
     out.extend_from_slice(&text);
 }
 
-/// The components of a timestamp in UTC.
-struct Civil {
-    year: i64,
-    month: u8,
-    day: u8,
-    hour: u8,
-    minute: u8,
-    second: u8,
-    millisecond: u16,
-}
-
-impl Civil {
-    /// Converts days to year, month and day with `civil_from_days` of Howard Hinnant,
-    /// "chrono-Compatible Low-Level Date Algorithms".
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "all are small")]
-    fn new(time: Timestamp) -> Self {
-        let (days, left) =
-            (time.0.div_euclid(Timestamp::DAY_MS), time.0.rem_euclid(Timestamp::DAY_MS));
-        let days = days + 719_468;
-        let era = days.div_euclid(146_097);
-        let day_of_era = days.rem_euclid(146_097);
-        let year_of_era =
-            (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let month_from_march = (5 * day_of_year + 2) / 153;
-        let month = (month_from_march + 2) % 12 + 1;
-        Self {
-            year: year_of_era + era * 400 + i64::from(month <= 2),
-            month: month as u8,
-            day: (day_of_year - (153 * month_from_march + 2) / 5 + 1) as u8,
-            hour: (left / 3_600_000) as u8,
-            minute: (left / 60_000 % 60) as u8,
-            second: (left / 1000 % 60) as u8,
-            millisecond: (left % 1000) as u16,
-        }
-    }
+/// Returns a time in UTC, in whole seconds, and its milliseconds. Times before the year 0 or after
+/// the year 9999 are replaced with the nearest time in that range, so that formats stay the same.
+fn utc(time: Timestamp) -> (OffsetDateTime, u16) {
+    const FIRST_MS: i64 = -62_167_219_200_000; // 0000-01-01
+    const LAST_MS: i64 = 253_402_300_799_999; // 9999-12-31
+    let ms = time.0.clamp(FIRST_MS, LAST_MS);
+    let utc = OffsetDateTime::from_unix_timestamp(ms.div_euclid(1000));
+    (utc.unwrap_or(OffsetDateTime::UNIX_EPOCH), u16::try_from(ms.rem_euclid(1000)).unwrap_or(0))
 }
 
 fn two(number: u8) -> [u8; 2] {
     [b'0' + number / 10 % 10, b'0' + number % 10]
 }
 
-/// Writes a time without quotes: `2021-04-12T18:58:30.123Z` (ISO 8601, UTC). Times before the year
-/// 0 or after the year 9999 are replaced with the nearest time in that range, so that the format
-/// stays the same.
+/// Writes a time without quotes: `2021-04-12T18:58:30.123Z` (ISO 8601, UTC).
 pub(crate) fn iso_8601(out: &mut Vec<u8>, time: Timestamp) {
-    const FIRST_MS: i64 = -62_167_219_200_000; // 0000-01-01
-    const LAST_MS: i64 = 253_402_300_799_999; // 9999-12-31
-    let civil = Civil::new(Timestamp(time.0.clamp(FIRST_MS, LAST_MS)));
-    let year = u16::try_from(civil.year).unwrap_or(0);
+    let (time, millisecond) = utc(time);
+    let (year, month, day) = time.to_calendar_date();
+    let year = u16::try_from(year).unwrap_or(0);
     let small = |number: u16| u8::try_from(number).unwrap_or(0);
     let mut text = *b"0000-00-00T00:00:00.000Z";
     for (at, number) in [
         (0, small(year / 100)),
         (2, small(year % 100)),
-        (5, civil.month),
-        (8, civil.day),
-        (11, civil.hour),
-        (14, civil.minute),
-        (17, civil.second),
-        (21, small(civil.millisecond % 100)),
+        (5, month.into()),
+        (8, day),
+        (11, time.hour()),
+        (14, time.minute()),
+        (17, time.second()),
+        (21, small(millisecond % 100)),
     ] {
         text[at..at + 2].copy_from_slice(&two(number));
     }
-    text[20] = b'0' + small(civil.millisecond / 100);
+    text[20] = b'0' + small(millisecond / 100);
     out.extend_from_slice(&text);
 }
 
@@ -300,26 +270,25 @@ pub(crate) fn iso_8601_text(time: Timestamp) -> String {
 fn date_in_words(out: &mut Vec<u8>, time: Timestamp) {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let civil = Civil::new(time);
+    let (time, _) = utc(time);
     out.push(b'"');
-    out.extend_from_slice(MONTHS[usize::from(civil.month - 1)].as_bytes());
+    out.extend_from_slice(MONTHS[usize::from(u8::from(time.month()) - 1)].as_bytes());
     out.push(b' ');
-    int(out, civil.day.into());
+    int(out, time.day().into());
     out.extend_from_slice(b", ");
-    int(out, civil.year);
+    int(out, time.year().into());
     out.extend_from_slice(b", ");
-    int(out, i64::from((civil.hour + 11) % 12 + 1));
-    for number in [civil.minute, civil.second] {
+    int(out, i64::from((time.hour() + 11) % 12 + 1));
+    for number in [time.minute(), time.second()] {
         out.push(b':');
         out.extend_from_slice(&two(number));
     }
-    out.extend_from_slice(if civil.hour < 12 { b" AM\"" } else { b" PM\"" });
+    out.extend_from_slice(if time.hour() < 12 { b" AM\"" } else { b" PM\"" });
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use time::OffsetDateTime;
     use time::format_description::well_known::Rfc3339;
 
     use super::*;

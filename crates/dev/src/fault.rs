@@ -427,3 +427,20 @@ pub fn run(directory: &Path, command: FaultCommand, format: Format) -> Result<()
     print_done(format, &message);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offsets_can_be_negative_and_longer_than_any_load() {
+        for (text, ms) in
+            [("+90s", 90_000), ("-30m", -1_800_000), ("0h", 0), ("36500d", 3_153_600_000_000)]
+        {
+            assert_eq!(parse_offset(text), Ok(ms));
+        }
+        for text in ["", "8", "--1s", "NaNs", "9999999999999999d"] {
+            assert!(parse_offset(text).is_err(), "{text}");
+        }
+    }
+}

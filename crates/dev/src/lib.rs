@@ -170,16 +170,9 @@ pub enum ClockCommand {
 
 /// Parses a period such as `8d`. Returns milliseconds.
 fn parse_period(text: &str) -> Result<i64, String> {
-    let wrong = || format!("'{text}' is not a period: expected for example 90s, 30m, 12h or 8d");
-    let unit = match text.chars().last() {
-        Some('s') => 1_000,
-        Some('m') => 60_000,
-        Some('h') => 3_600_000,
-        Some('d') => 86_400_000,
-        _ => return Err(wrong()),
-    };
-    let number: i64 = text[..text.len() - 1].parse().map_err(|_| wrong())?;
-    number.checked_mul(unit).filter(|ms| *ms >= 0).ok_or_else(wrong)
+    let max = Duration::from_millis(i64::MAX.unsigned_abs());
+    let period = keyward_load::parse_duration_up_to(text, max).map_err(|e| e.to_string())?;
+    Ok(i64::try_from(period.as_millis()).unwrap_or(i64::MAX))
 }
 
 /// Prints a line to standard output. Ignores errors, so that the supervisor continues when nobody

@@ -162,19 +162,24 @@ impl Schedule {
     }
 }
 
-/// Parses a duration such as `500ms`, `30s`, `5m` or `2h`.
+/// Parses a duration such as `500ms`, `30s`, `5m`, `2h` or `8d`, of at most 31 years.
 ///
 /// # Errors
 /// Fails if the text is not a duration.
 pub fn parse_duration(text: &str) -> Result<Duration, PlanError> {
+    parse_duration_up_to(text, Duration::from_secs(1_000_000_000))
+}
+
+/// Does the same as [`parse_duration`], with another limit.
+pub fn parse_duration_up_to(text: &str, max: Duration) -> Result<Duration, PlanError> {
     let text = text.trim();
-    let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+    let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0), ("d", 86_400.0)];
     let unit = units.iter().find_map(|(unit, seconds)| Some((text.strip_suffix(unit)?, *seconds)));
     let seconds = unit.and_then(|(number, unit)| Some(number.trim().parse::<f64>().ok()? * unit));
-    match seconds.filter(|seconds| (0.0..=1e9).contains(seconds)) {
+    match seconds.filter(|seconds| (0.0..=max.as_secs_f64()).contains(seconds)) {
         Some(seconds) => Ok(Duration::from_secs_f64(seconds)),
         None => Err(PlanError::new(format!(
-            "'{text}' is not a duration: use a number and a unit, such as 500ms, 30s, 5m or 2h"
+            "'{text}' is not a duration: use a number and a unit, such as 500ms, 30s, 5m, 2h or 8d"
         ))),
     }
 }

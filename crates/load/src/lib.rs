@@ -24,7 +24,7 @@ mod stats;
 mod target;
 mod watch;
 
-pub use arrivals::{Arrivals, Schedule, Spacing, Stage, parse_duration};
+pub use arrivals::{Arrivals, Schedule, Spacing, Stage, parse_duration, parse_duration_up_to};
 pub use mix::{Mix, Operation, Sizes};
 pub use page::html_page;
 pub use quota_check::{QuotaCheck, QuotaVerdict, check_quotas};
