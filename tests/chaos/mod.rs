@@ -24,6 +24,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_dev::LinkCondition;
 use keyward_env::{Env, RealEnv};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -31,7 +32,7 @@ use crate::clocks::faketime_environment;
 use crate::support::machines::Machines;
 use clients::Clients;
 use history::SharedHistory;
-use proxy::{LinkConditions, LinkProxy};
+use proxy::LinkProxy;
 use quota_load::QuotaLoad;
 use rng::{RngStream, SimRng};
 
@@ -191,7 +192,7 @@ impl Chaos {
             Fault::SlowAndLossyLink => {
                 let delay = Duration::from_millis(10 + self.rng.below(140));
                 let conditions =
-                    LinkConditions { delay, loss_permille: 50, ..LinkConditions::default() };
+                    LinkCondition { delay, loss_permille: 50, ..LinkCondition::default() };
                 for other in (1..=3).filter(|other| *other != node) {
                     self.links.set(node, other, conditions);
                     self.links.set(other, node, conditions);

@@ -6,11 +6,11 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Output};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use super::{KEYWARD, MachineShare};
+use super::{KEYWARD, MachineShare, connected, succeeded};
 
 const UNIT: &str = include_str!("../../deploy/keyward.service");
 const SAMPLE: &str = include_str!("../../deploy/keyward.toml");
@@ -153,30 +153,16 @@ impl Machines {
 
     /// Runs a `keyward` command on a machine.
     pub fn run(&self, node: usize, arguments: &[&str]) -> Output {
-        let pki = self.etc(1);
-        Command::new("ip")
-            .args(["netns", "exec", &self.namespace(node), KEYWARD])
-            .args(arguments)
-            .env(
-                "KEYWARD_ENDPOINTS",
-                (1..=3).map(|node| self.advertised_address(node)).collect::<Vec<_>>().join(","),
-            )
-            .env("KEYWARD_CA", pki.join("ca.pem"))
-            .env("KEYWARD_OPERATOR_CERT", pki.join("operator.pem"))
-            .env("KEYWARD_OPERATOR_KEY", pki.join("operator.key"))
-            .env("KEYWARD_CERT", pki.join("app.pem"))
-            .env("KEYWARD_KEY", pki.join("app.key"))
-            .stdin(Stdio::null())
-            .output()
-            .expect("keyward runs")
+        let endpoints = [1, 2, 3].map(|node| self.advertised_address(node));
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.namespace(node), KEYWARD]);
+        let mut command = connected(command, arguments, &endpoints, &self.etc(1), "app");
+        command.output().expect("keyward runs")
     }
 
     /// Runs a command on a machine and expects it to succeed. Returns its standard output.
     pub fn run_ok(&self, node: usize, arguments: &[&str]) -> String {
-        let output = self.run(node, arguments);
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "keyward {}: {error}", arguments.join(" "));
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        succeeded(&self.run(node, arguments), &arguments.join(" "))
     }
 
     /// Starts a node with the command of the systemd unit, and waits until it reports that it is

@@ -359,17 +359,7 @@ impl Region {
     /// Returns a `keyward` command with this Region's endpoints and credentials.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let endpoints: Vec<String> = (1..=self.nodes).map(|node| self.endpoint(node)).collect();
-        let mut command = Command::new(KEYWARD);
-        command
-            .args(arguments)
-            .env("KEYWARD_ENDPOINTS", endpoints.join(","))
-            .env("KEYWARD_CA", self.pki("ca.pem"))
-            .env("KEYWARD_CERT", self.pki("dev.pem"))
-            .env("KEYWARD_KEY", self.pki("dev.key"))
-            .env("KEYWARD_OPERATOR_CERT", self.pki("operator.pem"))
-            .env("KEYWARD_OPERATOR_KEY", self.pki("operator.key"))
-            .stdin(Stdio::null());
-        command
+        connected(Command::new(KEYWARD), arguments, &endpoints, &self.pki(""), "dev")
     }
 
     /// Runs a command as another principal, and expects it to fail. Returns its error output.
@@ -415,13 +405,8 @@ impl Region {
 
     /// Like [`Region::take_share`], but expects success. Returns the share's text.
     pub fn share_of(&self, principal: &str, node: u16, root: &str) -> String {
-        let output = self.take_share(principal, node, root);
-        assert!(
-            output.status.success(),
-            "{principal}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        let response: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        let output = succeeded(&self.take_share(principal, node, root), "root take-share");
+        let response: serde_json::Value = serde_json::from_str(&output).expect("JSON");
         response["Share"].as_str().expect("a share").to_owned()
     }
 
@@ -434,10 +419,7 @@ impl Region {
 
     /// Runs a command and expects it to succeed. Returns its standard output.
     pub fn run_ok(&self, arguments: &[&str]) -> String {
-        let output = self.run(arguments);
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "keyward {}: {error}", arguments.join(" "));
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        succeeded(&self.run(arguments), &arguments.join(" "))
     }
 
     /// Transfers leadership until `node` is the leader. Under load, another node may win the
@@ -472,9 +454,7 @@ impl Region {
             .arg(&data)
             .output()
             .expect("keyward runs");
-        let error = String::from_utf8_lossy(&joined.stderr);
-        assert!(joined.status.success(), "cluster join: {error}");
-        let stdout = String::from_utf8_lossy(&joined.stdout);
+        let stdout = succeeded(&joined, "cluster join");
         assert!(stdout.contains(&format!("\"NodeId\": {node}")), "node {node} joined: {stdout}");
         self.nodes = node;
         self.children.push(None);
@@ -503,6 +483,32 @@ impl Drop for Region {
             }
         }
     }
+}
+
+/// Adds the arguments to a `keyward` command, and a Region's endpoints and credentials.
+fn connected(
+    mut command: Command,
+    arguments: &[&str],
+    endpoints: &[String],
+    pki: &Path,
+    principal: &str,
+) -> Command {
+    command
+        .args(arguments)
+        .env("KEYWARD_ENDPOINTS", endpoints.join(","))
+        .env("KEYWARD_CA", pki.join("ca.pem"))
+        .env("KEYWARD_CERT", pki.join(format!("{principal}.pem")))
+        .env("KEYWARD_KEY", pki.join(format!("{principal}.key")))
+        .env("KEYWARD_OPERATOR_CERT", pki.join("operator.pem"))
+        .env("KEYWARD_OPERATOR_KEY", pki.join("operator.key"))
+        .stdin(Stdio::null());
+    command
+}
+
+/// Expects that a command succeeded. Returns its standard output.
+fn succeeded(output: &Output, what: &str) -> String {
+    assert!(output.status.success(), "keyward {what}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 pub fn signal(child: &Child, signal: rustix::process::Signal) {

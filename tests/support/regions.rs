@@ -11,7 +11,7 @@ use keyward_env::RealEnv;
 use keyward_proto::v1;
 use serde_json::Value;
 
-use super::{KEYWARD, MachineShare, wait_until};
+use super::{KEYWARD, MachineShare, connected, succeeded, wait_until};
 
 pub const NAMES: [&str; 3] = ["ap-southeast-2", "eu-west-1", "us-east-1"];
 
@@ -77,17 +77,8 @@ impl Regions {
     }
 
     fn command(&self, region: &str, arguments: &[&str]) -> Command {
-        let mut command = Command::new(KEYWARD);
-        command
-            .args(arguments)
-            .env("KEYWARD_ENDPOINTS", self.endpoints(region).join(","))
-            .env("KEYWARD_CA", self.pki(region, "ca.pem"))
-            .env("KEYWARD_CERT", self.pki(region, "dev.pem"))
-            .env("KEYWARD_KEY", self.pki(region, "dev.key"))
-            .env("KEYWARD_OPERATOR_CERT", self.pki(region, "operator.pem"))
-            .env("KEYWARD_OPERATOR_KEY", self.pki(region, "operator.key"))
-            .stdin(Stdio::null());
-        command
+        let (endpoints, pki) = (self.endpoints(region), self.pki(region, ""));
+        connected(Command::new(KEYWARD), arguments, &endpoints, &pki, "dev")
     }
 
     /// Runs a `keyward` command with the endpoints and credentials of a Region.
@@ -97,10 +88,7 @@ impl Regions {
 
     /// Runs a command and expects it to succeed. Returns its standard output.
     pub fn run_ok(&self, region: &str, arguments: &[&str]) -> String {
-        let output = self.run(region, arguments);
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{region}: keyward {}: {error}", arguments.join(" "));
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        succeeded(&self.run(region, arguments), &format!("{} in {region}", arguments.join(" ")))
     }
 
     /// Runs a command and expects it to succeed. Returns its JSON output.

@@ -39,6 +39,7 @@ use region::io_failure;
 use s3::S3Servers;
 
 pub use fault::{FaultCommand, check as check_fault};
+pub use proxy::{LinkCondition, forward_link};
 pub use region::{DevRegion, DevRegionConfig, http_get};
 pub use regions::{DevRegions, REGIONS_MAX};
 

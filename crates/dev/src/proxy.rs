@@ -1,10 +1,10 @@
-//! A proxy between two Regions on one machine. It can delay and hold back the data.
+//! A proxy for links that are slow, lossy or cut: between Regions on one machine, and in tests.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
@@ -15,6 +15,8 @@ const CHUNK_BYTES: usize = 16 * 1024;
 const CHUNKS_MAX: usize = 256;
 /// The interval between checks of a direction that is cut.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The minimum time until TCP sends a lost segment again.
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 
 /// The condition of a link in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,6 +25,8 @@ pub struct LinkCondition {
     pub cut: bool,
     /// The additional latency.
     pub delay: Duration,
+    /// The number of chunks in a thousand that are lost and sent again.
+    pub loss_permille: u32,
 }
 
 /// Forwards connections to `target`, forever.
@@ -44,59 +48,55 @@ pub async fn serve(
             drop((client.set_nodelay(true), server.set_nodelay(true)));
             let (client_in, client_out) = client.into_split();
             let (server_in, server_out) = server.into_split();
+            let (from_client, to_server) = forward_link(client_in, server_out, to_target);
+            let (from_server, to_client) = forward_link(server_in, client_out, to_client);
+            // The first side that ends closes the connection, so that a long cut holds no sockets.
             tokio::select! {
-                () = forward(client_in, server_out, to_target) => {}
-                () = forward(server_in, client_out, to_client) => {}
+                () = from_client => {}
+                () = to_server => {}
+                () = from_server => {}
+                () = to_client => {}
             }
         });
     }
 }
 
-/// Forwards one direction. The chunks keep their order, and each waits for its latency.
-async fn forward(
-    mut from: tokio::net::tcp::OwnedReadHalf,
-    mut to: tokio::net::tcp::OwnedWriteHalf,
+/// Forwards one direction. The chunks keep their order: a lost one delays those behind it, as in
+/// TCP. Returns the work of reading, and that of writing, which ends after the last chunk.
+pub fn forward_link(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
     condition: impl Fn() -> LinkCondition + Send + Sync,
-) {
+) -> (impl Future<Output = ()> + Send, impl Future<Output = ()> + Send) {
     let (chunks, mut arriving) = mpsc::channel::<(Duration, Vec<u8>)>(CHUNKS_MAX);
-    let read = async {
-        loop {
-            let mut chunk = vec![0; CHUNK_BYTES];
-            match from.read(&mut chunk).await {
-                Ok(0) | Err(_) => return,
-                Ok(bytes) => chunk.truncate(bytes),
-            }
-            if chunks.send((RealEnv.boot_now(), chunk)).await.is_err() {
+    let read = async move {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        while let Ok(length @ 1..) = from.read(&mut chunk).await {
+            if chunks.send((RealEnv.boot_now(), chunk[..length].to_vec())).await.is_err() {
                 return;
             }
         }
     };
-    let write = async {
-        let mut waiting: VecDeque<(Duration, Vec<u8>)> = VecDeque::new();
-        loop {
-            if waiting.is_empty() {
-                match arriving.recv().await {
-                    Some(chunk) => waiting.push_back(chunk),
-                    None => return,
+    let write = async move {
+        // A linear congruential generator chooses the lost chunks.
+        let mut random = 0_u32;
+        while let Some((mut sent, chunk)) = arriving.recv().await {
+            random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+            if (random >> 16) % 1000 < condition().loss_permille {
+                sent += RETRANSMIT_DELAY;
+            }
+            loop {
+                let LinkCondition { cut, delay, .. } = condition();
+                let left = (sent + delay).saturating_sub(RealEnv.boot_now());
+                if !cut && left.is_zero() {
+                    break;
                 }
+                RealEnv.sleep(if cut { POLL_INTERVAL } else { left.min(POLL_INTERVAL) }).await;
             }
-            let Some((sent, _)) = waiting.front() else { continue };
-            let state = condition();
-            let due = *sent + state.delay;
-            let now = RealEnv.boot_now();
-            if state.cut || now < due {
-                let wait = if state.cut { POLL_INTERVAL } else { (due - now).min(POLL_INTERVAL) };
-                RealEnv.sleep(wait).await;
-                continue;
-            }
-            let Some((_, chunk)) = waiting.pop_front() else { continue };
             if to.write_all(&chunk).await.is_err() {
                 return;
             }
         }
     };
-    tokio::select! {
-        () = read => {}
-        () = write => {}
-    }
+    (read, write)
 }

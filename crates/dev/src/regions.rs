@@ -416,10 +416,8 @@ impl Supervisor {
         let mut conditions = BTreeMap::new();
         for link in &requested.links {
             if let (Some(from), Some(to)) = (at(&link.from), at(&link.to)) {
-                conditions.insert(
-                    (from, to),
-                    LinkCondition { cut: link.cut, delay: Duration::from_millis(link.delay_ms) },
-                );
+                let (cut, delay) = (link.cut, Duration::from_millis(link.delay_ms));
+                conditions.insert((from, to), LinkCondition { cut, delay, loss_permille: 0 });
             }
         }
         *self.conditions.write() = conditions;
