@@ -1,5 +1,7 @@
 //! `keyward region`: links with other Regions, and failover.
 
+mod trust;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use crate::upgrade::VERSION_OF_0_1_0;
+use trust::TrustOptions;
 
 /// The prefix of every peer bundle: its type and version.
 const BUNDLE_PREFIX: &str = "keyward-region-1.";
@@ -28,15 +31,16 @@ pub enum RegionCommand {
     /// no secret
     #[command(
         after_help = "Example:\n  keyward region peer-bundle > eu-west-1.bundle     here; then in \
-                      the other Region:\n  keyward region add eu-west-1.bundle"
+                      the other Region:\n  keyward region add eu-west-1.bundle --accounts 111122223333"
     )]
     #[command(alias = "card")]
     PeerBundle,
     /// Approve another Region with its peer bundle, or change its endpoints
-    #[command(after_help = "Two Regions are linked once each has approved the other.
+    #[command(after_help = "Two Regions are linked once each has approved the other. Without --accounts, an existing link grants
+what it did before, and a new one is wide: the other Region can act in every account, and gets the secrets of access keys.
 
 Example:
-  keyward region add us-east-1.bundle
+  keyward region add us-east-1.bundle --accounts 111122223333 --keys replicated
   keyward region add us-east-1.bundle --endpoints proxy.example:7101,proxy.example:7102")]
     Add {
         /// File with the peer bundle; `-` is standard input
@@ -45,6 +49,27 @@ Example:
         /// peer bundle]
         #[arg(long, value_delimiter = ',', value_name = "HOST:PORT")]
         endpoints: Vec<String>,
+        #[command(flatten)]
+        trust: TrustOptions,
+    },
+    /// Set the accounts and keys for which the principals of a linked Region count here
+    #[command(after_help = "The options replace what the link has granted so far. If the link was wide, the command lists the
+access keys whose secrets the other Region may know. Replace them.
+
+Example:
+  keyward region trust us-east-1 --accounts 111122223333,444455556666 --keys replicated
+  keyward region trust us-east-1 --accounts 111122223333 --keys all")]
+    #[command(group = clap::ArgGroup::new("reach").args(["accounts", "wide"]).required(true))]
+    Trust {
+        /// Name of the linked Region
+        #[arg(id = "linked_region", value_name = "REGION")]
+        region: String,
+        #[command(flatten)]
+        trust: TrustOptions,
+        /// Let the Region act in every account, and give it the secrets of all access keys that are
+        /// not local
+        #[arg(long, conflicts_with = "keys")]
+        wide: bool,
     },
     /// Show this Region and its links: the replication lag, and what would be lost with this Region
     Status {
@@ -195,12 +220,20 @@ pub async fn peer_bundle(client: &Client) -> Result<v1::GetPeerBundleResponse, F
     Ok(change!(client, get_peer_bundle, v1::GetPeerBundleRequest {}))
 }
 
-/// Approves another Region.
+/// Approves another Region. Without `trust`, a new link is wide.
 pub async fn add(
     client: &Client,
     bundle: v1::PeerBundle,
-) -> Result<v1::AddRegionResponse, Failure> {
-    Ok(change!(client, add_region, v1::AddRegionRequest { peer_bundle: Some(bundle) }))
+    trust: Option<v1::LinkTrust>,
+) -> Result<v1::AddNarrowRegionResponse, Failure> {
+    let peer_bundle = Some(bundle);
+    if trust.is_some() {
+        let request = v1::AddNarrowRegionRequest { peer_bundle, trust };
+        return Ok(change!(client, add_narrow_region, request));
+    }
+    let v1::AddRegionResponse { region, region_id } =
+        change!(client, add_region, v1::AddRegionRequest { peer_bundle });
+    Ok(v1::AddNarrowRegionResponse { region, region_id, access_keys_to_replace: None })
 }
 
 /// Returns this Region and its links.
@@ -239,7 +272,7 @@ pub async fn region(
                     outln!("{}", encode_bundle(&bundle));
                     errln!(
                         "Region {} ({}), fingerprint of its authority {}. In the other Region: \
-                         keyward region add FILE",
+                         keyward region add FILE --accounts ACCOUNT",
                         response.region,
                         response.region_id,
                         fingerprint(&bundle)
@@ -247,30 +280,42 @@ pub async fn region(
                 }
             }
         }
-        RegionCommand::Add { bundle: path, endpoints } => {
+        RegionCommand::Add { bundle: path, endpoints, trust } => {
             let mut bundle = decode_bundle(&read_file(&path)?)?;
             if !endpoints.is_empty() {
                 bundle.endpoints = endpoints;
             }
             let authority_fingerprint = fingerprint(&bundle);
-            let added = add(client, bundle).await?;
-            match format {
-                Format::Json => print_fields(
-                    format,
-                    &[
-                        ("Region", json!(added.region)),
-                        ("RegionId", json!(added.region_id)),
-                        ("Fingerprint", json!(authority_fingerprint)),
-                    ],
-                ),
-                Format::Table => outln!(
-                    "Region {} ({}) is approved here; the fingerprint of its authority is \
-                     {authority_fingerprint}.\nThe Regions are linked once the other one has \
-                     approved this one, too: keyward region status",
-                    added.region,
-                    added.region_id
-                ),
+            let trust = trust.into_message();
+            let added = add(client, bundle, trust.clone()).await?;
+            let exposed = added.access_keys_to_replace.as_ref();
+            if format == Format::Json {
+                let mut fields = vec![
+                    ("Region", json!(added.region)),
+                    ("RegionId", json!(added.region_id)),
+                    ("Fingerprint", json!(authority_fingerprint)),
+                ];
+                fields.extend(trust.iter().flat_map(|trust| trust::fields(Some(trust), exposed)));
+                print_fields(format, &fields);
+                return Ok(());
             }
+            outln!(
+                "Region {} ({}) is approved here; the fingerprint of its authority is \
+                 {authority_fingerprint}.\nThe Regions are linked once the other one has approved \
+                 this one, too: keyward region status",
+                added.region,
+                added.region_id
+            );
+            if trust.is_some() {
+                trust::print(format, &added.region, trust.as_ref(), exposed);
+            }
+        }
+        RegionCommand::Trust { region, trust, wide } => {
+            let trust = trust.into_message();
+            let request =
+                v1::TrustRegionRequest { region: region.clone(), trust: trust.clone(), wide };
+            let exposed = change!(client, trust_region, request).access_keys_to_replace;
+            trust::print(format, &region, trust.as_ref(), exposed.as_ref());
         }
         RegionCommand::Status { change, alarm } => {
             let status = status(client, change).await?;
@@ -389,7 +434,8 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
             .links
             .iter()
             .map(|link| {
-                json!({
+                let (trust, exposed) = (link.trust.as_ref(), link.access_keys_to_replace.as_ref());
+                let mut fields = json!({
                     "Region": link.region,
                     "Endpoints": link.endpoints,
                     "HeardMilliseconds": link.last_contact_milliseconds,
@@ -402,7 +448,12 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
                     "Primaries": link.primaries,
                     "HasChange": link.has_change,
                     "LinkVersion": link.link_version.max(VERSION_OF_0_1_0),
-                })
+                    "Warning": trust::warning(&link.region, trust, exposed),
+                });
+                for (name, value) in trust::fields(trust, exposed) {
+                    fields[name] = value;
+                }
+                fields
             })
             .collect();
         print_fields(
@@ -482,6 +533,10 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
              of this Region whose arrival there is not confirmed, and which would be lost with \
              this Region."
         );
+    }
+    for link in &status.links {
+        outln!("");
+        trust::print(format, &link.region, link.trust.as_ref(), link.access_keys_to_replace.as_ref());
     }
 }
 

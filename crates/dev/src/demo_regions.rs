@@ -55,6 +55,7 @@ pub async fn run(port_base: u16) -> Result<(), Failure> {
     let program = std::env::current_exe().map_err(|e| Failure::new(e.to_string()))?;
     let mut up = Command::new(&program)
         .args(["dev", "up", "--nodes", "3", "--port-base", &port_base.to_string()])
+        .args(["--trust-keys", "replicated"])
         .args(["--regions", &[VIRGINIA, IRELAND, SYDNEY].join(","), "--data"])
         .arg(&directory)
         .stdout(Stdio::piped())
@@ -91,7 +92,8 @@ impl RegionLossDemo {
             }
         }
         self.print_step(&format!(
-            "three linked Regions of three processes each, ready after {}",
+            "three linked Regions of three processes each, ready after {}; each link names one \
+             account and its replicated keys",
             elapsed(began)
         ));
         let key = self.make_key().await?;

@@ -92,6 +92,10 @@ pub enum DevCommand {
         /// for a moved primary, 5 s for all other changes
         #[arg(long, requires = "regions")]
         aws_like_delays: bool,
+        /// Link the Regions narrowly: for the account of --account, and for these keys [default: wide
+        /// links]
+        #[arg(long, requires = "regions", value_parser = ["replicated", "all"])]
+        trust_keys: Option<String>,
         /// How long nodes can use unsealed keys after their roots became unavailable, in seconds
         /// [default: 3600]
         #[arg(long, requires = "regions", value_parser = clap::value_parser!(u64).range(1..=86_400))]
@@ -213,6 +217,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             regions,
             account,
             aws_like_delays,
+            trust_keys,
             root_grace,
             s3,
         } if !regions.is_empty() || regions::DevRegions::is_in(&data) => {
@@ -222,6 +227,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             } else {
                 regions::DevRegions {
                     aws_like_delays,
+                    trust_keys,
                     root_grace_seconds: root_grace,
                     ..regions::configure(&regions, account, nodes, port_base)?
                 }
@@ -236,6 +242,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             regions: _,
             account,
             aws_like_delays: _,
+            trust_keys: _,
             root_grace: _,
             s3,
         } => {

@@ -52,6 +52,9 @@ pub struct DevRegions {
     /// How long nodes can use unsealed keys after their roots became unavailable, in seconds.
     #[serde(default)]
     pub root_grace_seconds: Option<u64>,
+    /// The keys that narrow links name, for the account of the principals. `None` for wide links.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trust_keys: Option<String>,
     /// Whether the Regions are complete: created and linked.
     pub ready: bool,
 }
@@ -145,6 +148,7 @@ pub fn configure(
         port_base,
         aws_like_delays: false,
         root_grace_seconds: None,
+        trust_keys: None,
         ready: false,
     })
 }
@@ -329,7 +333,10 @@ impl Supervisor {
                     .into_iter()
                     .map(|port| format!("127.0.0.1:{port}"))
                     .collect();
-                add_region(client, bundle).await?;
+                let accounts = vec![self.config.account.clone()];
+                let trust = self.config.trust_keys.clone();
+                let trust = trust.map(|keys| keyward_proto::v1::LinkTrust { accounts, keys });
+                add_region(client, bundle, trust).await?;
             }
         }
         // Each Region has created one access key, which must work in all of them.

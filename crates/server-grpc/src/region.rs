@@ -6,8 +6,10 @@ use keyward_api::date;
 use keyward_model::KmsError;
 use keyward_proto::v1;
 use keyward_proto::v1::region_service_server::RegionService;
-use keyward_service::{Decision, LinkInfo, RegionsStatus};
-use keyward_state::Reconciliation;
+use keyward_service::{
+    Decision, ExposedAccessKeys, LinkInfo, OperatorCall, RegionsStatus, parse_link_trust,
+};
+use keyward_state::{LinkTrust, Reconciliation};
 use tonic::Request;
 
 use crate::common::RpcResult;
@@ -16,9 +18,45 @@ use crate::operator::OperatorServiceHandler;
 /// Handles operators' calls about other Regions.
 pub(crate) struct RegionServiceHandler(pub(crate) Arc<OperatorServiceHandler>);
 
+impl RegionServiceHandler {
+    async fn add(
+        &self,
+        call: OperatorCall,
+        bundle: v1::PeerBundle,
+        trust: Option<LinkTrust>,
+    ) -> Result<(keyward_model::Region, [u8; 16]), KmsError> {
+        let links = &self.0.kms.links;
+        links.add_region(call, bundle.ca_certificate, &bundle.attestation, bundle.endpoints, trust).await
+    }
+}
+
+fn bundle_parameters(bundle: &v1::PeerBundle) -> Vec<(&'static str, String)> {
+    vec![
+        ("endpoints", bundle.endpoints.join(",")),
+        ("authority", hex::encode(keyward_authority::fingerprint(&bundle.ca_certificate))),
+    ]
+}
+
+fn trust_parameters(trust: &v1::LinkTrust) -> [(&'static str, String); 2] {
+    [("accounts", trust.accounts.join(",")), ("keys", trust.keys.clone())]
+}
+
+fn exposed_message(exposed: &ExposedAccessKeys) -> v1::ExposedAccessKeys {
+    let entries = exposed.listed.iter().map(|key| v1::ExposedAccessKey {
+        access_key_id: key.id.clone(),
+        arn: key.principal.to_string(),
+    });
+    v1::ExposedAccessKeys { entries: entries.collect(), count: exposed.count }
+}
+
 fn regions_message(status: RegionsStatus) -> v1::DescribeRegionsResponse {
     let links = status.links.into_iter().map(
-        |LinkInfo { link, endpoints, version, primaries, has_change }| v1::RegionLink {
+        |LinkInfo { link, endpoints, version, primaries, has_change, trust, exposed }| v1::RegionLink {
+            trust: trust.map(|trust| v1::LinkTrust {
+                accounts: trust.accounts.iter().map(ToString::to_string).collect(),
+                keys: trust.keys.name().to_owned(),
+            }),
+            access_keys_to_replace: Some(exposed_message(&exposed)),
             region: link.region.to_string(),
             endpoints,
             has_change,
@@ -91,22 +129,55 @@ impl RegionService for RegionServiceHandler {
     ) -> RpcResult<v1::AddRegionResponse> {
         let r = request.get_ref();
         let bundle = r.peer_bundle.clone().unwrap_or_default();
-        let parameters = vec![
-            ("endpoints", bundle.endpoints.join(",")),
-            ("authority", hex::encode(keyward_authority::fingerprint(&bundle.ca_certificate))),
-        ];
         self.0
-            .serve(&request, parameters, |call| async move {
-                let added = self.0.kms.links.add_region(
-                    call,
-                    bundle.ca_certificate,
-                    &bundle.attestation,
-                    bundle.endpoints,
-                );
-                added.await.map(|(region, id)| v1::AddRegionResponse {
+            .serve(&request, bundle_parameters(&bundle), |call| async move {
+                self.add(call, bundle, None).await.map(|(region, id)| v1::AddRegionResponse {
                     region: region.to_string(),
                     region_id: hex::encode(id),
                 })
+            })
+            .await
+    }
+
+    async fn add_narrow_region(
+        &self,
+        request: Request<v1::AddNarrowRegionRequest>,
+    ) -> RpcResult<v1::AddNarrowRegionResponse> {
+        let r = request.get_ref().clone();
+        let (bundle, trust) = (r.peer_bundle.unwrap_or_default(), r.trust.unwrap_or_default());
+        let mut parameters = bundle_parameters(&bundle);
+        parameters.extend(trust_parameters(&trust));
+        self.0
+            .serve(&request, parameters, |call| async move {
+                let trust = parse_link_trust(&trust.accounts, &trust.keys)?;
+                let (region, id) = self.add(call.clone(), bundle, Some(trust)).await?;
+                let exposed = self.0.kms.links.exposed_after_change(&call, &region).await?;
+                Ok(v1::AddNarrowRegionResponse {
+                    region: region.to_string(),
+                    region_id: hex::encode(id),
+                    access_keys_to_replace: Some(exposed_message(&exposed)),
+                })
+            })
+            .await
+    }
+
+    async fn trust_region(
+        &self,
+        request: Request<v1::TrustRegionRequest>,
+    ) -> RpcResult<v1::TrustRegionResponse> {
+        let r = request.get_ref();
+        let mut parameters = vec![("region", r.region.clone()), ("wide", r.wide.to_string())];
+        parameters.extend(r.trust.iter().flat_map(trust_parameters));
+        self.0
+            .serve(&request, parameters, |call| async move {
+                let trust = match (&r.trust, r.wide) {
+                    (Some(trust), false) => Some(parse_link_trust(&trust.accounts, &trust.keys)?),
+                    (None, true) => None,
+                    _ => return Err(KmsError::validation("set either Trust or Wide")),
+                };
+                let exposed = self.0.kms.links.trust_region(call, &r.region, trust).await?;
+                let access_keys_to_replace = Some(exposed_message(&exposed));
+                Ok(v1::TrustRegionResponse { access_keys_to_replace })
             })
             .await
     }

@@ -64,6 +64,7 @@ pub use keyward_audit::{ClientDetails, EventSource};
 pub use keyward_regions::{ForwardedRequest, ForwardedResponse, SecretBody};
 pub use kms::Kms;
 pub use links::forwarding::ForwardedHandler;
+pub use links::trust::{ExposedAccessKeys, parse_link_trust};
 pub use links::{Decision, LinkInfo, PeerBundle, RegionDelays, RegionLinks, RegionsStatus};
 pub use messages::roots::{RootCommand, RootInfo, RootResponse, RootShare, ShareState};
 pub use multiplex::{Multiplex, STREAM_CALLS_MAX, StreamCall};

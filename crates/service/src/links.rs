@@ -2,11 +2,14 @@
 //! Regions exchange, and `state/src/apply/merge.rs` merges it into the state.
 
 pub(crate) mod access_keys;
+mod ended_rows;
+mod former_authorities;
 pub(crate) mod forwarding;
 pub(crate) mod local;
 pub(crate) mod operator;
 pub(crate) mod peer_requests;
 pub(crate) mod replicas;
+pub(crate) mod trust;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,6 +127,10 @@ pub struct LinkInfo {
     pub primaries: u64,
     /// Whether the other Region has applied the change that the request asks about.
     pub has_change: Option<bool>,
+    /// What the link grants the other Region. `None` if it is wide.
+    pub trust: Option<keyward_state::LinkTrust>,
+    /// The access keys to replace.
+    pub exposed: trust::ExposedAccessKeys,
 }
 
 /// An operator's decision about changes that a promotion has overwritten.

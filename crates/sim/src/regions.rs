@@ -265,7 +265,7 @@ impl Regions {
                     let (who, authority) = (operator(), bundle.ca_certificate);
                     let (attestation, endpoints) = (bundle.attestation, bundle.endpoints);
                     kms.operate("AddRegion", &who, SETUP_TIMEOUT, |call| {
-                        kms.links.add_region(call, authority, &attestation, endpoints)
+                        kms.links.add_region(call, authority, &attestation, endpoints, None)
                     })
                     .await
                 });

@@ -628,6 +628,14 @@ pub enum Command {
         /// Serial number and expiry of the new certificate.
         certificate: (Vec<u8>, Timestamp),
     },
+    /// Changes what a link grants the other Region.
+    TrustRegion {
+        /// The other Region.
+        #[serde(with = "crate::codec::Requires::<5>")]
+        region: Region,
+        /// What the link names. `None` makes it wide.
+        trust: Option<crate::LinkTrust>,
+    },
 }
 
 impl Command {

@@ -27,6 +27,7 @@ mod formats;
 mod frozen;
 mod import;
 mod key_map;
+mod link_trust;
 mod mem_store;
 mod multi_region;
 mod region_summary;
@@ -51,6 +52,7 @@ pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
 pub use frozen::Frozen;
 pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
 pub use keyward_sealed::SealedToken;
+pub use link_trust::{LinkTrust, TrustedKeys};
 pub use mem_store::{MemStore, StoreFaults};
 pub use multi_region::{
     ChangeToken, Cursor, Epoch, HistoryId, InitialProperties, KeyUpdate, KeyView, Lineage,

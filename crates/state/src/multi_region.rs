@@ -335,6 +335,10 @@ pub struct PeerRegion {
     /// The version of the link: the lower one of the two Regions, at the last pull.
     #[serde(with = "crate::codec::Since::<4>")]
     pub version: RegionVersion,
+    /// What the link names. `None` for a wide link. In [`Command::AddRegion`](crate::Command),
+    /// `None` leaves an existing link as narrow as it is.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub trust: Option<crate::LinkTrust>,
 }
 
 /// A position in a Region's feed.

@@ -123,6 +123,16 @@ pub(crate) fn authenticate<'a>(
     }
 }
 
+/// Rejects a principal for which the Region `home` does not speak here.
+fn check_link_names(state: &State, home: &HomeId, arn: &PrincipalArn) -> Result<(), KmsError> {
+    match state.narrow_link(home) {
+        Some((region, trust)) if !trust.accounts.contains(&arn.account()) => Err(reject(format!(
+            "the link with {region} does not name the account of {arn}: see `keyward region trust`"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 fn enabled_identity<'a>(
     state: &'a State,
     home: HomeId,
@@ -130,6 +140,7 @@ fn enabled_identity<'a>(
 ) -> Result<Identity<'a>, KmsError> {
     let unknown = || reject(format!("{arn} is not a principal of this Region"));
     let principal = state.principal_of(&home, arn).ok_or_else(unknown)?;
+    check_link_names(state, &home, arn)?;
     // The two rows of another Region's principal can arrive one after the other.
     let entity =
         state.entity(&home, arn.as_str()).filter(|entity| entity.created == principal.created);
@@ -175,6 +186,7 @@ fn authenticate_access_key<'a>(
     let identity =
         Identity { access_key: Some(key), ..enabled_identity(state, state.home_of(key), arn)? };
     let Some(session) = &key.session else { return Ok(identity) };
+    check_link_names(state, &session.source.home, arn)?;
     if key.is_expired(Timestamp(now.0 + state.clock_offset_ms)) {
         return Err(KmsError::new(
             ErrorCode::ExpiredTokenException,

@@ -3,6 +3,7 @@
 //! condition keys.
 
 pub(crate) mod conditions;
+mod links;
 pub(crate) mod principals;
 
 use std::cell::Cell;
@@ -203,6 +204,13 @@ impl<'a> Check<'a> {
                     "because a condition tests a name that the request has in two spellings";
                 return Err(self.requester.denied(self.action, self.resource, reason));
             }
+            Ok(_) if let Some(reason) = self.link_denial() => {
+                let (account, explanation) = (self.account, self.explain());
+                let denial = RecordedDenial { account, is_hidden: false, explanation };
+                decisions.0.lock().denial = Some(Box::new(denial));
+                let reason = format!("because {reason}");
+                return Err(self.requester.denied(self.action, self.resource, &reason));
+            }
             Ok(allowed) => {
                 decisions.record_allowed([allowed.by_resource, allowed.by_identity]);
                 return Ok(());
@@ -237,7 +245,7 @@ impl<'a> Check<'a> {
             explanation.remedy.text = "Nobody can change an AWS managed key or its policy. Only its own account can use it, \
                  through its service. For other rules, use a customer managed key.".to_owned();
         }
-        explanation
+        self.limit_by_links(explanation)
     }
 }
 

@@ -417,6 +417,9 @@ impl Analysis {
     /// account that the caller may not see, only the resource's side counts. The ARN is then that of
     /// the account, unless the resource names the principal.
     fn could(&self, check: &Check<'_>, is_named: bool) -> Option<(String, Explanation)> {
+        if check.link_denial().is_some() {
+            return None;
+        }
         let (identity, account) = (&check.requester.identity, check.requester.account());
         if let Some(seal) = self.state.break_glass.get(&account)
             && identity.home == self.state.region_id()
@@ -516,8 +519,8 @@ impl Analysis {
         }
         let arn = &key_arn(&self.region, key.account, key.id);
         let can = |one: &Requester<'_>, action| {
-            could(&one.key_check(action, key, arn, GrantUse::Context(&NO_CONTEXT)).request())
-                .allowed
+            let check = one.key_check(action, key, arn, GrantUse::Context(&NO_CONTEXT));
+            check.link_denial().is_none() && could(&check.request()).allowed
         };
         let mut warnings = lint_document(&self.state.key_policy(key).document, arn);
         let [put_policy, delete] = [Operation::PutKeyPolicy, Operation::ScheduleKeyDeletion]

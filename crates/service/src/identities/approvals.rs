@@ -29,7 +29,7 @@ const GROUPS: [(&str, &[&str]); 2] = [
     ("Restore", &["AdmitRegion", "Reconcile"]),
 ];
 /// The RPCs with which one operator could become a second person, or get a node's power.
-const ALWAYS: [&str; 9] = [
+const ALWAYS: [&str; 11] = [
     "AddRoot",
     "CreatePrincipal",
     "EnablePrincipal",
@@ -37,6 +37,8 @@ const ALWAYS: [&str; 9] = [
     "CreateAccessKey",
     "AddAuthority",
     "AddRegion",
+    "AddNarrowRegion",
+    "TrustRegion",
     "Invite",
     "AddNode",
 ];

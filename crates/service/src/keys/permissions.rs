@@ -111,6 +111,7 @@ impl CallContext<'_> {
         let (request, decisions): (&Request, _) = (self.request, &self.request.decisions);
         let permitted = PermittedKey { key: Arc::clone(key), arn: self.resolver().arn(key) };
         if self.requester.identity.is_break_glass()
+            && self.requester.narrow_links().next().is_none()
             && key.account == self.requester.account()
             && !self.state.is_aws_managed(key)
             && matches!(self.operation, Operation::GetKeyPolicy | Operation::PutKeyPolicy)

@@ -8,9 +8,10 @@ use keyward_model::{ErrorCode, KeyId, KeyState, KmsError, Region, Timestamp};
 use keyward_regions::LinkStatus;
 use keyward_state::{
     ChangeToken, Command, Cursor, InitialProperties, MultiRegionKey, PeerRegion, Reconciliation,
-    RegionKey, State,
+    LinkTrust, RegionKey, RegionVersion, State,
 };
 
+use super::trust::LISTED_IN_STATUS_MAX;
 use super::{
     ALIVE_WITHIN, Decision, ENDPOINTS_MAX, LINK_TIMEOUT, LinkInfo, OFFERS_IN_FLIGHT_MAX,
     POLL_INTERVAL, PROMOTIONS_PER_COMMAND, PeerBundle, RegionLinks, RegionsStatus,
@@ -61,14 +62,18 @@ impl<E: Env> RegionLinks<E> {
     }
 
     /// Approves another Region by its peer bundle. If the Region is approved already, this updates
-    /// its data.
+    /// its data. Without `trust`, a new link is wide, and an existing one grants what it did.
     pub async fn add_region(
         &self,
         call: OperatorCall,
         ca_certificate: Vec<u8>,
         attestation: &[u8],
         endpoints: Vec<String>,
+        trust: Option<LinkTrust>,
     ) -> Result<(Region, [u8; 16]), KmsError> {
+        if trust.is_some() {
+            call.state.version().require(RegionVersion::GUARDS, "a narrow link")?;
+        }
         if endpoints.is_empty() || endpoints.len() > ENDPOINTS_MAX {
             return Err(KmsError::validation(format!(
                 "the other Region has {} endpoints: specify 1 to {ENDPOINTS_MAX}, as host:port",
@@ -83,6 +88,17 @@ impl<E: Env> RegionLinks<E> {
                 "the public key of the peer bundle is not an uncompressed P-256 point",
             ));
         }
+        // Principals are known by the id of their Region, which must lead to one link.
+        let own = call.state.region.iter().map(|facts| (&facts.region, facts.region_id));
+        let mut known = own.chain(call.state.peer_regions().map(|one| (&one.region, one.region_id)));
+        if let Some((other, _)) =
+            known.find(|(name, id)| *id == attested.region_id && **name != attested.region)
+        {
+            return Err(KmsError::validation(format!(
+                "the peer bundle of {} has the id of {other}: get a new one from its operator",
+                attested.region
+            )));
+        }
         // This Region needs a key for its own side of the link.
         self.peer_bundle(call.clone()).await?;
         let peer = PeerRegion {
@@ -93,7 +109,8 @@ impl<E: Env> RegionLinks<E> {
             endpoints,
             approved: Timestamp(0),
             cursor: Cursor::default(),
-            version: keyward_state::RegionVersion::OLDEST,
+            version: RegionVersion::OLDEST,
+            trust,
         };
         self.host.change(call.deadline, Command::AddRegion { peer }).await?;
         Ok((attested.region, attested.region_id))
@@ -132,9 +149,15 @@ impl<E: Env> RegionLinks<E> {
                     && link.taken.index >= change.index
             };
             let has_change = change.as_ref().map(has);
-            let endpoints = peer.endpoints.clone();
-            let version = peer.version;
-            Some(LinkInfo { link: link.into_status(), endpoints, version, primaries, has_change })
+            Some(LinkInfo {
+                link: link.into_status(),
+                endpoints: peer.endpoints.clone(),
+                version: peer.version,
+                primaries,
+                has_change,
+                trust: peer.trust.clone(),
+                exposed: self.exposed(&state, &peer.region, LISTED_IN_STATUS_MAX),
+            })
         });
         Ok(RegionsStatus {
             region: facts.region.clone(),

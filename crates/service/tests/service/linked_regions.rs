@@ -42,7 +42,7 @@ impl LinkedRegions {
                 .unwrap();
             let (authority, endpoints) = (bundle.ca_certificate, bundle.endpoints);
             own.operate("AddRegion", &operator, TIMEOUT, |call| {
-                own.links.add_region(call, authority, &bundle.attestation, endpoints)
+                own.links.add_region(call, authority, &bundle.attestation, endpoints, None)
             })
             .await
             .unwrap();
@@ -140,6 +140,16 @@ async fn an_export_of_key_material_is_audited() {
     for expected in [REPLICA, &key.to_string(), &sealed[0].material.to_string()] {
         assert!(record.contains(expected), "{expected} is not in {record}");
     }
+}
+
+#[tokio::test]
+async fn no_key_material_is_exported_without_a_record() {
+    let regions = LinkedRegions::start().await;
+    let key = regions.replicated_key("AWS_KMS").await;
+    regions.primary.audit().close(&RealEnv).await;
+    let response = regions.export(key).await;
+    let RegionResponse::Rejected(reason) = response else { panic!("the material was exported") };
+    assert!(reason.contains("cannot write its audit trail"), "{reason}");
 }
 
 #[tokio::test]

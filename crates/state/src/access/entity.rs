@@ -261,9 +261,10 @@ impl State {
         self.entity_row(home, arn).filter(|entity| !entity.deleted)
     }
 
-    /// Returns the entities with this ARN. This Region's comes first.
+    /// Returns the entities with this ARN that count here. This Region's comes first.
     pub fn entities_at<'a>(&'a self, arn: &str) -> impl Iterator<Item = &'a Arc<Entity>> {
-        self.homes().filter_map(move |home| self.entity(&home, arn))
+        let found = self.homes().filter_map(move |home| self.entity(&home, arn));
+        found.filter(|entity| self.counts_for(&entity.home, entity.account))
     }
 
     /// Returns the entities whose ARN begins with `prefix`. This Region's come first.
@@ -272,7 +273,8 @@ impl State {
         let range = prefix.clone()..prefix + "\u{80}";
         let homes = self.homes().filter_map(|home| self.entities.get(&home));
         let rows = homes.flat_map(move |entities| entities.rows.range(range.clone()));
-        rows.map(|(_, entity)| entity).filter(|entity| !entity.deleted)
+        rows.map(|(_, entity)| entity)
+            .filter(|entity| !entity.deleted && self.counts_for(&entity.home, entity.account))
     }
 
     /// Returns the entities of an account.

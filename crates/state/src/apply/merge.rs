@@ -197,6 +197,17 @@ impl Tx<'_> {
                 (Some(replication), _) => {
                     self.merge_shared_properties(&mut row, replication, from, update, shared)?;
                 }
+                (None, Some(generation)) if !self.linked_region(from)?.speaks_for(row.account) => {
+                    // The link with the primary Region may name the account. That link decides.
+                    if shared.version.epoch.region == *from {
+                        let reason = format!(
+                            "the link of {own_region} with {from} does not name account {}: see \
+                             `keyward region trust` in {own_region}",
+                            row.account
+                        );
+                        row.failed_replica = Some((generation, reason));
+                    }
+                }
                 (None, Some(generation)) => {
                     self.create_replica(&mut row, generation, shared, update)?;
                 }
@@ -252,6 +263,10 @@ impl Tx<'_> {
                 "account {account} has {KEYS_PER_ACCOUNT_MAX} keys in {own_region}, the most allowed"
             );
             row.failed_replica = Some((generation, reason));
+            return Ok(());
+        }
+        if let Err(full) = self.state.check_room(account, 0) {
+            row.failed_replica = Some((generation, format!("in {own_region}, {}", full.message)));
             return Ok(());
         }
         self.store_tokens(&update.tokens)?;

@@ -236,6 +236,7 @@ impl Tx<'_> {
             Command::Promote { lost, keys } => self.promote(lost, keys),
             Command::SetRegionKey { key } => self.set_region_key(key),
             Command::AddRegion { peer } => self.add_region(peer),
+            Command::TrustRegion { region, trust } => self.trust_region(region, trust.as_ref()),
             Command::ForgetRegion { region } => self.forget_region(region),
             Command::BeginHistory { history } => {
                 self.put_history(*history);

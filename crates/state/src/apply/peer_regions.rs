@@ -7,6 +7,7 @@ use keyward_model::{ErrorCode, KmsError, Region};
 use super::certificates::check_authority_size;
 use super::{DONE, Tx};
 use crate::command::Outcome;
+use crate::link_trust::LinkTrust;
 use crate::multi_region::{Cursor, MultiRegionKey, PeerRegion, RegionKey};
 use crate::replica_deletion::ReplicaDeletion;
 use crate::version::RegionVersion;
@@ -68,8 +69,27 @@ impl Tx<'_> {
             }
             None => {}
         }
+        let known = self.state.peer_region(&peer.region);
+        peer.trust = match &peer.trust {
+            Some(trust) => Some(self.narrowed(known.map(|known| &**known), trust)),
+            None => known.and_then(|known| known.trust.clone()),
+        };
         self.put_peer_region(peer);
         DONE
+    }
+
+    pub(super) fn trust_region(&mut self, region: &Region, trust: Option<&LinkTrust>) -> Outcome {
+        let known = PeerRegion::clone(self.linked_region(region)?);
+        let trust = trust.map(|trust| self.narrowed(Some(&known), trust));
+        self.put_peer_region(PeerRegion { trust, ..known });
+        DONE
+    }
+
+    /// Returns `trust` as the link `known` stores it.
+    fn narrowed(&self, known: Option<&PeerRegion>, trust: &LinkTrust) -> LinkTrust {
+        let narrowed =
+            known.and_then(|known| known.trust.as_ref().map_or(Some(self.now), |old| old.narrowed));
+        LinkTrust { narrowed, ..trust.clone() }
     }
 
     /// Removes the link with a Region that never comes back. Keys no longer wait for that Region.

@@ -112,6 +112,7 @@ impl TestRegion {
                 public_key: vec![4; 65],
                 endpoints: vec!["127.0.0.1:1".to_owned()],
                 approved: Timestamp(0),
+                trust: None,
                 cursor: Cursor::default(),
             },
         })

@@ -1,0 +1,65 @@
+//! The limits of narrow links. They apply to every decision about a caller whose principal belongs
+//! to another Region, or whose session such a principal began. No policy lifts them.
+
+use keyward_model::Region;
+use keyward_policy::{Explanation, Finding, Side};
+use keyward_state::{LinkTrust, TrustedKeys};
+
+use super::{Check, Requester};
+
+impl<'a> Requester<'a> {
+    /// Returns the narrow links through which the caller counts here.
+    pub(crate) fn narrow_links(&self) -> impl Iterator<Item = (&'a Region, &'a LinkTrust)> {
+        let source = self.identity.session().map(|session| session.source.home);
+        let (state, homes) = (self.state, std::iter::once(self.identity.home).chain(source));
+        homes.filter_map(move |home| state.narrow_link(&home))
+    }
+}
+
+impl Check<'_> {
+    /// Returns why a link does not grant this, if so.
+    pub(crate) fn link_denial(&self) -> Option<String> {
+        let Requester { state, identity, .. } = self.requester;
+        self.requester.narrow_links().find_map(|(region, trust)| {
+            if !trust.accounts.contains(&self.account) {
+                return Some(format!("the link with {region} does not name account {}", self.account));
+            }
+            let is_other_key = match self.key {
+                Some(key) => !state.is_replicated_in(&key.id, region),
+                None => self.action == "kms:CreateKey",
+            };
+            if is_other_key && trust.keys == TrustedKeys::Replicated {
+                return Some(format!(
+                    "the link with {region} names only replicated keys, which that Region has too"
+                ));
+            }
+            // A session keeps only its role and its source, so the next one would lose this link.
+            let is_borrowed_role = state.narrow_link(&identity.home).is_some_and(|(of, _)| of == region)
+                && identity.session().is_some_and(|session| session.source.home != identity.home);
+            (is_borrowed_role && self.action == "sts:AssumeRole").then(|| {
+                format!(
+                    "the link with {region} is narrow, so only principals of that Region can use \
+                     its roles to assume further ones"
+                )
+            })
+        })
+    }
+
+    /// Replaces an explanation that allows, if a link does not grant this.
+    pub(super) fn limit_by_links(&self, explanation: Explanation) -> Explanation {
+        let Some(reason) = self.link_denial().filter(|_| explanation.allowed) else {
+            return explanation;
+        };
+        let finding = |text| Finding { side: Side::Caller, text };
+        Explanation {
+            allowed: false,
+            conditional: false,
+            findings: vec![finding(format!("The policies allow it, but {reason}."))],
+            remedy: finding(
+                "Call as a principal of this Region, or ask an operator to change the link with \
+                 `keyward region trust`."
+                    .to_owned(),
+            ),
+        }
+    }
+}
