@@ -69,7 +69,7 @@ static PARAMETERS: [Parameter; 34] = [
     text("VersionId", 2, 10, "v[1-9][0-9]*"),
     text("ExternalId", 2, 1224, "[A-Za-z0-9_+=,.@:/-]+"),
     text("RequestId", 32, 36, "(-?[0-9a-f]){32}"),
-    text("SecretSha256", 64, 64, "[0-9a-f]+"),
+    text("SecretSha256 HolderKeySha256", 64, 64, "[0-9a-f]+"),
     text("Resources.member.N", 1, 2048, ANY),
     text("GroupBy Since Until", 1, 64, PRINTABLE),
     unrecorded(text("Secret SessionToken Signature", 1, 2048, PRINTABLE)),

@@ -271,7 +271,7 @@ pub static ACTIONS: &[Action] = &[
     action("keyward:LintPolicies", H::LintPolicies, "", "KeyId Marker PolicyDocument PolicyType"),
     action("keyward:SetApprovalRule", H::SetApprovalRule, "", "Operations Approvers ValidSeconds"),
     action("keyward:ListApprovals", H::ListApprovals, "", "Marker"),
-    action("keyward:ApproveRequest", H::ApproveRequest, "ApprovalId", ""),
+    action("keyward:ApproveRequest", H::ApproveRequest, "ApprovalId", "HolderKeySha256"),
     action("keyward:DenyRequest", H::DenyRequest, "ApprovalId", ""),
     action("keyward:SealBreakGlass", H::SealBreakGlass, "SecretSha256", "DurationSeconds"),
     action("keyward:OpenBreakGlass", H::OpenBreakGlass, "Secret Reason", ""),

@@ -18,4 +18,4 @@ pub use authority::{
     NODE_CERTIFICATE_MS, has_bound_serial, validity_days, verify_attestation,
 };
 pub use identity::{Issuer, NODE_URN, REGION_URN, SNAPSHOT_URN, Subject, fingerprint, subject_of};
-pub use request::{signing_request, signing_request_for};
+pub use request::{requested_key_sha256, signing_request, signing_request_for};

@@ -1,7 +1,7 @@
 //! Signing requests (PKCS #10, RFC 2986).
 
-use rcgen::{CertificateParams, KeyPair};
-use rustls_pki_types::PrivatePkcs8KeyDer;
+use rcgen::{CertificateParams, CertificateSigningRequestParams, KeyPair, PublicKeyData};
+use rustls_pki_types::{CertificateSigningRequestDer, PrivatePkcs8KeyDer};
 
 use crate::AuthorityError;
 
@@ -20,4 +20,13 @@ pub fn signing_request_for(private_key: &[u8]) -> Result<Vec<u8>, AuthorityError
     let request =
         CertificateParams::default().serialize_request(&key).map_err(AuthorityError::Internal)?;
     Ok(request.der().to_vec())
+}
+
+/// Returns SHA-256 of the public key (SubjectPublicKeyInfo, DER) of a signing request, in hex. A
+/// certificate takes nothing else from the request.
+pub fn requested_key_sha256(request: &[u8]) -> Result<String, AuthorityError> {
+    let request = CertificateSigningRequestDer::from(request);
+    let request =
+        CertificateSigningRequestParams::from_der(&request).map_err(AuthorityError::Request)?;
+    Ok(hex::encode(crate::fingerprint(&request.public_key.subject_public_key_info())))
 }

@@ -28,9 +28,22 @@ the file of --ca.")]
         /// Renew the certificates now, however long they are still valid
         #[arg(long)]
         force: bool,
-        /// Lifetime of the new certificates in seconds [default: that of the old ones]
+        /// Lifetime of the new certificates in seconds, at most the one that the operator chose
+        /// [default: that of the old ones]
         #[arg(long, value_name = "SECONDS")]
         valid: Option<u32>,
+    },
+    /// Make a private key and a signing request, so that no operator ever has the key
+    #[command(after_help = "Example:
+  keyward certificate request --out carol      writes carol.key and carol.csr, and shows PublicKeySha256
+
+Give carol.csr to an operator, for `keyward principal create --csr` or `principal renew --csr`. With the two-person rule,
+give PublicKeySha256 to the approver, for `keyward approval approve ID --holder-key SHA256`. Otherwise your certificate
+counts as that operator's.")]
+    Request {
+        /// Write the private key to PREFIX.key and the signing request to PREFIX.csr
+        #[arg(long, value_name = "PREFIX")]
+        out: std::path::PathBuf,
     },
 }
 
@@ -39,7 +52,12 @@ pub async fn certificate(
     format: Format,
     command: CertificateCommand,
 ) -> Result<(), Failure> {
-    let CertificateCommand::Renew { force, valid } = command;
+    let (force, valid) = match command {
+        CertificateCommand::Renew { force, valid } => (force, valid),
+        CertificateCommand::Request { out } => {
+            return crate::certificate_files::write_request(&out, format);
+        }
+    };
     let mut rows = Vec::new();
     let pairs =
         [(&connect.cert, connect.config()), (&connect.operator_cert, connect.operator_config())];

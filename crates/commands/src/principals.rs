@@ -1,17 +1,18 @@
 //! `keyward principal`: manages principals and their certificates. Private keys are generated here,
 //! and never leave this machine.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
 use keyward_console::output::{Format, date, objects, outln, print_done, print_fields, print_list};
-use keyward_console::{Failure, NewFile, pem};
+use keyward_console::Failure;
 use keyward_proto::v1;
 use serde_json::{Value, json};
 
 use super::all_regions;
+use super::certificate_files::CertificateFiles;
 
 /// The commands of `keyward principal`.
 #[derive(Subcommand)]
@@ -21,6 +22,8 @@ pub enum PrincipalCommand {
   keyward principal create arn:aws:iam::111122223333:user/orders --kind user --out orders
       writes orders.pem and orders.key
   keyward principal create arn:aws:iam::111122223333:user/ada --kind administrator --kind user --out ada
+  keyward principal create arn:aws:iam::111122223333:user/carol --kind operator --csr carol.csr --out carol
+      Carol has made the key (keyward certificate request)
   keyward principal create arn:aws:iam::111122223333:role/ci --kind user --outside
       an outside authority issues the certificate (keyward authority)")]
     Create {
@@ -39,6 +42,10 @@ pub enum PrincipalCommand {
         /// Issue no certificate, because an outside authority does
         #[arg(long, conflicts_with = "out")]
         outside: bool,
+        /// Certify the key of this signing request, from `keyward certificate request`, and write
+        /// only PREFIX.pem
+        #[arg(long, value_name = "FILE", conflicts_with = "outside")]
+        csr: Option<PathBuf>,
     },
     /// Issue a new certificate for an existing principal
     Renew {
@@ -47,6 +54,10 @@ pub enum PrincipalCommand {
         /// Write the certificate to PREFIX.pem and the private key to PREFIX.key
         #[arg(long, value_name = "PREFIX")]
         out: PathBuf,
+        /// Certify the key of this signing request, from `keyward certificate request`, and write
+        /// only PREFIX.pem
+        #[arg(long, value_name = "FILE")]
+        csr: Option<PathBuf>,
         /// Lifetime of the certificate in days (1 to 397)
         #[arg(long, default_value_t = 90)]
         days: u32,
@@ -135,98 +146,51 @@ impl WaitArgs {
     }
 }
 
-/// The files for a certificate that is about to be issued.
-struct CertificateFiles {
-    certificate: NewFile,
-    key: NewFile,
-}
-
-impl CertificateFiles {
-    /// Creates PREFIX.pem and PREFIX.key. Fails if one of them exists, because a private key is
-    /// never overwritten.
-    fn open(prefix: &Path) -> Result<Self, Failure> {
-        let with_suffix = |suffix: &str| {
-            let mut name = prefix.as_os_str().to_owned();
-            name.push(suffix);
-            PathBuf::from(name)
-        };
-        Ok(Self {
-            certificate: NewFile::open(&with_suffix(".pem"), 0o644)?,
-            key: NewFile::open(&with_suffix(".key"), 0o600)?,
-        })
-    }
-
-    /// Writes both files. Returns a message for the user.
-    fn write(self, private_key: &[u8], certificate: &[u8]) -> Result<String, Failure> {
-        let message = format!(
-            "wrote {} and {}",
-            self.certificate.path().display(),
-            self.key.path().display()
-        );
-        let written =
-            self.key.write(pem::encode("PRIVATE KEY", private_key).as_bytes()).and_then(|()| {
-                self.certificate.write(pem::encode("CERTIFICATE", certificate).as_bytes())
-            });
-        written.map_err(|failure| {
-            failure.next(
-                "the certificate was issued but not saved: `keyward principal renew ARN --out \
-                 PREFIX` issues another one",
-            )
-        })?;
-        Ok(message)
-    }
-}
-
 pub async fn principal(
     client: &Client,
     format: Format,
     command: PrincipalCommand,
 ) -> Result<(), Failure> {
     match command {
-        PrincipalCommand::Create { arn, kinds, out, days, outside: _ } => {
-            let prepared = match &out {
-                Some(prefix) => {
-                    let files = CertificateFiles::open(prefix)?;
-                    let request =
-                        keyward_authority::signing_request().map_err(Failure::from_error)?;
-                    Some((files, request))
-                }
-                None => None,
-            };
+        PrincipalCommand::Create { arn, kinds, out, days, csr, outside: _ } => {
+            let files = out.map(|out| CertificateFiles::open(&out, csr.as_deref())).transpose()?;
             let request = v1::CreatePrincipalRequest {
                 arn,
                 kinds,
-                certificate_signing_request: prepared.as_ref().map(|(_, (_, csr))| csr.clone()),
+                certificate_signing_request: files.as_ref().map(|files| files.request.clone()),
                 validity_in_days: Some(days),
             };
             let created = client
                 .operator(Retry::IfUnsent, request, |mut c, r| async move {
                     c.create_principal(r).await
                 })
-                .await?;
-            if let (Some((files, (private_key, _))), Some(der)) = (prepared, created.certificate) {
-                let done = files.write(&private_key, &der)?;
+                .await
+                .map_err(|error| match &files {
+                    Some(files) => files.rejected(error),
+                    None => error.into(),
+                })?;
+            if let (Some(files), Some(der)) = (files, created.certificate) {
+                let done = files.write(&der)?;
                 if format == Format::Table {
                     outln!("{done}");
                 }
             }
             print_principal(format, &created.principal.unwrap_or_default());
         }
-        PrincipalCommand::Renew { arn, out, days } => {
-            let files = CertificateFiles::open(&out)?;
-            let (private_key, csr) =
-                keyward_authority::signing_request().map_err(Failure::from_error)?;
+        PrincipalCommand::Renew { arn, out, csr, days } => {
+            let files = CertificateFiles::open(&out, csr.as_deref())?;
             let request = v1::IssueCertificateRequest {
                 arn,
-                certificate_signing_request: csr,
+                certificate_signing_request: files.request.clone(),
                 validity_in_days: Some(days),
             };
             let issued = client
                 .operator(Retry::IfUnsent, request, |mut c, r| async move {
                     c.issue_certificate(r).await
                 })
-                .await?;
-            print_done(format, &files.write(&private_key, &issued.certificate)?);
+                .await
+                .map_err(|error| files.rejected(error))?;
+            print_done(format, &files.write(&issued.certificate)?);
         }
         PrincipalCommand::List => {
             let rows: Vec<_> = all_principals(client).await?.iter().map(row).collect();
@@ -336,7 +300,7 @@ fn print_families(format: Format, families: &[v1::CertificateFamily]) {
     };
     let origin = |family: &v1::CertificateFamily| {
         let issued = family.issue_date.as_ref().map(|at| date(Some(at)));
-        vec![json!(family.serial_number), json!(family.issued_by), json!(issued)]
+        vec![json!(family.serial_number), json!(family.issued_by), json!(issued), json!(family.holders)]
     };
     let mut rows = Vec::new();
     for family in families {
@@ -351,8 +315,8 @@ fn print_families(format: Format, families: &[v1::CertificateFamily]) {
         }
     }
     let columns: &[&str] = match format {
-        Format::Json => &["SerialNumber", "IssuedBy", "Issued", "Certificates"],
-        Format::Table => &["SerialNumber", "NotAfter", "Revoked", "Family", "IssuedBy", "Issued"],
+        Format::Json => &["SerialNumber", "IssuedBy", "Issued", "Holders", "Certificates"],
+        Format::Table => &["SerialNumber", "NotAfter", "Revoked", "Family", "IssuedBy", "Issued", "Holders"],
     };
     print_list(format, "Families", columns, &rows);
 }

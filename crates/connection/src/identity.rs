@@ -41,6 +41,8 @@ pub struct CertifiedPrincipal {
     pub principal: PrincipalArn,
     /// The certificate's serial number.
     pub serial: Vec<u8>,
+    /// When the certificate became valid.
+    pub not_before: Timestamp,
     /// When the certificate or its outside authority expires, whichever is first.
     pub not_after: Timestamp,
     /// The certificate's issuer.
@@ -178,7 +180,8 @@ impl Terminator {
                     );
                 };
                 let serial = certificate.raw_serial().to_vec();
-                PeerIdentity::Principal(CertifiedPrincipal { principal, serial, not_after, issuer })
+                let not_before = Timestamp(certificate.validity().not_before.timestamp().saturating_mul(1000));
+                PeerIdentity::Principal(CertifiedPrincipal { principal, serial, not_before, not_after, issuer })
             }
             None => unrecognized("the certificate names no principal: its URI name must be an ARN"),
         }

@@ -163,6 +163,14 @@ bugs! {
     /// A node commits the head of audit records that are not synced.
     UnsyncedAuditHead "unsynced-audit-head"
 
+    // The two-person rule and certificates.
+    /// An approval of a certificate does not cover its public key.
+    ApprovalIgnoresPublicKey "approval-ignores-public-key"
+    /// A credential counts as another person than the one who obtained it.
+    ObtainedCredentialIsAnotherPerson "obtained-credential-is-another-person"
+    /// A renewal can have any lifetime, and stays valid when its source is revoked.
+    RenewalOutlivesSource "renewal-outlives-source"
+
     // Streams.
     /// The response to a delayed call goes to another call of the same stream.
     StreamMixesResponses "stream-mixes-responses"

@@ -38,9 +38,10 @@ impl Peer {
             PeerIdentity::Principal(CertifiedPrincipal {
                 principal,
                 serial,
+                not_before,
                 not_after,
                 issuer,
-            }) => Some(Arc::new(Caller::new(principal, serial, not_after, issuer))),
+            }) => Some(Arc::new(Caller::new(principal, serial, not_after, issuer).valid_from(not_before))),
             _ => None,
         };
         Self { info, caller }
@@ -200,8 +201,15 @@ pub(crate) fn operator_request(
     request: &Request<impl prost::Message>,
     parameters: Parameters,
 ) -> Result<OperatorRequest, Status> {
+    let rpc = rpc(request)?;
+    let fields = match rpc.changes && rpc.access == keyward_api::Access::Operator {
+        true => crate::request_fields::request_fields(rpc.name, request.get_ref())
+            .ok_or_else(|| Status::internal("failed to list the fields of the request"))?,
+        false => Vec::new(),
+    };
     Ok(OperatorRequest {
-        rpc: rpc(request)?,
+        rpc,
+        fields,
         parameters,
         sha256: sha256(&zeroize::Zeroizing::new(request.get_ref().encode_to_vec())),
         trace: trace(request, kms.audit().next_request_id()),

@@ -36,6 +36,7 @@ mod peer;
 mod quota;
 mod region;
 mod request_body;
+mod request_fields;
 mod server;
 mod snapshot;
 

@@ -128,6 +128,7 @@ fn family_message(family: &keyward_service::ListedFamily) -> v1::CertificateFami
     v1::CertificateFamily {
         serial_number: hex::encode(&family.serial),
         issued_by: family.origin.as_ref().map(|origin| origin.issued_by.to_string()),
+        holders: family.holders.iter().map(ToString::to_string).collect(),
         issue_date: family.origin.as_ref().map(|origin| date(origin.issued)),
         certificates: certificates.map(|(serial, one)| certificate_message(serial, one)).collect(),
     }
@@ -154,6 +155,7 @@ fn principal_message(principal: &Principal, home: Option<&Region>) -> v1::Princi
         certificates: principal
             .certificates
             .iter()
+            .filter(|(_, record)| !record.superseded)
             .map(|(serial, record)| certificate_message(serial, record))
             .collect(),
     }

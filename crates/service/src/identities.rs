@@ -9,6 +9,7 @@ pub(crate) mod iam_write;
 pub(crate) mod limits;
 pub(crate) mod permissions;
 pub(crate) mod principals;
+mod request_digest;
 pub(crate) mod services;
 pub(crate) mod sessions;
 

@@ -60,6 +60,7 @@ pub use digest::sha256;
 pub use identities::Identities;
 pub use identities::access_keys::{AccessKeyScope, AccessKeyUse, SecretKey, SigningKey};
 pub use identities::principals::QueuedOperator;
+pub use identities::approvals::PUBLIC_KEY_FIELD;
 pub use keyward_audit::{ClientDetails, EventSource};
 pub use keyward_regions::{ForwardedRequest, ForwardedResponse, SecretBody};
 pub use kms::Kms;

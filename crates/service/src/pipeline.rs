@@ -63,6 +63,8 @@ pub(crate) struct Attempt<'a, E: Env> {
     /// The same in Region time.
     date: Timestamp,
     pub(crate) deadline: Duration,
+    /// Whether an approver has confirmed that the holder of a new certificate made its key.
+    pub(crate) is_holder_key: bool,
 }
 
 impl<'a, E: Env> Attempt<'a, E> {
@@ -179,7 +181,8 @@ async fn under_lease<E: Env, K: Kind<E>>(
                 caller.map(|caller| identify(&state, caller, wall, began)).transpose()?;
             caller.inspect(|caller| kms.identities.record_use(caller));
             let date = Timestamp(wall.0 + state.clock_offset_ms);
-            let attempt = &Attempt { kms, state: &state, identity, trace, began, date, deadline };
+            let is_holder_key = false;
+            let attempt = &mut Attempt { kms, state: &state, identity, trace, began, date, deadline, is_holder_key };
             // 7. Quota.
             call.take_quota(attempt).await?;
             // 8. Validation.
@@ -187,10 +190,11 @@ async fn under_lease<E: Env, K: Kind<E>>(
             // 9. Authorization.
             let permit = call.authorize(attempt).await?;
             // 10. Approval.
-            if let (Some(_), Some(identity)) = (&state.approval_rule, &attempt.identity)
+            if let (Some(_), Some(identity), Some(caller)) = (&state.approval_rule, &identity, caller)
                 && let Some(guarded) = call.guarded(attempt, &permit)?
             {
-                Box::pin(kms.identities.use_approval(&state, identity, guarded, deadline)).await?;
+                let used = Box::pin(kms.identities.use_approval(&state, identity, caller, guarded, deadline));
+                attempt.is_holder_key = used.await?;
             }
             // 11. Handler.
             call.execute(attempt, permit).await

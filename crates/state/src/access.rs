@@ -8,7 +8,7 @@ mod grant;
 mod session;
 
 pub use approval::{
-    Approval, ApprovalRule, ApprovalStatus, BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening,
+    Approval, ApprovalRule, ApprovalStatus, ApproverProof, BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening,
 };
 pub use built_in::{BUILT_IN_PREFIX, built_in_policies};
 pub(crate) use built_in::{kinds_of_policies, policies_of_kinds};

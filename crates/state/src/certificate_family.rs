@@ -1,12 +1,13 @@
 //! Certificate families: a certificate that was issued to a principal, and all of its renewals.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keyward_model::{PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
+use crate::holders::Holders;
 use crate::rows::{CertificateRecord, Principal};
 use crate::state::State;
 
@@ -22,9 +23,24 @@ pub struct CertificateFamily {
     pub issued_by: PrincipalArn,
     /// When the first certificate was issued.
     pub issued: Timestamp,
+    /// Who could hold its certificates. Empty if the family began before Region version 5.
+    #[serde(with = "codec::Since::<5>")]
+    pub holders: Holders,
 }
 
 impl CertificateRecord {
+    /// Returns the record of a certificate that begins a family.
+    #[must_use]
+    pub const fn first(not_after: Timestamp) -> Self {
+        Self { not_after, revoked: false, family: None, lifetime_seconds: None, superseded: false }
+    }
+
+    /// Returns whether the certificate is accepted at this time.
+    #[must_use]
+    pub fn is_valid(&self, now: Timestamp) -> bool {
+        !self.revoked && !self.superseded && now < self.not_after
+    }
+
     /// Returns the serial number of the first certificate of the family. `serial` is this one's.
     #[must_use]
     pub fn family_or<'a>(&'a self, serial: &'a [u8]) -> &'a [u8] {
@@ -44,6 +60,41 @@ impl Principal {
         }
         self.end_revoked_families();
         found
+    }
+
+    /// Removes the record that is needed least: of a superseded or revoked certificate, or else of
+    /// the older one of a family. Keeps `newest`, and one record of each family, by which other
+    /// Regions learn its fate. Returns false if there is none to remove.
+    pub(crate) fn remove_spare_certificate(&mut self, newest: &[u8]) -> bool {
+        let mut sizes = BTreeMap::<&[u8], usize>::new();
+        for (serial, record) in &self.certificates {
+            *sizes.entry(record.family_or(serial)).or_default() += 1;
+        }
+        let spare = (self.certificates.iter())
+            .filter(|(serial, record)| *serial != newest && sizes[record.family_or(serial)] > 1)
+            .min_by_key(|(_, record)| (!record.superseded, !record.revoked, record.not_after))
+            .map(|(serial, _)| serial.clone());
+        spare.is_some_and(|serial| self.certificates.remove(&serial).is_some())
+    }
+
+    /// Merges what another Region knows about whole families. The two Regions may have no record
+    /// of a family in common, because the home Region removes spare ones.
+    pub(crate) fn merge_families(&mut self, update: &Self, from_home: bool) {
+        let families = |of: fn(&CertificateRecord) -> bool| -> BTreeSet<&[u8]> {
+            let records = update.certificates.iter().filter(|(_, record)| of(record));
+            records.map(|(serial, record)| record.family_or(serial)).collect()
+        };
+        let (revoked, all) = (families(|record| record.revoked), families(|_| true));
+        for (serial, record) in &mut self.certificates {
+            record.revoked |= revoked.contains(record.family_or(serial));
+            let sent = update.certificates.get(serial);
+            let is_superseded =
+                sent.map_or(all.contains(record.family_or(serial)), |sent| sent.superseded);
+            record.superseded |= from_home && is_superseded;
+            if from_home && record.lifetime_seconds.is_none() {
+                record.lifetime_seconds = sent.and_then(|sent| sent.lifetime_seconds);
+            }
+        }
     }
 
     /// Revokes all certificates of each family that has a revoked one.
@@ -66,6 +117,13 @@ impl State {
     ) -> impl Iterator<Item = &'a Arc<CertificateFamily>> {
         let rows = self.certificate_families.range((principal.clone(), Vec::new())..);
         rows.map(|(_, family)| family).take_while(move |family| family.principal == *principal)
+    }
+
+    /// Returns the family of a certificate of this Region's principal, if its origin is known.
+    #[must_use]
+    pub fn family_of(&self, principal: &Principal, serial: &[u8]) -> Option<&CertificateFamily> {
+        let first = principal.certificates.get(serial)?.family_or(serial).to_vec();
+        self.certificate_families.get(&(principal.arn.clone(), first)).map(|family| &**family)
     }
 
     pub(crate) fn index_certificate_family(&mut self, family: CertificateFamily) {

@@ -13,11 +13,12 @@ use keyward_sealed::{RootCopy, RootId, SealedDomainKey, SealedToken};
 use serde::{Deserialize, Serialize};
 
 use crate::access::{
-    Approval, ApprovalRule, ApprovalStatus, BoundPolicy, Entity, EntityChange, Grant, GrantId,
+    Approval, ApprovalRule, ApprovalStatus, ApproverProof, BoundPolicy, Entity, EntityChange, Grant, GrantId,
     NewSession,
 };
 use crate::access_key::AccessKeyUpdate;
 use crate::audit_chain::AuditCommit;
+use crate::holders::Holders;
 use crate::import::ImportOptions;
 use crate::multi_region::{
     Cursor, Epoch, HistoryId, InitialProperties, KeyUpdate, OfferId, PeerRegion, RegionKey,
@@ -235,6 +236,9 @@ pub enum Command {
         fingerprint: Fingerprint,
         /// Its certificate, DER.
         certificate: Vec<u8>,
+        /// Who adds it.
+        #[serde(with = "crate::codec::Since::<5>")]
+        added_by: Holders,
     },
     /// Stops trusting an outside authority, whichever Region added it.
     RemoveAuthority {
@@ -449,6 +453,9 @@ pub enum Command {
         /// Whether linked Regions receive the access key.
         #[serde(with = "crate::codec::Since::<2>")]
         replicated: bool,
+        /// Who obtains the access key.
+        #[serde(with = "crate::codec::Since::<5>")]
+        obtained_by: Holders,
     },
     /// Enables or disables an access key.
     SetAccessKeyActive {
@@ -558,6 +565,9 @@ pub enum Command {
         by: PrincipalArn,
         /// The decision.
         approved: bool,
+        /// What else the second person has proved.
+        #[serde(with = "crate::codec::Since::<5>")]
+        proof: ApproverProof,
     },
     /// Seals the break-glass identity of an account.
     SealBreakGlass {
@@ -617,6 +627,9 @@ pub enum Command {
         certificate: (Vec<u8>, Timestamp),
         /// The operator.
         by: PrincipalArn,
+        /// Who could hold the private key.
+        #[serde(with = "crate::codec::Since::<5>")]
+        holders: Holders,
     },
     /// Records a certificate that a principal has obtained with an earlier one, in its family.
     RenewCertificate {
@@ -627,6 +640,10 @@ pub enum Command {
         renewed: Vec<u8>,
         /// Serial number and expiry of the new certificate.
         certificate: (Vec<u8>, Timestamp),
+        /// The longest lifetime of the family's certificates. If it is set, the earlier and the
+        /// new certificate supersede the others.
+        #[serde(with = "crate::codec::Since::<5>")]
+        lifetime_seconds: Option<u32>,
     },
     /// Changes what a link grants the other Region.
     TrustRegion {

@@ -25,6 +25,7 @@ mod command;
 #[cfg(test)]
 mod formats;
 mod frozen;
+mod holders;
 mod import;
 mod key_map;
 mod link_trust;
@@ -39,7 +40,7 @@ mod usage;
 mod version;
 
 pub use access::{
-    Approval, ApprovalRule, ApprovalStatus, BREAK_GLASS_ROLE, BUILT_IN_PREFIX, BoundPolicy,
+    Approval, ApprovalRule, ApprovalStatus, ApproverProof, BREAK_GLASS_ROLE, BUILT_IN_PREFIX, BoundPolicy,
     BreakGlass, BreakGlassOpening, Document, Entity, EntityChange, Grant, GrantId, HomeId,
     NewSession, PolicyVersion, PrincipalRef, Session, SessionKind, built_in_policies,
     default_key_policy,
@@ -59,6 +60,7 @@ pub use multi_region::{
     MultiRegionKey, OfferId, PeerRegion, PrimaryOffer, Reconciliation, RegionKey, RelatedKey,
     ReplicationState, SharedProperties, Version,
 };
+pub use holders::{AuthorityHolders, Holders};
 pub use region_summary::RegionSummary;
 pub use replica_deletion::{DeletionSecret, ReplicaDeletion};
 pub use rows::{

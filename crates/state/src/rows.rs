@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{BoundPolicy, Session};
 use crate::access_key::AccessKeyReplication;
+use crate::holders::{AuthorityHolders, Holders};
 use crate::import::Import;
 use crate::multi_region::HistoryId;
 use crate::version::RegionVersion;
@@ -382,6 +383,9 @@ pub struct OutsideAuthority {
     pub feed_index: u64,
     /// When the authority last changed.
     pub changed_at: Timestamp,
+    /// Who could hold its certificates.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub holders: AuthorityHolders,
 }
 
 /// SHA-256 of a certificate's DER.
@@ -405,6 +409,12 @@ pub struct CertificateRecord {
     /// For a renewal: the serial number of the first certificate of its family.
     #[serde(with = "crate::codec::Since::<4>")]
     pub family: Option<Vec<u8>>,
+    /// For a renewal: the longest lifetime of the family's certificates, in seconds.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub lifetime_seconds: Option<u32>,
+    /// Whether renewals have replaced the certificate. It is rejected, but its family lives on.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub superseded: bool,
 }
 
 /// An access key, with which a principal signs its requests in AWS's protocol instead of presenting
@@ -436,6 +446,9 @@ pub struct AccessKey {
     /// The session, if the access key is temporary. Its id then begins with `ASIA`.
     #[serde(with = "crate::codec::Since::<3>")]
     pub session: Option<Arc<Session>>,
+    /// Who obtained the access key or the session. Other Regions do not receive this.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub obtained_by: Holders,
 }
 
 /// The certificate that a node has registered.

@@ -12,12 +12,13 @@ use super::{Actions, Request, items};
 pub enum ApprovalCommand {
     /// Name the operations that need a second person. Replaces the present rule (operators only)
     #[command(after_help = "Example:
-  keyward approval require ScheduleKeyDeletion PutKeyPolicy IdentityChanges Resealing Restore RemoveNode
+  keyward approval require Destruction Access Resealing Restore
 
 Such a call fails with an approval id. A second person approves it, and then the caller repeats the call. The rule needs
 two operators. While it is on, changing it needs an approval too.")]
     Require {
-        /// Operations that change something, or IdentityChanges, Resealing or Restore
+        /// Operations that change something, or the groups Destruction, Access, IdentityChanges,
+        /// Resealing and Restore
         #[arg(required = true, value_name = "OPERATION")]
         operations: Vec<String>,
         /// Principal that may approve requests of its account, as operators may. Can be given
@@ -37,6 +38,10 @@ two operators. While it is on, changing it needs an approval too.")]
     Approve {
         /// Approval id, from `keyward approval list`
         id: String,
+        /// For a new certificate: the PublicKeySha256 that its holder has given you in person.
+        /// Never copy it from the request. Without it, the certificate counts as the requester's
+        #[arg(long, value_name = "SHA256")]
+        holder_key: Option<String>,
     },
     /// Deny a request
     Deny {
@@ -57,8 +62,10 @@ impl ApprovalCommand {
             ),
             Self::Off => (Request::new("SetApprovalRule"), "the two-person rule is off"),
             Self::List => return list(actions).await,
-            Self::Approve { id } => (
-                Request::new("ApproveRequest").with("ApprovalId", &id),
+            Self::Approve { id, holder_key } => (
+                Request::new("ApproveRequest")
+                    .with("ApprovalId", &id)
+                    .optional("HolderKeySha256", holder_key),
                 "approved: the requester can now repeat the call, once",
             ),
             Self::Deny { id } => (Request::new("DenyRequest").with("ApprovalId", &id), "denied"),
@@ -89,6 +96,7 @@ async fn list(actions: &Actions) -> Result<(), Failure> {
                 "ApprovalId",
                 "Status",
                 "Requester",
+                "Holders",
                 "Operation",
                 "Parameters",
                 "DecidedBy",

@@ -1,6 +1,6 @@
 //! The commands for imported key material.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
@@ -10,9 +10,12 @@ use keyward_env::OsEntropy;
 use keyward_model::limits::IMPORT_TOKEN_DAYS;
 use keyward_model::{KeySpec, WrappingAlgorithm};
 use keyward_proto::v1;
+use prost::Message;
+use ring::hmac;
 use serde_json::json;
 
 use super::input::read_key;
+use crate::pending::PendingFile;
 
 /// This algorithm can wrap the material of every key spec.
 const WRAPPING: WrappingAlgorithm = WrappingAlgorithm::RsaAesKeyWrapSha256;
@@ -23,7 +26,8 @@ pub enum ImportCommand {
     /// Import your own key material into a key that was created with --external
     #[command(
         after_help = "The command encrypts the material for the Region before it sends it. Keep your copy: you need it
-after the material has expired or was deleted, and for each replica.
+after the material has expired or was deleted, and for each replica. While the import waits for approval, the encrypted
+request is in INPUT.pending, or for standard input in ./import.pending.
 
 Examples:
   keyward key import 1234abcd-... material.bin --days 90
@@ -60,36 +64,33 @@ pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Res
     match command {
         ImportCommand::Import { key_id, input, days, new, description } => {
             let material = read_key(input.as_ref(), "PRIVATE KEY")?;
-            let request = v1::GetParametersForImportRequest {
-                key_id: key_id.clone(),
-                wrapping_algorithm: WRAPPING.to_string(),
-                wrapping_key_spec: KeySpec::Rsa3072.to_string(),
+            let file = input.as_deref().filter(|path| path.is_file() && !path.starts_with("/dev"));
+            let pending = PendingFile::beside(file.unwrap_or(Path::new("import")))?;
+            // Tells whether a pending request is for this material and these options.
+            let options = json!([key_id, days, new, description]).to_string();
+            let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &material), options.as_bytes());
+            let request = match pending.content() {
+                Some(kept) => (kept.strip_prefix(tag.as_ref()))
+                    .and_then(|request| v1::ImportKeyMaterialRequest::decode(request).ok())
+                    .ok_or_else(|| pending.unusable(&"it is for other material or options"))?,
+                None => v1::ImportKeyMaterialRequest {
+                    import_type: new.then(|| "NEW_KEY_MATERIAL".to_owned()),
+                    key_material_description: description,
+                    ..wrap(client, key_id, &material, days).await?
+                },
             };
-            let parameters = query!(client, get_parameters_for_import, request);
-            let wrapped = keyward_crypto::wrap_for_import(
-                WRAPPING,
-                &parameters.public_key,
-                &material,
-                &OsEntropy,
-            );
-            // The days count from the Region's time, which can differ from this machine's.
-            let now = parameters.parameters_valid_to.unwrap_or_default().seconds
-                - i64::from(IMPORT_TOKEN_DAYS) * DAY_SECONDS;
-            let valid_to = days.map(|days| prost_types::Timestamp {
-                seconds: now + i64::from(days) * DAY_SECONDS,
-                nanos: 0,
-            });
-            let request = v1::ImportKeyMaterialRequest {
-                key_id,
-                import_token: parameters.import_token,
-                encrypted_key_material: wrapped.map_err(Failure::from_error)?,
-                valid_to,
-                expiration_model: days.is_none().then(|| "KEY_MATERIAL_DOES_NOT_EXPIRE".to_owned()),
-                import_type: new.then(|| "NEW_KEY_MATERIAL".to_owned()),
-                key_material_description: description,
-                key_material_id: None,
-            };
-            let response = change!(client, import_key_material, request);
+            let (valid_to, kept) = (request.valid_to, [tag.as_ref(), &request.encode_to_vec()].concat());
+            let call = client
+                .key(Retry::IfUnsent, request, |mut c, r| async move { c.import_key_material(r).await });
+            let response = keyward_console::with_spinner("waiting for the Region", call)
+                .await
+                .map_err(|error| match error.code.as_deref() {
+                    Some("ExpiredImportTokenException") if pending.content().is_some() => {
+                        pending.unusable(&"its import token has expired")
+                    }
+                    _ => pending.keep(&kept, error),
+                })?;
+            pending.remove()?;
             let mut fields = vec![
                 ("KeyId", json!(response.key_id)),
                 ("KeyMaterialId", json!(response.key_material_id)),
@@ -111,4 +112,36 @@ pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Res
         }
     }
     Ok(())
+}
+
+/// Returns a request with the material, encrypted for the Region.
+async fn wrap(
+    client: &Client,
+    key_id: String,
+    material: &[u8],
+    days: Option<u32>,
+) -> Result<v1::ImportKeyMaterialRequest, Failure> {
+    let request = v1::GetParametersForImportRequest {
+        key_id: key_id.clone(),
+        wrapping_algorithm: WRAPPING.to_string(),
+        wrapping_key_spec: KeySpec::Rsa3072.to_string(),
+    };
+    let parameters = query!(client, get_parameters_for_import, request);
+    let wrapped =
+        keyward_crypto::wrap_for_import(WRAPPING, &parameters.public_key, material, &OsEntropy);
+    // The days count from the Region's time, which can differ from this machine's.
+    let now = parameters.parameters_valid_to.unwrap_or_default().seconds
+        - i64::from(IMPORT_TOKEN_DAYS) * DAY_SECONDS;
+    let valid_to = days.map(|days| prost_types::Timestamp {
+        seconds: now + i64::from(days) * DAY_SECONDS,
+        nanos: 0,
+    });
+    Ok(v1::ImportKeyMaterialRequest {
+        key_id,
+        import_token: parameters.import_token,
+        encrypted_key_material: wrapped.map_err(Failure::from_error)?,
+        valid_to,
+        expiration_model: days.is_none().then(|| "KEY_MATERIAL_DOES_NOT_EXPIRE".to_owned()),
+        ..v1::ImportKeyMaterialRequest::default()
+    })
 }

@@ -117,7 +117,11 @@ pub(crate) fn authenticate<'a>(
     };
     let identity = enabled_identity(state, home, arn)?;
     match identity.principal.certificates.get(&caller.serial) {
-        Some(record) if !record.revoked => Ok(identity),
+        Some(record) if !record.revoked && !record.superseded => Ok(identity),
+        Some(record) if !record.revoked => Err(reject(format!(
+            "this certificate of {arn} was superseded by renewals: use the newest one. If you did \
+             not renew it, ask an operator to revoke it"
+        ))),
         Some(_) => Err(reject(format!("this certificate of {arn} was revoked"))),
         None => Err(reject(format!("this certificate of {arn} is not registered"))),
     }
@@ -287,7 +291,7 @@ mod tests {
         let (principal, secret) = (app.clone(), SealedToken::from_bytes(Vec::new()));
         run(
             &mut state,
-            Command::CreateAccessKey { id: id.to_owned(), principal, secret, replicated: true },
+            Command::CreateAccessKey { id: id.to_owned(), principal, secret, replicated: true, obtained_by: keyward_state::Holders::default() },
         );
 
         let is_accepted = |state: &State, arn: &PrincipalArn, id: &str| {

@@ -24,6 +24,8 @@ pub struct Caller {
     pub serial: Vec<u8>,
     /// When the certificate expires. An access key never does.
     pub not_after: Timestamp,
+    /// When the certificate became valid, if the protocol knows.
+    pub not_before: Option<Timestamp>,
     /// The certificate's issuer, or [`Issuer::AccessKey`].
     pub issuer: Issuer,
     /// The quotas that the caller's calls count against.
@@ -48,11 +50,18 @@ impl Caller {
             principal,
             serial,
             not_after,
+            not_before: None,
             issuer,
             plan: PlanSlot::default(),
             actor,
             use_recorded: AtomicI64::new(0),
         }
+    }
+
+    /// Adds when the certificate became valid.
+    #[must_use]
+    pub fn valid_from(self, not_before: Timestamp) -> Self {
+        Self { not_before: Some(not_before), ..self }
     }
 
     /// Creates the caller whose requests are signed with the access key `id`. The signature must
@@ -65,6 +74,7 @@ impl Caller {
             principal,
             serial: id.as_bytes().to_vec(),
             not_after: Timestamp(i64::MAX),
+            not_before: None,
             issuer: Issuer::AccessKey,
             plan: PlanSlot::default(),
             actor,
@@ -161,5 +171,9 @@ pub struct OperatorCall<C = Arc<Caller>> {
     pub(crate) caller: C,
     /// The state on which the call was authorized.
     pub(crate) state: Arc<State>,
+    /// Whether an approver has confirmed that the holder of a new certificate made its key.
+    pub(crate) is_holder_key: bool,
+    /// For the audit record: the serial number of the certificate that the call issues.
+    pub(crate) serial: Arc<parking_lot::Mutex<Option<String>>>,
     pub(crate) deadline: Duration,
 }

@@ -56,7 +56,7 @@ impl<E: Env> Certificates<E> {
 #[must_use]
 pub fn operators_expire(state: &State) -> Option<Timestamp> {
     let last = |operator: &Principal| {
-        let valid = operator.certificates.values().filter(|record| !record.revoked);
+        let valid = operator.certificates.values().filter(|record| !record.revoked && !record.superseded);
         valid.map(|record| record.not_after).max()
     };
     let operators = state.operators().filter(|operator| !operator.is_disabled());

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use keyward_authority::CERTIFICATE_BACKDATED_MS;
 use keyward_env::Env;
+use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
-use keyward_state::{CertificateFamily, CertificateRecord, Command, PrincipalKinds, RegionVersion};
+use keyward_state::{CertificateFamily, CertificateRecord, Command, Holders, PrincipalKinds, RegionVersion};
 
 use super::Certificates;
-use crate::access::call::{Caller, OperatorCall};
+use crate::access::call::OperatorCall;
+use crate::access::holders::{holders_of, holders_of_family};
 use crate::resolve::principal_arn;
 
 /// A family, for operators.
@@ -18,8 +21,24 @@ pub struct ListedFamily {
     pub serial: Vec<u8>,
     /// Where the first certificate comes from, if this Region knows.
     pub origin: Option<Arc<CertificateFamily>>,
-    /// The certificates on record, with their serial numbers, by expiry.
+    /// Who could hold the certificates, if this Region knows.
+    pub holders: Holders,
+    /// The certificates that are not superseded, with their serial numbers, by expiry.
     pub certificates: Vec<(Vec<u8>, CertificateRecord)>,
+}
+
+/// Returns the longest lifetime of the caller's next certificate in seconds: that of the first one
+/// of its family. `None` before Region version 5.
+pub(super) fn family_lifetime(call: &OperatorCall, now: Timestamp) -> Option<u32> {
+    let OperatorCall { state, caller, .. } = call;
+    if state.version() < RegionVersion::GUARDS || on(Bug::RenewalOutlivesSource) {
+        return None;
+    }
+    let record = state.principal(&caller.principal).and_then(|one| one.certificates.get(&caller.serial));
+    let issued = caller.not_before.map_or(now.0, |from| from.0 + CERTIFICATE_BACKDATED_MS);
+    let ends = record.map_or(caller.not_after, |record| record.not_after.min(caller.not_after));
+    let own = u32::try_from((ends.0.saturating_sub(issued) / 1000).max(1)).unwrap_or(u32::MAX);
+    Some(record.and_then(|record| record.lifetime_seconds).unwrap_or(own))
 }
 
 impl<E: Env> Certificates<E> {
@@ -27,18 +46,24 @@ impl<E: Env> Certificates<E> {
         self.host.node.writable_version() >= RegionVersion::CERTIFICATE_FAMILIES
     }
 
-    /// Returns the command that records a certificate which `operator` obtains for a principal.
+    /// Returns the command that records a certificate which an operator obtains for a principal.
     /// With `create_as`, it also creates the principal.
     pub(crate) fn issuing_command(
         &self,
-        operator: &Caller,
+        call: &OperatorCall,
         arn: PrincipalArn,
         create_as: Option<PrincipalKinds>,
         certificate: (Vec<u8>, Timestamp),
     ) -> Command {
+        *call.serial.lock() = Some(hex::encode(&certificate.0));
         if self.has_families() {
-            let by = operator.principal.clone();
-            return Command::IssueCertificate { arn, create_as, certificate, by };
+            let holders = match holders_of(&call.state, &call.caller) {
+                unrecorded if unrecorded.is_empty() => unrecorded,
+                _ if call.is_holder_key => Holders::default().with([&arn]),
+                of_operator => of_operator.with([&arn]),
+            };
+            let by = call.caller.principal.clone();
+            return Command::IssueCertificate { arn, create_as, certificate, by, holders };
         }
         match create_as {
             Some(kinds) => Command::CreatePrincipal { arn, kinds, certificate: Some(certificate) },
@@ -51,12 +76,14 @@ impl<E: Env> Certificates<E> {
     /// Returns the command that records the caller's next certificate.
     pub(crate) fn renewing_command(
         &self,
-        caller: &Caller,
+        call: &OperatorCall,
         certificate: (Vec<u8>, Timestamp),
+        lifetime_seconds: Option<u32>,
     ) -> Command {
-        let arn = caller.principal.clone();
-        match self.has_families() {
-            true => Command::RenewCertificate { arn, renewed: caller.serial.clone(), certificate },
+        *call.serial.lock() = Some(hex::encode(&certificate.0));
+        let (arn, renewed) = (call.caller.principal.clone(), call.caller.serial.clone());
+        match self.has_families() && !on(Bug::RenewalOutlivesSource) {
+            true => Command::RenewCertificate { arn, renewed, certificate, lifetime_seconds },
             false => {
                 Command::AddCertificate { arn, serial: certificate.0, not_after: certificate.1 }
             }
@@ -82,14 +109,16 @@ impl<E: Env> Certificates<E> {
             )));
         }
         let mut families = BTreeMap::<&[u8], Vec<_>>::new();
-        for (serial, record) in principals.iter().flat_map(|principal| &principal.certificates) {
+        let records = principals.iter().flat_map(|principal| &principal.certificates);
+        for (serial, record) in records.filter(|(_, record)| !record.superseded) {
             let family = families.entry(record.family_or(serial)).or_default();
             family.push((serial.clone(), record.clone()));
         }
         let listed = families.into_iter().map(|(serial, mut certificates)| {
             certificates.sort_by_key(|(_, record)| record.not_after);
             let origin = state.certificate_families(&arn).find(|family| family.serial == serial);
-            ListedFamily { serial: serial.to_vec(), origin: origin.cloned(), certificates }
+            let holders = origin.map(|family| holders_of_family(&state, family)).unwrap_or_default();
+            ListedFamily { serial: serial.to_vec(), origin: origin.cloned(), holders, certificates }
         });
         Ok(listed.collect())
     }

@@ -12,6 +12,7 @@ use keyward_state::{Command, Fingerprint, OutsideAuthority};
 
 use super::Certificates;
 use crate::access::call::OperatorCall;
+use crate::access::holders::holders_of;
 use crate::errors::not_initialized;
 
 /// An outside authority, for operators.
@@ -100,7 +101,8 @@ impl<E: Env> Certificates<E> {
             ));
         }
         let fingerprint = fingerprint(&certificate);
-        self.host.change(call.deadline, Command::AddAuthority { fingerprint, certificate }).await?;
+        let added_by = holders_of(&state, &call.caller);
+        self.host.change(call.deadline, Command::AddAuthority { fingerprint, certificate, added_by }).await?;
         tracing::warn!(by = %call.caller.principal, %subject, "an outside authority is now trusted");
         Ok((fingerprint, self.host.latest_change_token(call.deadline).await?))
     }

@@ -8,6 +8,7 @@ use keyward_model::limits::CERTIFICATE_DAYS;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 
 use super::Certificates;
+use super::families::family_lifetime;
 use crate::access::call::OperatorCall;
 use crate::errors::not_initialized;
 
@@ -28,7 +29,7 @@ impl<E: Env> Certificates<E> {
                 CERTIFICATE_DAYS.end()
             )));
         }
-        let state = call.state;
+        let state = &call.state;
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let now = self.host.now();
         if call.caller.issuer != Issuer::Own {
@@ -38,14 +39,16 @@ impl<E: Env> Certificates<E> {
             ));
         }
         let arn = call.caller.principal.clone();
+        let lifetime = family_lifetime(&call, now);
+        let valid = lifetime.map_or(valid, |seconds| valid.min(Duration::from_secs(seconds.into())));
         let not_after = Timestamp(now.0 + i64::try_from(valid.as_millis()).unwrap_or(0));
         let issued = self
-            .authority(&state)
+            .authority(state)
             .await?
             .issue_until(signing_request, &arn, not_after, &*self.host.entropy, now)
             .map_err(|e| KmsError::validation(e.to_string()))?;
         let certificate = (issued.serial.clone(), issued.not_after);
-        self.host.change(call.deadline, self.renewing_command(&call.caller, certificate)).await?;
+        self.host.change(call.deadline, self.renewing_command(&call, certificate, lifetime)).await?;
         Ok((issued, facts.ca_certificate.clone()))
     }
 }

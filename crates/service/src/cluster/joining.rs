@@ -99,7 +99,7 @@ impl<E: Env> Cluster<E> {
         address: String,
         newest: RegionVersion,
     ) -> Result<JoinedNode, KmsError> {
-        let OperatorCall { caller: invitation, state, deadline } = call;
+        let OperatorCall { caller: invitation, state, deadline, .. } = call;
         let hosts = node_hosts(&address)?;
         check_joining_version(&state, newest)?;
         let members = self.host.node.members();
@@ -131,7 +131,7 @@ impl<E: Env> Cluster<E> {
     /// joining node restarts first, and if it were a voter, the Region could lose its majority
     /// meanwhile.
     pub async fn enter(&self, call: OperatorCall<InvitationId>) -> Result<NodeId, KmsError> {
-        let OperatorCall { caller: invitation, state, deadline } = call;
+        let OperatorCall { caller: invitation, state, deadline, .. } = call;
         let used = state.invitations.get(&invitation);
         let Some((node, address)) = used.and_then(|i| Some((i.node, i.used_by_address.clone()?)))
         else {

@@ -260,7 +260,7 @@ impl<E: Env> Identities<E> {
         let (id, secret, sealed) = self.generate_access_key(&state, "AKIA").await?;
         let replicated = scope == AccessKeyScope::LinkedRegions;
         let command =
-            Command::CreateAccessKey { id: id.clone(), principal, secret: sealed, replicated };
+            Command::CreateAccessKey { id: id.clone(), principal, secret: sealed, replicated, obtained_by: crate::access::holders::holders_of(&state, &call.caller) };
         self.host.change(call.deadline, command).await?;
         Ok((id, secret))
     }

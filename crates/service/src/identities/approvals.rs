@@ -8,23 +8,59 @@ use keyward_api::actions::{Action, Handler};
 use keyward_api::{Access, RPCS, Rpc, Value as Member};
 use keyward_audit::Value;
 use keyward_env::Env;
+use keyward_env::sabotage::{Bug, on};
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_model::{KeyArn, KmsError, Timestamp};
-use keyward_state::{Approval, ApprovalRule, ApprovalStatus, Command, Reply, State};
+use keyward_state::{Approval, ApprovalRule, ApprovalStatus, ApproverProof, Command, RegionVersion, Reply, State};
 use serde_json::{Value as Json, json};
 
-use super::Identities;
+use super::{Identities, request_digest};
 use super::context::{ActionContext, date};
 use crate::access::authenticate::Identity;
 use crate::access::call::Caller;
+use crate::access::holders::{holders_of, holders_of_family};
 use crate::digest::sha256;
 use crate::errors::internal_error;
 use crate::resolve::account_in;
 
 /// The name for all changes in IAM.
 pub(crate) const IDENTITY_CHANGES: &str = "IdentityChanges";
-/// Names that stand for several RPCs.
-const GROUPS: [(&str, &[&str]); 2] = [
+/// The field that stands for the signing request of a certificate.
+pub const PUBLIC_KEY_FIELD: &str = "publicKeySha256";
+/// The groups that nodes of earlier Region versions would ignore.
+const GROUPS_BY_EFFECT: [&str; 2] = ["Destruction", "Access"];
+/// Names that stand for several calls.
+const GROUPS: [(&str, &[&str]); 4] = [
+    // An import can set a date on which the material is deleted.
+    (
+        "Destruction",
+        &[
+            "ScheduleKeyDeletion",
+            "DeleteImportedKeyMaterial",
+            "ImportKeyMaterial",
+            "RemoveNode",
+            "RemoveRoot",
+            "ForgetRegion",
+            "Reconcile",
+        ],
+    ),
+    // Aliases decide which key encrypts, and policies can depend on aliases and tags.
+    (
+        "Access",
+        &[
+            "PutKeyPolicy",
+            "CreateGrant",
+            "ImportKeyMaterial",
+            "CreateAlias",
+            "UpdateAlias",
+            "DeleteAlias",
+            "TagResource",
+            "UntagResource",
+            "ReplicateKey",
+            "UpdatePrimaryRegion",
+            IDENTITY_CHANGES,
+        ],
+    ),
     ("Resealing", &["AddRoot", "RemoveRoot", "RotateDomainKey"]),
     ("Restore", &["AdmitRegion", "Reconcile"]),
 ];
@@ -52,6 +88,43 @@ type Parameters = Vec<(String, String)>;
 pub(crate) struct GuardedCall {
     operation: &'static str,
     parameters: Parameters,
+    /// The hash of the whole request. Before Region version 5, the parameters stand for it.
+    digest: Option<[u8; 32]>,
+}
+
+fn has_digests(state: &State) -> bool {
+    state.version() >= RegionVersion::GUARDS
+}
+
+fn field<'a>(fields: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    fields.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+}
+
+/// Returns whether an RPC could take away the last certificate with which another operator approves.
+fn locks_out(state: &State, rpc: &Rpc, caller: &Caller, fields: &[(String, String)], now: Timestamp) -> bool {
+    let holders = holders_of(state, caller).with([&caller.principal]);
+    // A caller with a copy of an operator's certificate is not that operator.
+    let mut others = state.operators().filter(|one| holders.iter().any(|holder| *holder != one.arn));
+    match rpc.name {
+        "DisablePrincipal" | "RevokeCertificate" => {
+            others.any(|one| field(fields, "arn") == Some(one.arn.as_str()))
+        }
+        "RemoveAuthority" => {
+            let fingerprint = field(fields, "fingerprint").and_then(|hex| hex::FromHex::from_hex(hex).ok());
+            let authority = fingerprint.and_then(|it: [u8; 32]| state.authority(&it, &state.region_id()));
+            let has_own_certificate = |one: &keyward_state::Principal| {
+                let mut valid = one.certificates.iter().filter(|(_, record)| record.is_valid(now));
+                valid.any(|(serial, _)| {
+                    state.family_of(one, serial).is_none_or(|family| {
+                        holders_of_family(state, family).iter().all(|holder| *holder == one.arn)
+                    })
+                })
+            };
+            authority.is_some_and(|authority| authority.is_trusted())
+                && others.any(|one| !one.is_disabled() && !has_own_certificate(one))
+        }
+        _ => false,
+    }
 }
 
 /// Returns whether a rule can have this name.
@@ -108,7 +181,8 @@ impl GuardedCall {
             };
             parameters.push((member.name.to_owned(), text));
         });
-        Some(Self { operation: name, parameters })
+        let digest = has_digests(state).then(|| request_digest::of_operation(request, key));
+        Some(Self { operation: name, parameters, digest })
     }
 
     pub(crate) fn of_action(ctx: &ActionContext<'_>) -> Result<Option<Self>, KmsError> {
@@ -116,7 +190,8 @@ impl GuardedCall {
         let is_needed = match action.handler {
             // Nobody should have to approve an invalid rule.
             Handler::SetApprovalRule => ctx.new_rule().map(|_| true)?,
-            Handler::SealBreakGlass => true,
+            Handler::SealBreakGlass => ctx.new_seal().map(|_| true)?,
+            Handler::SetServiceScope => ctx.service_scope_command().map(|_| true)?,
             Handler::Write(..)
                 if identity.is_operator() || is_named(ctx.state, IDENTITY_CHANGES) =>
             {
@@ -124,55 +199,62 @@ impl GuardedCall {
             }
             _ => is_named(ctx.state, action.name()),
         };
-        Ok(is_needed.then(|| Self {
-            operation: action.name(),
-            parameters: ctx.request.public_parameters(),
+        Ok(is_needed.then(|| {
+            let (operation, parameters) = (action.name(), ctx.request.public_parameters());
+            let digest = has_digests(ctx.state).then(|| request_digest::of_fields(operation, &parameters));
+            Self { operation, parameters, digest }
         }))
     }
 
-    /// Approvers see the `parameters`. The repeated call must have the same ones, and a message with
-    /// the same `sha256`.
+    /// Approvers see the `parameters` and the `fields`, and the repeated call must have the same
+    /// `fields`. Before Region version 5, it must have the same `parameters` and `sha256`.
     pub(crate) fn of_rpc(
         state: &State,
         rpc: &Rpc,
         caller: &Caller,
         parameters: &[(&str, String)],
+        fields: &[(String, String)],
         sha256: [u8; 32],
+        now: Timestamp,
     ) -> Option<Self> {
-        let enables_key = rpc.name == "SetAccessKeyStatus"
-            && parameters.iter().any(|(_, value)| value == "Active");
-        // Otherwise one operator could lock out all approvers.
-        let is_other_operator = |arn: &str| {
-            arn != caller.principal.as_str() && state.operators().any(|one| one.arn.as_str() == arn)
-        };
-        let locks_out = || {
-            matches!(rpc.name, "DisablePrincipal" | "RevokeCertificate")
-                && parameters.iter().any(|(_, value)| is_other_operator(value))
-        };
-        if !(is_named(state, rpc.name) || ALWAYS.contains(&rpc.name) || enables_key || locks_out())
+        let enables_key = rpc.name == "SetAccessKeyStatus" && field(fields, "status") == Some("Active");
+        if !(is_named(state, rpc.name)
+            || ALWAYS.contains(&rpc.name)
+            || enables_key
+            || locks_out(state, rpc, caller, fields, now))
         {
             return None;
         }
         let mut parameters: Parameters =
             parameters.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
-        // A client generates a new key pair for each attempt to get a certificate.
+        if has_digests(state) {
+            let mut fields = fields.to_vec();
+            fields.retain(|(name, _)| !(name == PUBLIC_KEY_FIELD && on(Bug::ApprovalIgnoresPublicKey)));
+            let digest = Some(request_digest::of_fields(rpc.name, &fields));
+            parameters.retain(|(name, _)| field(&fields, name).is_none());
+            parameters.extend(fields);
+            return Some(Self { operation: rpc.name, parameters, digest });
+        }
+        // Clients of these versions generate a new key pair for each attempt to get a certificate.
         if !matches!(rpc.name, "CreatePrincipal" | "IssueCertificate") {
             parameters.push(("requestSha256".to_owned(), hex::encode(sha256)));
         }
-        Some(Self { operation: rpc.name, parameters })
+        Some(Self { operation: rpc.name, parameters, digest: None })
     }
 }
 
 impl<E: Env> Identities<E> {
-    /// Uses up the approval of a call. Fails if there is none yet, and then requests it.
+    /// Uses up the approval of a call. Fails if there is none yet, and then requests it. Returns
+    /// whether the approver has confirmed that the holder of a new certificate made its key.
     pub(crate) async fn use_approval(
         &self,
         state: &State,
         identity: &Identity<'_>,
-        GuardedCall { operation, parameters }: GuardedCall,
+        caller: &Caller,
+        GuardedCall { operation, parameters, digest }: GuardedCall,
         deadline: Duration,
-    ) -> Result<(), KmsError> {
-        let Some(rule) = &state.approval_rule else { return Ok(()) };
+    ) -> Result<bool, KmsError> {
+        let Some(rule) = &state.approval_rule else { return Ok(false) };
         let key = parameters.iter().find(|(name, _)| name == "keyArn");
         let call = key
             .map_or(operation.to_owned(), |(_, arn)| format!("kms:{operation} on resource: {arn}"));
@@ -185,7 +267,7 @@ impl<E: Env> Identities<E> {
         if identity.is_break_glass()
             && key.is_none_or(|(_, arn)| account_in(arn) == Some(identity.principal.arn.account()))
         {
-            return Ok(());
+            return Ok(false);
         }
         // An approver could have created the caller there, without a second person.
         if !identity.is_local(state) {
@@ -196,6 +278,9 @@ impl<E: Env> Identities<E> {
                 "a call that needs approval can have at most {PARAMETERS_BYTES_MAX} bytes"
             )));
         }
+        // Earlier command lines generate a new key for each attempt.
+        let same_key = field(&parameters, PUBLIC_KEY_FIELD)
+            .map_or("", |_| ", with the same public key: use a current `keyward`, which keeps it");
         let mut id = [0; 8];
         self.host.entropy.fill(&mut id);
         let approval = Approval {
@@ -209,30 +294,29 @@ impl<E: Env> Identities<E> {
                 self.host.node.region_now().0 + i64::from(rule.valid_seconds) * 1000,
             ),
             status: ApprovalStatus::Pending,
+            digest,
+            holders: holders_of(state, caller),
+            approver_holders: keyward_state::Holders::default(),
         };
         let reason =
             match self.host.change(deadline, Command::UseApproval(Box::new(approval))).await? {
-                Reply::Approval(id, ApprovalStatus::Approved(by)) => {
+                Reply::Approval(id, ref status @ (ApprovalStatus::Approved(ref by) | ApprovalStatus::ApprovedWithHolderKey(ref by))) => {
                     let details = [
                         ("approvalId", id.as_str()),
                         ("operation", operation),
                         ("requester", identity.arn()),
                         ("approver", by.as_str()),
                     ];
-                    self.host.audit.event(
-                        "UseApproval",
-                        self.host.now(),
-                        "",
-                        &details.map(|(name, text)| (name, Value::Str(text))),
-                    );
-                    return Ok(());
+                    let details = details.map(|(name, text)| (name, Value::Str(text)));
+                    self.host.audit.required_event(self.host.env(), "UseApproval", "", &details).await?;
+                    return Ok(matches!(status, ApprovalStatus::ApprovedWithHolderKey(_)));
                 }
                 Reply::Approval(id, ApprovalStatus::Denied(by)) => {
                     format!("{by} has denied approval id {id}. Repeating the call asks again")
                 }
                 Reply::Approval(id, ApprovalStatus::Pending) => format!(
                     "it needs a second person: approval id {id} is pending. Repeat the call after \
-                 `keyward approval approve {id}`"
+                     `keyward approval approve {id}`{same_key}"
                 ),
                 other => {
                     return Err(internal_error("unexpected response type", &format!("{other:?}")));
@@ -256,9 +340,23 @@ impl<E: Env> Identities<E> {
         ctx: &ActionContext<'_>,
         approved: bool,
     ) -> Result<Json, KmsError> {
-        let (id, by) = (ctx.approval()?.id.clone(), ctx.requester.identity.principal.arn.clone());
+        let (approval, holder_key) = (ctx.approval()?, ctx.request.get("HolderKeySha256"));
+        let (id, by) = (approval.id.clone(), ctx.requester.identity.principal.arn.clone());
+        if let Some(key) = holder_key {
+            ctx.state.version().require(RegionVersion::GUARDS, "confirming a holder's key")?;
+            if field(&approval.parameters, PUBLIC_KEY_FIELD) != Some(key) {
+                return Err(KmsError::validation(format!(
+                    "request {id} is not for a certificate with public key {key}: ask the holder \
+                     for the hash again, or deny the request"
+                )));
+            }
+        }
+        let proof = ApproverProof {
+            holders: holders_of(ctx.state, ctx.caller),
+            knows_holder_key: holder_key.is_some(),
+        };
         self.host
-            .change(ctx.deadline, Command::DecideApproval { id, by, approved })
+            .change(ctx.deadline, Command::DecideApproval { id, by, approved, proof })
             .await
             .map(|_| json!({}))
     }
@@ -269,8 +367,11 @@ impl<'a> ActionContext<'a> {
         if let Some(name) = self.request.list("Operations").find(|name| !can_need_approval(name)) {
             return Err(KmsError::validation(format!(
                 "'{name}' cannot need approval: name an operation that changes something, \
-                 IdentityChanges, Resealing or Restore"
+                 Destruction, Access, IdentityChanges, Resealing or Restore"
             )));
+        }
+        for name in self.request.list("Operations").filter(|name| GROUPS_BY_EFFECT.contains(name)) {
+            self.state.version().require(RegionVersion::GUARDS, &format!("the group {name}"))?;
         }
         let approver = |arn: &str| {
             let identity = self
@@ -324,7 +425,7 @@ impl<'a> ActionContext<'a> {
             |one| {
                 let (status, by) = match &one.status {
                     ApprovalStatus::Pending => ("Pending", None),
-                    ApprovalStatus::Approved(by) => ("Approved", Some(by)),
+                    ApprovalStatus::Approved(by) | ApprovalStatus::ApprovedWithHolderKey(by) => ("Approved", Some(by)),
                     ApprovalStatus::Denied(by) => ("Denied", Some(by)),
                 };
                 let mut parameters: BTreeMap<_, _> = one.parameters.iter().cloned().collect();
@@ -334,6 +435,7 @@ impl<'a> ActionContext<'a> {
                 json!({
                     "ApprovalId": one.id,
                     "Requester": one.requester.arn,
+                    "Holders": one.holders.iter().collect::<Vec<_>>(),
                     "Operation": one.operation,
                     "Parameters": parameters,
                     "Status": status,

@@ -23,6 +23,7 @@ use crate::resolve;
 pub(crate) struct ActionContext<'a> {
     pub(crate) state: &'a Arc<State>,
     pub(crate) requester: Requester<'a>,
+    pub(crate) caller: &'a Caller,
     pub(crate) request: &'a ActionRequest,
     /// The account that the call concerns. Only operators can choose it.
     pub(crate) account: AccountId,
@@ -45,6 +46,7 @@ impl<'a> ActionContext<'a> {
     pub(crate) fn new(
         state: &'a Arc<State>,
         requester: Requester<'a>,
+        caller: &'a Caller,
         request: &'a ActionRequest,
         deadline: Duration,
     ) -> Result<Self, KmsError> {
@@ -52,6 +54,7 @@ impl<'a> ActionContext<'a> {
         let mut ctx = Self {
             state,
             requester,
+            caller,
             request,
             account,
             target: None,

@@ -184,6 +184,7 @@ impl<E: Env> Identities<E> {
             principal: principal_arn(&user.arn)?,
             secret: sealed,
             replicated: true,
+            obtained_by: crate::access::holders::holders_of(ctx.state, ctx.caller),
         };
         self.host.change(ctx.deadline, command).await?;
         Ok(json!({"AccessKey": {

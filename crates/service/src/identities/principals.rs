@@ -40,15 +40,14 @@ impl<E: Env> Identities<E> {
         let arn = principal_arn(arn)?;
         let kinds = parse_kinds(&arn, kinds)?;
         let days = keyward_authority::validity_days(validity_days)?;
-        let state = call.state;
         let issued = match signing_request {
-            Some(request) => Some(self.certificates.issue(&state, request, &arn, days).await?),
+            Some(request) => Some(self.certificates.issue(&call.state, request, &arn, days).await?),
             None => None,
         };
         let certificate = issued.as_ref().map(|issued| (issued.serial.clone(), issued.not_after));
         let command = match certificate {
             Some(certificate) => self.certificates.issuing_command(
-                &call.caller,
+                &call,
                 arn.clone(),
                 Some(kinds),
                 certificate,
@@ -70,13 +69,12 @@ impl<E: Env> Identities<E> {
     ) -> Result<IssuedCertificate, KmsError> {
         let arn = principal_arn(arn)?;
         let days = keyward_authority::validity_days(validity_days)?;
-        let state = call.state;
-        let issued = self.certificates.issue(&state, signing_request, &arn, days).await?;
+        let issued = self.certificates.issue(&call.state, signing_request, &arn, days).await?;
         let certificate = (issued.serial.clone(), issued.not_after);
         self.host
             .change(
                 call.deadline,
-                self.certificates.issuing_command(&call.caller, arn, None, certificate),
+                self.certificates.issuing_command(&call, arn, None, certificate),
             )
             .await?;
         Ok(issued)
@@ -175,6 +173,7 @@ impl<E: Env> Identities<E> {
     /// Registers an operator whose certificate was issued on this node's host, while the node was
     /// stopped.
     pub async fn register_queued_operator(&self, queued: &QueuedOperator) -> Result<(), KmsError> {
+        self.host.audit.check()?;
         let state = self.host.admit(self.host.step_deadline()).await?;
         let is_known = |known: &Arc<Principal>| known.certificates.contains_key(&queued.serial);
         let certificate = (queued.serial.clone(), queued.not_after);
@@ -202,7 +201,7 @@ impl<E: Env> Identities<E> {
             }
         }
         let details = [("operatorArn", keyward_audit::Value::Str(queued.arn.as_str()))];
-        self.host.audit.event("RecoverOperator", self.host.now(), "", &details);
+        self.host.audit.required_event(self.host.env(), "RecoverOperator", "", &details).await?;
         tracing::warn!(operator = %queued.arn, "registered an operator whose certificate was issued on this host");
         Ok(())
     }

@@ -160,6 +160,7 @@ impl<E: Env> Identities<E> {
             .change(
                 ctx.deadline,
                 command(NewSession {
+                    obtained_by: crate::access::holders::holders_of(ctx.state, ctx.caller),
                     id: id.clone(),
                     secret: sealed,
                     replicated,

@@ -54,7 +54,7 @@ impl ActionCall<'_> {
         &'a self,
         attempt: &Attempt<'a, E>,
     ) -> Result<ActionContext<'a>, KmsError> {
-        ActionContext::new(attempt.state, attempt.requester()?, self.request, attempt.deadline)
+        ActionContext::new(attempt.state, attempt.requester()?, self.caller, self.request, attempt.deadline)
     }
 }
 

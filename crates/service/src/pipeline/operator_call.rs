@@ -30,6 +30,8 @@ pub struct OperatorRequest {
     pub rpc: &'static Rpc,
     /// What the audit record and approvers see of the request.
     pub parameters: Vec<(&'static str, String)>,
+    /// Every field of a change by an operator, in a frozen form. An approval covers these.
+    pub fields: Vec<(String, String)>,
     /// The SHA-256 of the encoded request.
     pub sha256: [u8; 32],
     /// The origin.
@@ -58,12 +60,13 @@ impl Credential for InvitationId {
 
 /// A handler without its types, so that the pipeline is compiled once for all RPCs.
 type ErasedHandler<'a> =
-    dyn Fn(Arc<State>, Duration) -> BoxFuture<'a, Result<(), KmsError>> + Sync + 'a;
+    dyn Fn(Arc<State>, Duration, bool) -> BoxFuture<'a, Result<(), KmsError>> + Sync + 'a;
 
 struct RpcCall<'a, 'h> {
     request: &'a OperatorRequest,
     caller: Option<&'a Caller>,
     handler: &'a ErasedHandler<'h>,
+    serial: &'a Mutex<Option<String>>,
 }
 
 impl<E: Env> Kms<E> {
@@ -79,14 +82,15 @@ impl<E: Env> Kms<E> {
         handler: impl FnOnce(OperatorCall<C>) -> F + Clone + Send + Sync,
     ) -> Result<T, KmsError> {
         let (response, handler) = (&Mutex::new(None), &handler);
-        let erased = move |state, deadline| -> BoxFuture<'_, Result<(), KmsError>> {
+        let serial = &Arc::new(Mutex::new(None));
+        let erased = move |state, deadline, is_holder_key| -> BoxFuture<'_, Result<(), KmsError>> {
             response.lock().take();
-            let call = OperatorCall { caller: caller.clone(), state, deadline };
+            let call = OperatorCall { caller: caller.clone(), state, deadline, is_holder_key, serial: Arc::clone(serial) };
             Box::pin(async move {
                 handler.clone()(call).await.map(|value| *response.lock() = Some(value))
             })
         };
-        self.run_rpc(RpcCall { request: &request, caller: caller.principal(), handler: &erased })
+        self.run_rpc(RpcCall { request: &request, caller: caller.principal(), handler: &erased, serial })
             .await?;
         response
             .lock()
@@ -108,7 +112,7 @@ impl<E: Env> Kms<E> {
         let rpc = RPCS.iter().find(|rpc| rpc.name == name).expect("the name of an RPC");
         let trace = Trace { client: None, request_id: self.host.audit.next_request_id() };
         let request =
-            OperatorRequest { rpc, parameters: Vec::new(), sha256: [0; 32], trace, timeout };
+            OperatorRequest { rpc, parameters: Vec::new(), fields: Vec::new(), sha256: [0; 32], trace, timeout };
         self.call_operator(request, caller, handler).await
     }
 
@@ -200,14 +204,14 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
     }
 
     fn guarded(&self, attempt: &Attempt<'_, E>, (): &()) -> Result<Option<GuardedCall>, KmsError> {
-        let OperatorRequest { rpc, parameters, sha256, .. } = self.request;
+        let OperatorRequest { rpc, parameters, fields, sha256, .. } = self.request;
         Ok(self.caller.and_then(|caller| {
-            GuardedCall::of_rpc(attempt.state, rpc, caller, parameters, *sha256)
+            GuardedCall::of_rpc(attempt.state, rpc, caller, parameters, fields, *sha256, attempt.kms.host.now())
         }))
     }
 
     async fn execute(&self, attempt: &Attempt<'_, E>, (): ()) -> Result<(), KmsError> {
-        (self.handler)(Arc::clone(attempt.state), attempt.deadline).await
+        (self.handler)(Arc::clone(attempt.state), attempt.deadline, attempt.is_holder_key).await
     }
 
     fn discard_attempt(&self) {}
@@ -220,7 +224,10 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
         let OperatorRequest { rpc, parameters, trace, .. } = self.request;
         let pairs: Vec<Pair<'_>> =
             parameters.iter().map(|(name, value)| (*name, Value::Str(value))).collect();
+        let serial = self.serial.lock().clone();
+        let response = serial.as_deref().map(|serial| [("serialNumber", Value::Str(serial))]);
         put(&Record {
+            response: response.as_ref().map(|pairs| pairs.as_slice()),
             parameters: (!pairs.is_empty()).then_some(&pairs),
             failure: result.err(),
             ..kms.new_record(rpc.name, rpc.changes, self.caller, trace)

@@ -36,7 +36,7 @@ async fn new_formats_are_rejected_until_the_upgrade_is_finalized() {
     assert_names_the_command(&families().await.unwrap_err());
     let certificate = (vec![2], Timestamp(i64::MAX));
     let (arn, renewed) = (USER.parse().unwrap(), before.clone());
-    let renewal = Command::RenewCertificate { arn, renewed, certificate };
+    let renewal = Command::RenewCertificate { arn, renewed, certificate, lifetime_seconds: None };
     assert_names_the_command(&LocalRegion::change(&*kms.links, renewal).await.unwrap_err());
 
     let newest = u32::from(RegionVersion::NEWEST.number());

@@ -116,6 +116,14 @@ pub fn link_differences(
                 if !with_families {
                     certificates.values_mut().for_each(|record| record.family = None);
                 }
+                if expected < RegionVersion::GUARDS {
+                    for record in certificates.values_mut() {
+                        (record.lifetime_seconds, record.superseded) = (None, false);
+                    }
+                }
+                // The home Region removes spare records, and the others then supersede them.
+                let kept = at_home.principal(&holder.arn).map(|own| &own.certificates)?;
+                certificates.retain(|serial, record| !record.superseded || kept.contains_key(serial));
                 Some(certificates)
             };
             let sent = certificates(at_home, expected >= RegionVersion::CERTIFICATE_FAMILIES);

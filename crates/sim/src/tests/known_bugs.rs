@@ -165,6 +165,9 @@ const FOUND: &[Case] = &[
 
 /// Bugs that violate no promise of Keyward, and the reason.
 const NOT_FOUND: &[(Bug, &str)] = &[
+    (Bug::ApprovalIgnoresPublicKey, "no simulated Region has the two-person rule"),
+    (Bug::ObtainedCredentialIsAnotherPerson, "no simulated Region has the two-person rule"),
+    (Bug::RenewalOutlivesSource, "no seed is recorded: the service's tests cover renewals"),
     (Bug::NoLeaseRecheck, "the delayed call started before the change was acknowledged"),
     (
         Bug::PingForgotten,

@@ -1,4 +1,4 @@
-//! The two-person rule and break-glass.
+//! The two-person rule.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +6,7 @@ use keyward_model::{PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::PrincipalRef;
-use crate::state::State;
-
-/// The name of the role that break-glass opens. IAM cannot create or change it.
-pub const BREAK_GLASS_ROLE: &str = "keyward-break-glass";
+use crate::holders::Holders;
 
 /// The calls that need a second person.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,12 +32,44 @@ pub struct Approval {
     pub is_of_operator: bool,
     /// The operation.
     pub operation: String,
-    /// The parameters. The repeated call must have the same ones.
+    /// The parameters, as approvers see them.
     pub parameters: Vec<(String, String)>,
     /// When the approval expires, in Region time.
     pub expires: Timestamp,
     /// The decision.
     pub status: ApprovalStatus,
+    /// SHA-256 of the whole request in a frozen encoding.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub digest: Option<[u8; 32]>,
+    /// Who could hold the caller's credential.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub holders: Holders,
+    /// Who could hold the approver's credential.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub approver_holders: Holders,
+}
+
+impl Approval {
+    /// Returns whether this is the approval of the call `new`.
+    pub(crate) fn covers(&self, new: &Self) -> bool {
+        let is_same_request = match self.digest {
+            Some(_) => self.digest == new.digest && self.holders == new.holders,
+            None => self.parameters == new.parameters,
+        };
+        let is_by_one_person = self.status.approver().is_some_and(|by| {
+            self.approver_holders.clone().with([by]).common(&new.holders).is_some()
+        });
+        self.operation == new.operation && is_same_request && !is_by_one_person
+    }
+}
+
+/// What an approver has proved, besides their ARN.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApproverProof {
+    /// Who could hold the approver's credential.
+    pub holders: Holders,
+    /// Whether the approver has received the request's public key from its holder.
+    pub knows_holder_key: bool,
 }
 
 /// The decision about a call.
@@ -52,47 +81,49 @@ pub enum ApprovalStatus {
     Approved(PrincipalArn),
     /// This principal has denied the call.
     Denied(PrincipalArn),
+    /// This principal has approved a certificate, and confirmed that its holder made the key.
+    ApprovedWithHolderKey(#[serde(with = "crate::codec::Requires::<5>")] PrincipalArn),
 }
 
-/// The break-glass identity of an account.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BreakGlass {
-    /// SHA-256 of the secret that opens it.
-    pub secret_hash: [u8; 32],
-    /// How long it stays open.
-    pub seconds: u32,
-    /// `None` while it is sealed.
-    pub opening: Option<BreakGlassOpening>,
-}
-
-/// The one use of a break-glass seal.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BreakGlassOpening {
-    /// The principal that opened it.
-    pub by: PrincipalArn,
-    /// The reason that the principal gave.
-    pub reason: String,
-    /// The access key of the session.
-    pub access_key: String,
-    /// When the session ends.
-    pub expires: Timestamp,
-}
-
-impl BreakGlass {
-    /// Returns the opening, unless its session has expired or was closed.
+impl ApprovalStatus {
+    /// Returns who has approved the call.
     #[must_use]
-    pub fn open(&self, state: &State, now: Timestamp) -> Option<&BreakGlassOpening> {
-        self.opening
-            .as_ref()
-            .filter(|one| now < one.expires && state.access_key(&one.access_key).is_some())
+    pub fn approver(&self) -> Option<&PrincipalArn> {
+        match self {
+            Self::Approved(by) | Self::ApprovedWithHolderKey(by) => Some(by),
+            Self::Pending | Self::Denied(_) => None,
+        }
     }
 }
 
-impl State {
-    /// Returns whether this is the ARN of a role that break-glass opens in this Region.
-    #[must_use]
-    pub fn is_break_glass_role(&self, arn: &PrincipalArn) -> bool {
-        self.break_glass.contains_key(&arn.account())
-            && arn.as_str().split_once(":role/").is_some_and(|(_, name)| name == BREAK_GLASS_ROLE)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_approval_from_before_finalizing_does_not_serve_a_credential_of_its_approver() {
+        let [ada, approver, other]: [PrincipalArn; 3] = ["ada", "approver", "other"]
+            .map(|name| format!("arn:aws:iam::111122223333:user/{name}").parse().unwrap());
+        let earlier = Approval {
+            id: "a".to_owned(),
+            requester: PrincipalRef { arn: ada.clone(), home: [1; 16], created: Timestamp(0) },
+            source: ada.clone(),
+            is_of_operator: false,
+            operation: "DisableKey".to_owned(),
+            parameters: vec![("keyId".to_owned(), "k".to_owned())],
+            expires: Timestamp(1),
+            status: ApprovalStatus::Approved(approver.clone()),
+            digest: None,
+            holders: Holders::default(),
+            approver_holders: Holders::default(),
+        };
+        let call = |obtained_by| Approval {
+            digest: Some([1; 32]),
+            holders: Holders::default().with([&ada, obtained_by]),
+            ..earlier.clone()
+        };
+        assert!(earlier.covers(&call(&other)));
+        assert!(!earlier.covers(&call(&approver)));
+        assert!(!earlier.covers(&Approval { parameters: Vec::new(), ..call(&other) }));
     }
 }

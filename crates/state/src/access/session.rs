@@ -152,6 +152,9 @@ pub struct NewSession {
     pub replicated: bool,
     /// The session.
     pub session: Arc<Session>,
+    /// Who obtains the session.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub obtained_by: crate::Holders,
 }
 
 /// The indexes of sessions.

@@ -17,6 +17,7 @@ use crate::access::{HomeId, NewSession, SESSION_BYTES_MAX, Session, SessionKind}
 use crate::access_key::{AccessKeyReplication, AccessKeyUpdate};
 use crate::codec;
 use crate::command::Outcome;
+use crate::holders::Holders;
 use crate::rows::AccessKey;
 use crate::state::bounded_time;
 
@@ -53,6 +54,7 @@ impl Tx<'_> {
         arn: &PrincipalArn,
         secret: &SealedToken,
         replicated: bool,
+        obtained_by: &Holders,
     ) -> Outcome {
         if self.known_principal(arn)?.kinds.operator {
             return Err(KmsError::validation(format!(
@@ -73,11 +75,11 @@ impl Tx<'_> {
                 format!("{arn} has {max} access keys, the most allowed: delete one of them first"),
             ));
         }
-        self.insert_access_key(id, arn, secret, replicated, None)
+        self.insert_access_key(id, arn, secret, replicated, None, obtained_by)
     }
 
     pub(super) fn create_session(&mut self, new: &NewSession) -> Outcome {
-        let NewSession { id, secret, replicated, session } = new;
+        let NewSession { id, secret, replicated, session, obtained_by } = new;
         if codec::encode(session).len() > SESSION_BYTES_MAX {
             return Err(KmsError::validation(format!(
                 "the session's policies and tags take more than {SESSION_BYTES_MAX} bytes: shorten them"
@@ -98,6 +100,7 @@ impl Tx<'_> {
             secret,
             *replicated,
             Some(Arc::clone(session)),
+            obtained_by,
         )
     }
 
@@ -145,6 +148,7 @@ impl Tx<'_> {
         secret: &SealedToken,
         replicated: bool,
         session: Option<Arc<Session>>,
+        obtained_by: &Holders,
     ) -> Outcome {
         if self.state.access_keys.contains_key(id) {
             return Err(KmsError::new(
@@ -170,6 +174,7 @@ impl Tx<'_> {
             feed_index: 0,
             changed_at: Timestamp(0),
             session,
+            obtained_by: obtained_by.clone(),
         });
         DONE
     }
@@ -271,5 +276,6 @@ fn new_access_key(from_id: &HomeId, update: &AccessKeyUpdate) -> Option<AccessKe
         feed_index: 0,
         changed_at: Timestamp(0),
         session: view.session.clone(),
+        obtained_by: Holders::default(),
     })
 }

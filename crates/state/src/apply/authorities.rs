@@ -14,6 +14,7 @@ use super::principals::disable;
 use super::{DONE, Tx};
 use crate::access::HomeId;
 use crate::command::Outcome;
+use crate::holders::{AuthorityHolders, Holders};
 use crate::rows::{Fingerprint, OutsideAuthority};
 
 impl Tx<'_> {
@@ -28,6 +29,7 @@ impl Tx<'_> {
         &mut self,
         fingerprint: Fingerprint,
         certificate: &[u8],
+        added_by: &Holders,
     ) -> Outcome {
         let Some(facts) = self.state.region.clone() else { return DONE };
         let known = self.state.authority(&fingerprint, &facts.region_id).cloned();
@@ -58,10 +60,13 @@ impl Tx<'_> {
                 created: self.now,
                 feed_index: 0,
                 changed_at: self.now,
+                holders: AuthorityHolders::default(),
             },
             |known| OutsideAuthority::clone(&known),
         );
         row.removal_counts.values_mut().for_each(|count| count.lifted = count.total);
+        // Whoever added it before still has what they had.
+        row.holders.added_by = row.holders.added_by.with(added_by.iter());
         self.publish_authority(row);
         DONE
     }
@@ -100,6 +105,7 @@ impl Tx<'_> {
         if known.is_none() {
             // The received counts are merged below, like those for a known row.
             row.removal_counts.clear();
+            row.holders = AuthorityHolders::default();
         }
         self.merge_disable_counts(&mut row.removal_counts, &update.removal_counts, from_home);
         if from_home {

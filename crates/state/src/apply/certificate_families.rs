@@ -1,13 +1,16 @@
 //! Issuing and renewing the certificates of principals, in families.
 
+use keyward_model::limits::CERTIFICATES_PER_PRINCIPAL_MAX;
 use keyward_model::{ErrorCode, KmsError, PrincipalArn, Timestamp};
 
 use super::{DONE, Tx};
 use crate::certificate_family::CertificateFamily;
 use crate::codec;
 use crate::command::Outcome;
-use crate::rows::{Principal, PrincipalKinds};
+use crate::holders::Holders;
+use crate::rows::{CertificateRecord, Principal, PrincipalKinds};
 use crate::store::Table;
+use crate::version::RegionVersion;
 
 impl Tx<'_> {
     pub(super) fn issue_certificate(
@@ -16,22 +19,37 @@ impl Tx<'_> {
         create_as: Option<PrincipalKinds>,
         certificate: &(Vec<u8>, Timestamp),
         by: &PrincipalArn,
+        holders: &Holders,
     ) -> Outcome {
         let (serial, not_after) = certificate;
         match create_as {
             Some(kinds) => self.create_principal(arn, kinds, Some(certificate))?,
-            None => self.add_certificate(arn, serial, *not_after, None)?,
+            None => self.add_certificate(arn, serial, *not_after)?,
         };
-        let family = CertificateFamily {
+        self.put_family(CertificateFamily {
             principal: arn.clone(),
             serial: serial.clone(),
             issued_by: by.clone(),
             issued: self.now,
-        };
-        let row = codec::row_key(&(arn, serial));
+            holders: holders.clone(),
+        });
+        DONE
+    }
+
+    pub(super) fn put_family(&mut self, family: CertificateFamily) {
+        let row = codec::row_key(&(&family.principal, &family.serial));
         self.batch.put(Table::CertificateFamilies, row, codec::encode(&family));
         self.state.index_certificate_family(family);
-        DONE
+    }
+
+    pub(super) fn add_certificate(
+        &mut self,
+        arn: &PrincipalArn,
+        serial: &[u8],
+        not_after: Timestamp,
+    ) -> Outcome {
+        let principal = self.known_principal(arn)?;
+        self.record_certificate(principal, serial, CertificateRecord::first(not_after))
     }
 
     pub(super) fn renew_certificate(
@@ -39,17 +57,67 @@ impl Tx<'_> {
         arn: &PrincipalArn,
         renewed: &[u8],
         (serial, not_after): &(Vec<u8>, Timestamp),
+        lifetime_seconds: Option<u32>,
     ) -> Outcome {
-        let principal = self.known_principal(arn)?;
+        let mut principal = self.known_principal(arn)?;
         // The revocation can have been committed after the caller was authenticated.
-        let valid = principal.certificates.get(renewed).filter(|record| !record.revoked);
+        let valid = principal.certificates.get(renewed).filter(|one| !one.revoked && !one.superseded);
         let Some(record) = valid else {
             return Err(KmsError::new(
                 ErrorCode::UnrecognizedClientException,
-                "the caller's certificate is revoked or has expired: ask an operator for a new one",
+                "the caller's certificate is revoked, superseded or expired: ask an operator for a \
+                 new one",
             ));
         };
-        self.add_certificate(arn, serial, *not_after, Some(record.family_or(renewed).to_vec()))
+        let family = record.family_or(renewed).to_vec();
+        if lifetime_seconds.is_some() {
+            for (other, record) in &mut principal.certificates {
+                record.superseded |= other != renewed && record.family_or(other) == family;
+            }
+            let superseded = principal.certificates.values().filter(|one| one.superseded);
+            let kept = superseded.filter(|one| self.now < one.not_after).count();
+            if kept > CERTIFICATES_PER_PRINCIPAL_MAX / 2 && !self.may_remove_certificates(&principal) {
+                return Err(KmsError::limit_exceeded(format!(
+                    "{arn} was renewed too often for a linked Region below version {}: wait until \
+                     its earlier certificates expire, or finalize that Region's upgrade",
+                    RegionVersion::GUARDS
+                )));
+            }
+        }
+        let first = CertificateRecord::first(*not_after);
+        let record = CertificateRecord { family: Some(family), lifetime_seconds, ..first };
+        self.record_certificate(principal, serial, record)
+    }
+
+    /// Whether a record can go before its certificate expires. A Region of an earlier version would
+    /// keep it, and might then miss the revocation of its family.
+    fn may_remove_certificates(&self, principal: &Principal) -> bool {
+        let mut links = self.state.peer_regions();
+        self.state.version() >= RegionVersion::GUARDS
+            && (principal.kinds.operator || links.all(|link| link.version >= RegionVersion::GUARDS))
+    }
+
+    fn record_certificate(
+        &mut self,
+        mut principal: Principal,
+        serial: &[u8],
+        record: CertificateRecord,
+    ) -> Outcome {
+        // An expired certificate needs no record, because it is rejected by its date.
+        principal.certificates.retain(|_, record| record.not_after > self.now);
+        principal.certificates.insert(serial.to_vec(), record);
+        if principal.certificates.len() > CERTIFICATES_PER_PRINCIPAL_MAX
+            && !(self.may_remove_certificates(&principal)
+                && principal.remove_spare_certificate(serial))
+        {
+            return Err(KmsError::limit_exceeded(format!(
+                "{} has {CERTIFICATES_PER_PRINCIPAL_MAX} certificates, the most allowed",
+                principal.arn
+            )));
+        }
+        self.remove_ended_families(&principal);
+        self.publish_principal(principal);
+        DONE
     }
 
     /// Removes the families of which the principal has no certificate any more.

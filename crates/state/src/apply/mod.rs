@@ -8,6 +8,7 @@ mod certificate_families;
 mod certificates;
 mod entities;
 mod grants;
+mod holders;
 mod import;
 mod keys;
 mod merge;
@@ -135,7 +136,9 @@ impl Tx<'_> {
             Command::CreateSession(session) => self.create_session(session),
             Command::SetApprovalRule(rule) => self.set_approval_rule(rule.as_ref()),
             Command::UseApproval(approval) => self.use_approval(approval),
-            Command::DecideApproval { id, by, approved } => self.decide_approval(id, by, *approved),
+            Command::DecideApproval { id, by, approved, proof } => {
+                self.decide_approval(id, by, *approved, proof)
+            }
             Command::SealBreakGlass { account, secret_hash, seconds } => {
                 self.seal_break_glass(*account, *secret_hash, *seconds)
             }
@@ -187,10 +190,10 @@ impl Tx<'_> {
                 self.create_principal(arn, *kinds, certificate.as_ref())
             }
             Command::AddCertificate { arn, serial, not_after } => {
-                self.add_certificate(arn, serial, *not_after, None)
+                self.add_certificate(arn, serial, *not_after)
             }
-            Command::AddAuthority { fingerprint, certificate } => {
-                self.add_authority(*fingerprint, certificate)
+            Command::AddAuthority { fingerprint, certificate, added_by } => {
+                self.add_authority(*fingerprint, certificate, added_by)
             }
             Command::RemoveAuthority { fingerprint } => self.remove_authority(*fingerprint),
             Command::SetPrincipalDisabled { arn, disabled } => {
@@ -227,11 +230,11 @@ impl Tx<'_> {
                 entities,
             ),
             Command::FinalizeUpgrade { version, nodes } => self.finalize_upgrade(*version, nodes),
-            Command::IssueCertificate { arn, create_as, certificate, by } => {
-                self.issue_certificate(arn, *create_as, certificate, by)
+            Command::IssueCertificate { arn, create_as, certificate, by, holders } => {
+                self.issue_certificate(arn, *create_as, certificate, by, holders)
             }
-            Command::RenewCertificate { arn, renewed, certificate } => {
-                self.renew_certificate(arn, renewed, certificate)
+            Command::RenewCertificate { arn, renewed, certificate, lifetime_seconds } => {
+                self.renew_certificate(arn, renewed, certificate, *lifetime_seconds)
             }
             Command::Promote { lost, keys } => self.promote(lost, keys),
             Command::SetRegionKey { key } => self.set_region_key(key),
@@ -260,8 +263,8 @@ impl Tx<'_> {
             }
             Command::CommitAuditHead(commit) => self.commit_audit_head(commit),
             Command::RecordKeyUses { uses } => self.record_key_uses(uses),
-            Command::CreateAccessKey { id, principal, secret, replicated } => {
-                self.create_access_key(id, principal, secret, *replicated)
+            Command::CreateAccessKey { id, principal, secret, replicated, obtained_by } => {
+                self.create_access_key(id, principal, secret, *replicated, obtained_by)
             }
             Command::SetAccessKeyActive { id, active } => self.set_access_key_active(id, *active),
             Command::DeleteAccessKey { id } => self.delete_access_key(id),

@@ -101,7 +101,7 @@ impl Tx<'_> {
         if self.state.is_deleted(&self.state.region_id(), arn) && !kinds.operator {
             self.insert_entity(Entity::of_principal(arn, policies_of_kinds(kinds)))?;
             return certificate
-                .map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end, None));
+                .map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end));
         }
         if self.state.principal(arn).is_some() {
             return Err(KmsError::new(
@@ -116,10 +116,7 @@ impl Tx<'_> {
             ));
         }
         let certificates = certificate
-            .map(|(serial, not_after)| {
-                let (not_after, family) = (*not_after, None);
-                (serial.clone(), CertificateRecord { not_after, revoked: false, family })
-            })
+            .map(|(serial, not_after)| (serial.clone(), CertificateRecord::first(*not_after)))
             .into_iter()
             .collect::<BTreeMap<_, _>>();
         self.publish_principal(Principal {
@@ -131,33 +128,6 @@ impl Tx<'_> {
             feed_index: 0,
             changed_at: self.now,
         });
-        DONE
-    }
-
-    pub(super) fn add_certificate(
-        &mut self,
-        arn: &PrincipalArn,
-        serial: &[u8],
-        not_after: Timestamp,
-        family: Option<Vec<u8>>,
-    ) -> Outcome {
-        let mut principal = self.known_principal(arn)?;
-        // An expired certificate needs no record, because it is rejected by its date.
-        let now = self.now;
-        principal.certificates.retain(|_, record| record.not_after > now);
-        if principal.certificates.len() >= CERTIFICATES_PER_PRINCIPAL_MAX {
-            return Err(KmsError::new(
-                ErrorCode::LimitExceededException,
-                format!(
-                    "{arn} has {CERTIFICATES_PER_PRINCIPAL_MAX} certificates, the most allowed"
-                ),
-            ));
-        }
-        principal
-            .certificates
-            .insert(serial.to_vec(), CertificateRecord { not_after, revoked: false, family });
-        self.remove_ended_families(&principal);
-        self.publish_principal(principal);
         DONE
     }
 
@@ -312,13 +282,20 @@ impl Tx<'_> {
             &update.disable_counts,
             home.is_some(),
         );
+        if self.state.version() >= crate::RegionVersion::GUARDS {
+            known.merge_families(update, home.is_some());
+        }
+        // A removed record must not take the revocation of its family with it.
+        let revoked = known.certificates.iter().filter(|(_, one)| one.revoked && one.superseded);
+        let ended: Vec<_> = revoked.map(|(serial, one)| one.family_or(serial).to_vec()).collect();
         let certificates = &mut known.certificates;
         if home.is_some() {
             known.kinds = update.kinds;
             known.created = update.created;
             if certificates.len() >= CERTIFICATES_PER_PRINCIPAL_MAX {
                 certificates.retain(|serial, record| {
-                    record.not_after > self.now || update.certificates.contains_key(serial)
+                    (record.not_after > self.now && !record.superseded)
+                        || update.certificates.contains_key(serial)
                 });
             }
         }
@@ -339,6 +316,9 @@ impl Tx<'_> {
                 None if !has_room || is_full || record.not_after <= self.now => {}
                 None => drop(certificates.insert(serial.clone(), record.clone())),
             }
+        }
+        for (serial, record) in certificates {
+            record.revoked |= ended.iter().any(|family| family == record.family_or(serial));
         }
         // The other Region may have revoked a certificate without knowing its renewals.
         known.end_revoked_families();

@@ -47,8 +47,10 @@ impl Tx<'_> {
             version: initialization.version,
         });
         self.put_key_uses_since(self.now);
+        let is_recorded = initialization.version >= crate::RegionVersion::GUARDS;
+        let by = crate::Holders::default().with(is_recorded.then_some(&initialization.operator));
         for (fingerprint, certificate) in &initialization.authorities {
-            self.add_authority(*fingerprint, certificate)?;
+            self.add_authority(*fingerprint, certificate, &by)?;
         }
         let kinds = PrincipalKinds { operator: true, ..PrincipalKinds::default() };
         self.create_principal(

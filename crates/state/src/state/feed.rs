@@ -120,6 +120,7 @@ impl State {
         Some(OutsideAuthority {
             feed_index: 0,
             changed_at: Timestamp(0),
+            holders: crate::AuthorityHolders::default(),
             ..OutsideAuthority::clone(row)
         })
     }

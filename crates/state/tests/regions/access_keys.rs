@@ -32,6 +32,7 @@ impl TestRegion {
 
 fn create(id: &str, replicated: bool) -> Command {
     Command::CreateAccessKey {
+        obtained_by: keyward_state::Holders::default(),
         id: id.to_owned(),
         principal: arn(1),
         secret: sealed_token(),

@@ -62,6 +62,7 @@ impl TestRegion {
         });
         let id = format!("ASIA{}", letter.repeat(16));
         self.run(Command::CreateSession(NewSession {
+            obtained_by: keyward_state::Holders::default(),
             id: id.clone(),
             secret: sealed_token(),
             replicated,
@@ -221,6 +222,9 @@ fn an_approval_ends_when_its_approver_is_disabled() {
             parameters: Vec::new(),
             expires: Timestamp(i64::MAX),
             status: ApprovalStatus::Pending,
+            digest: None,
+            holders: keyward_state::Holders::default(),
+            approver_holders: keyward_state::Holders::default(),
         }))
     };
     for command in [
@@ -228,7 +232,7 @@ fn an_approval_ends_when_its_approver_is_disabled() {
         Command::SealBreakGlass { account: arn(1).account(), secret_hash: [1; 32], seconds: 900 },
         Command::SetApprovalRule(Some(rule)),
         call("a"),
-        Command::DecideApproval { id: "a".to_owned(), by: arn(9), approved: true },
+        Command::DecideApproval { id: "a".to_owned(), by: arn(9), approved: true, proof: keyward_state::ApproverProof::default() },
         Command::SetPrincipalDisabled { arn: arn(9), disabled: true },
     ] {
         region.run(command).expect("applied");

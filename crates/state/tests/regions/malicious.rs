@@ -314,7 +314,7 @@ fn a_malicious_region_cannot_fill_another_one_with_principals() {
     test.regions[OTHER].create_principal(2).expect("created");
     test.settle();
     let one = principal_of(&test, MALICIOUS, 1);
-    let record = CertificateRecord { not_after: Timestamp(i64::MAX), revoked: false, family: None };
+    let record = CertificateRecord::first(Timestamp(i64::MAX));
     let certificates: BTreeMap<_, _> =
         (0..100).map(|number| (vec![number; 20], record.clone())).collect();
     let mut accepted = 0;

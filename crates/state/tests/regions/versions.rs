@@ -30,13 +30,34 @@ impl TestRegion {
         let user = PrincipalKinds { user: true, ..PrincipalKinds::default() };
         let create_as = self.state.principal(&arn(1)).is_none().then_some(user);
         let certificate = self.certificate(serial);
-        let command = Command::IssueCertificate { arn: arn(1), create_as, certificate, by: arn(9) };
+        let command = Command::IssueCertificate { arn: arn(1), create_as, certificate, by: arn(9), holders: keyward_state::Holders::default() };
         self.run(command).expect("issued");
     }
 
     fn renew(&mut self, renewed: u8, serial: u8) -> Outcome {
         let certificate = self.certificate(serial);
-        self.run(Command::RenewCertificate { arn: arn(1), renewed: vec![renewed], certificate })
+        self.run(Command::RenewCertificate { arn: arn(1), renewed: vec![renewed], certificate, lifetime_seconds: None })
+    }
+
+    /// Renews as a Region of version 5 does.
+    fn supersede(&mut self, renewed: u8, serial: u8) -> Outcome {
+        let (renewed, certificate) = (vec![renewed], self.certificate(serial));
+        let lifetime_seconds = Some(2 * 86_400);
+        self.run(Command::RenewCertificate { arn: arn(1), renewed, certificate, lifetime_seconds })
+    }
+
+    fn with_guards(number: usize) -> Self {
+        let mut region = Self::new(number);
+        let finalize = Command::FinalizeUpgrade { version: RegionVersion::GUARDS, nodes: [1].into() };
+        region.run(finalize).expect("finalized");
+        region
+    }
+
+    /// Makes it known that all linked Regions have version 5.
+    fn upgrade_links(&mut self) {
+        for number in (0..super::NAMES.len()).filter(|number| *number != self.number).collect::<Vec<_>>() {
+            self.pull_in(RegionVersion::GUARDS, &Self::with_guards(number));
+        }
     }
 
     fn revoke(&mut self, serial: u8) {
@@ -47,7 +68,7 @@ impl TestRegion {
     /// Returns the valid certificates of principal 1 of Region 0.
     fn valid(&self) -> Vec<u8> {
         let certificates = self.principal_of(0, 1).expect("a principal").certificates.into_iter();
-        certificates.filter(|(_, record)| !record.revoked).map(|(serial, _)| serial[0]).collect()
+        certificates.filter(|(_, record)| !record.revoked && !record.superseded).map(|(serial, _)| serial[0]).collect()
     }
 
     /// Pulls the principals of another Region over a link of this version, until there is no change.
@@ -150,4 +171,47 @@ fn a_link_of_a_later_version_delivers_the_fields_that_it_omitted_before() {
     // The home Region is lost from here on.
     other.revoke(1);
     assert_eq!(other.valid(), [0; 0]);
+}
+
+#[test]
+fn all_regions_accept_two_certificates_of_a_family_however_often_it_is_renewed() {
+    let (mut home, mut other) = (TestRegion::with_guards(0), TestRegion::with_guards(1));
+    home.upgrade_links();
+    home.issue(1);
+    for serial in 2..=250 {
+        home.supersede(serial - 1, serial).expect("renewed");
+        if [2, 120, 240].contains(&serial) {
+            other.pull_in(RegionVersion::GUARDS, &home);
+            assert_eq!(other.valid(), [serial - 1, serial]);
+        }
+    }
+    assert_eq!(error_code(home.supersede(248, 251)), ErrorCode::UnrecognizedClientException);
+    home.issue(255);
+    assert_eq!(home.valid(), [249, 250, 255]);
+    assert!(State::load(&home.store).expect("loaded") == home.state);
+}
+
+#[test]
+fn renewals_cannot_outrun_a_revocation_in_another_region() {
+    let (mut home, mut other) = (TestRegion::with_guards(0), TestRegion::with_guards(1));
+    home.upgrade_links();
+    home.issue(1);
+    other.pull_in(RegionVersion::GUARDS, &home);
+    other.revoke(1);
+    for serial in 2..=250 {
+        home.supersede(serial - 1, serial).expect("renewed");
+    }
+    home.pull_in(RegionVersion::GUARDS, &other);
+    other.pull_in(RegionVersion::GUARDS, &home);
+    assert_eq!((home.valid(), other.valid()), (vec![], vec![]));
+}
+
+#[test]
+fn renewals_leave_room_for_operators_while_a_link_has_an_earlier_version() {
+    let mut home = TestRegion::with_guards(0);
+    home.issue(1);
+    let refused = (2..=100).find_map(|serial| home.supersede(serial - 1, serial).err());
+    assert!(refused.expect("a limit").message.contains("finalize"));
+    home.issue(255);
+    assert_eq!(home.valid().len(), 3);
 }

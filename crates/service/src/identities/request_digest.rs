@@ -1,0 +1,78 @@
+//! The hash by which an approval knows its request. Nodes of all versions must compute the same.
+
+use std::collections::BTreeMap;
+
+use keyward_api::{Request, Value as Member};
+use keyward_model::KeyArn;
+use keyward_state::Frozen;
+
+use crate::digest::sha256;
+
+fn begin(operation: &str) -> Frozen {
+    Frozen::default().text("keyward approval").text(operation)
+}
+
+/// Hashes a request that is a list of names and values, in any order.
+pub(super) fn of_fields(operation: &str, fields: &[(String, String)]) -> [u8; 32] {
+    let mut sorted: Vec<_> = fields.iter().collect();
+    sorted.sort();
+    let all = begin(operation).each(sorted, |all, (name, value)| all.text(name).text(value));
+    sha256(&all.into_bytes())
+}
+
+/// Hashes a request of KMS. Absent members do not count, so a version can add one.
+pub(super) fn of_operation(request: &Request, key: Option<&KeyArn>) -> [u8; 32] {
+    let map = |all: Frozen, map: &BTreeMap<String, String>| {
+        all.each(map, |all, (name, value)| all.text(name).text(value))
+    };
+    let mut members = BTreeMap::new();
+    request.visit(&mut |member, value| {
+        let new = Frozen::default();
+        let encoded = match value {
+            Member::Absent | Member::Flag(false) | Member::Texts([]) | Member::Tags([]) => return,
+            Member::Map(pairs) if pairs.is_empty() => return,
+            Member::Flag(true) => new,
+            Member::Text(text) => new.text(text),
+            Member::Number(number) => new.number(number.cast_unsigned()),
+            Member::Date(time) => new.number(time.0.cast_unsigned()),
+            Member::Bytes(bytes) => new.array(&sha256(bytes)),
+            Member::Map(pairs) => map(new, pairs),
+            Member::Texts(texts) => new.each(texts, |all, text| all.text(text)),
+            Member::Tags(tags) => new.each(tags, |all, tag| all.text(&tag.tag_key).text(&tag.tag_value)),
+            // Without `..`, so that a new constraint cannot be left out.
+            Member::Constraints(keyward_api::messages::GrantConstraints {
+                encryption_context_subset,
+                encryption_context_equals,
+            }) => map(map(new, encryption_context_subset), encryption_context_equals),
+        };
+        members.insert(member.name, sha256(&encoded.into_bytes()));
+    });
+    let all = begin(request.operation().name())
+        .each(key, |all, key| all.text(key.as_str()))
+        .each(members, |all, (name, hash)| all.text(name).array(&hash));
+    sha256(&all.into_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use keyward_api::messages::{Tag, TagResourceRequest};
+
+    use super::*;
+
+    #[test]
+    fn the_encodings_never_change() {
+        let fields = [("b", "2"), ("a", "1")].map(|(name, value)| (name.into(), value.into()));
+        let expected = b"\x10keyward approval\x06Invite\x02\x01a\x011\x01b\x012";
+        assert_eq!(of_fields("Invite", &fields), sha256(expected));
+
+        let tags = vec![Tag { tag_key: "a".into(), tag_value: "1".into() }];
+        let request = Request::TagResource(TagResourceRequest { key_id: "k".into(), tags });
+        let expected: [&[u8]; 4] = [
+            b"\x10keyward approval\x0bTagResource\x00\x02\x05keyId",
+            &sha256(b"\x01k"),
+            b"\x04tags",
+            &sha256(b"\x01\x01a\x011"),
+        ];
+        assert_eq!(of_operation(&request, None), sha256(&expected.concat()));
+    }
+}

@@ -1,0 +1,77 @@
+//! Who could hold a credential. The two-person rule counts two credentials as one person if they
+//! have a holder in common.
+
+use std::collections::BTreeSet;
+
+use keyward_model::PrincipalArn;
+use serde::{Deserialize, Serialize};
+
+/// A set of this size stands for everybody, so that a chain of credentials cannot grow it further.
+const EVERYBODY: usize = 16;
+
+/// The principal of a credential, and the holders of the credential that obtained it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holders(BTreeSet<PrincipalArn>);
+
+impl Holders {
+    /// Returns whether nothing is recorded, as for credentials from before Region version 5.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the holders, in the order of their ARNs.
+    pub fn iter(&self) -> impl Iterator<Item = &PrincipalArn> {
+        self.0.iter()
+    }
+
+    /// Adds holders.
+    #[must_use]
+    pub fn with<'a>(mut self, more: impl IntoIterator<Item = &'a PrincipalArn>) -> Self {
+        for arn in more {
+            if self.0.len() < EVERYBODY {
+                self.0.insert(arn.clone());
+            }
+        }
+        self
+    }
+
+    /// Returns somebody who could hold both credentials.
+    #[must_use]
+    pub fn common<'a>(&'a self, other: &'a Self) -> Option<&'a PrincipalArn> {
+        match (self.0.len() >= EVERYBODY, other.0.len() >= EVERYBODY) {
+            (true, _) => other.0.first(),
+            (_, true) => self.0.first(),
+            _ => self.0.intersection(&other.0).next(),
+        }
+    }
+}
+
+/// Who could hold the certificates of an outside authority. Other Regions do not receive this.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthorityHolders {
+    /// Who added the authority, and so could have its private key.
+    pub added_by: Holders,
+    /// The operators and approvers that had no certificate of the Region's own authority when the
+    /// rule was switched on. They count as separate people.
+    pub separate: BTreeSet<PrincipalArn>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn holders(numbers: std::ops::Range<usize>) -> Holders {
+        let arn = |n| format!("arn:aws:iam::111122223333:user/{n}").parse().unwrap();
+        Holders::default().with(&numbers.map(arn).collect::<Vec<PrincipalArn>>())
+    }
+
+    #[test]
+    fn a_long_chain_of_credentials_hides_no_holder() {
+        assert!(holders(0..3).common(&holders(3..5)).is_none());
+        assert!(holders(0..4).common(&holders(3..5)).is_some());
+        let (long, last) = (holders(0..100), holders(99..100));
+        assert_eq!(long.iter().count(), EVERYBODY);
+        assert!(long.common(&last).is_some() && last.common(&long).is_some());
+    }
+}
