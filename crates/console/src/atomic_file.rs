@@ -20,10 +20,15 @@ impl AtomicFile {
     /// Creates a temporary file beside `path`. If `path` exists, the new version gets its
     /// permissions.
     pub fn open(path: &Path) -> io::Result<Self> {
-        Self::with_mode(path, 0o666)
+        let opened = Self::with_mode(path, 0o666)?;
+        if let Ok(old) = fs::metadata(path) {
+            opened.file.set_permissions(old.permissions())?;
+        }
+        Ok(opened)
     }
 
-    /// Does the same as [`Self::open`]. The file has at most these permissions, from the start.
+    /// Creates a temporary file beside `path`, with at most these permissions, whatever the old
+    /// version has.
     pub fn with_mode(path: &Path, mode: u32) -> io::Result<Self> {
         let mut name = path.as_os_str().to_owned();
         name.push(format!(".{}.new", std::process::id()));
@@ -31,11 +36,7 @@ impl AtomicFile {
         // A killed process with the same id may have left this file, with other permissions.
         let _ = fs::remove_file(&new);
         let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
-        let opened = Self { file, new, path: path.to_owned() };
-        if let Ok(old) = fs::metadata(path) {
-            opened.file.set_permissions(old.permissions())?;
-        }
-        Ok(opened)
+        Ok(Self { file, new, path: path.to_owned() })
     }
 
     /// Returns the temporary file and its path, to write the content in pieces or to check it.
@@ -69,4 +70,24 @@ impl Drop for AtomicFile {
 /// Replaces a file atomically. If that fails, the old file stays as it is.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     AtomicFile::open(path)?.write(content)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn permissions_are_kept_unless_a_mode_is_given() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
+        fs::write(&path, "old").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        replace_file(&path, b"public").unwrap();
+        assert_eq!(mode(), 0o640);
+        AtomicFile::with_mode(&path, 0o600).unwrap().write(b"secret").unwrap();
+        assert_eq!((mode(), fs::read(&path).unwrap()), (0o600, b"secret".to_vec()));
+    }
 }
