@@ -63,6 +63,7 @@ BENCHMARKS = [
         "failover", "Compared with OpenBao", "Encrypt on three nodes each. Values: Keyward; OpenBao 2.7.2; their ratio."
     ),
     region("keys", "A million keys", "Encrypt uses all keys in turn.", "--keys", "1000000"),
+    region("budget", "A full budget", "The memory that one account adds to a node with the default budget."),
     region("nodes", "Three nodes", "CPU time of all nodes for a call, compared with a single node."),
     region("control", "Changes", "One node, compared with its disk."),
     region("interference", "Calls during changes", "Other keys change 100 times a second."),
@@ -79,6 +80,7 @@ BENCHMARKS = [
         "Noisy neighbour",
         "One principal sends 100 times its quota. The others' p99, compared with no such load (99 % interval).",
     ),
+    region("costly", "A costly policy", "One account calls the most costly key policy from 64 callers, on three nodes."),
     region("recording", "Audit trail", "A node with a trail, compared with one without."),
     Benchmark("audit", "Audit records", "The trail without a server.", example("keyward-audit", "record_cost")),
     Benchmark("hsm", "Cryptography", "The software HSM without a server.", example("keyward-hsm", "call_cost")),

@@ -6,8 +6,12 @@
 mod access;
 #[path = "figures/aws.rs"]
 mod aws;
+#[path = "figures/budget.rs"]
+mod budget;
 #[path = "figures/control.rs"]
 mod control;
+#[path = "figures/costly.rs"]
+mod costly;
 #[path = "figures/echo.rs"]
 mod echo;
 #[path = "figures/failover.rs"]
@@ -83,6 +87,9 @@ async fn main() {
     if is_selected("keys") {
         scale::measure_many_keys(option("--keys", 100_000)).await;
     }
+    if is_selected("budget") {
+        budget::measure_full_account().await;
+    }
     if is_selected("roots") {
         roots::measure_root_rotation(option("--sealed", 10_000)).await;
     }
@@ -105,6 +112,7 @@ async fn main() {
     if is_selected("noisy") {
         noisy::measure_noisy_neighbour().await;
     }
+    let all_hold = !is_selected("costly") || costly::measure_costly_policy().await;
     if is_selected("nodes") {
         scale::compare_three_nodes_with_one().await;
     }
@@ -121,6 +129,9 @@ async fn main() {
         failover::compare_with_openbao().await;
     }
     report::finish();
+    if !all_hold {
+        std::process::exit(1);
+    }
 }
 
 /// Reports a duration with its limit.

@@ -50,6 +50,7 @@ pub async fn create_keys(region: &Region, count: usize) -> Vec<String> {
 pub async fn measure_many_keys(count: usize) {
     let mut region = Region::start(1);
     region.wait_serving(1).await;
+    region.run_ok(&["quota", "budget", "set", "--each-account", "--limit", "1100MiB"]);
     let empty_mb = resident_mb(region.pid(1));
     let began = RealEnv.boot_now();
     let keys = create_keys(&region, count).await;

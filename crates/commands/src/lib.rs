@@ -19,6 +19,8 @@ mod all_regions;
 mod audit;
 mod authorities;
 mod bench;
+mod ca_file;
+mod budgets;
 mod certificate_files;
 mod certificates;
 mod cluster;

@@ -7,6 +7,8 @@ use keyward_console::output::{Format, errln, print_done, print_fields, print_lis
 use keyward_proto::v1;
 use serde_json::{Value, json};
 
+use crate::budgets::{BudgetCommand, budget};
+
 /// The commands of `keyward quota`.
 #[derive(Subcommand)]
 pub enum QuotaCommand {
@@ -55,6 +57,9 @@ Minutes and days are those of the Region's clock (UTC).")]
     /// Apply the quotas that AWS publishes
     #[command(subcommand)]
     Profile(ProfileCommand),
+    /// Limit how much memory the keys, grants and policies of an account take on each node
+    #[command(subcommand)]
+    Budget(BudgetCommand),
 }
 
 /// The commands of `keyward quota profile`.
@@ -190,6 +195,7 @@ pub async fn quota(client: &Client, format: Format, command: QuotaCommand) -> Re
                 .await?;
             print_done(format, "deleted: calls no longer count against it");
         }
+        QuotaCommand::Budget(command) => budget(client, format, command).await?,
         QuotaCommand::Usage => print_usage(client, format).await?,
         QuotaCommand::Plan => print_plan(client, format).await?,
         QuotaCommand::Profile(ProfileCommand::List) => {

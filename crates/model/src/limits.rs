@@ -19,6 +19,15 @@ pub const ALIASES_PER_KEY_MAX: u32 = 50;
 /// Maximum number of keys of an account in a Region. AWS allows 100,000 by default, and more on
 /// request. A node's memory holds far more, so this limit is ten times AWS's default.
 pub const KEYS_PER_ACCOUNT_MAX: u32 = 1_000_000;
+/// Default budget of an account: the estimated memory of its rows on each node, in bytes. Changing
+/// a default budget needs a Region version.
+pub const ACCOUNT_BUDGET_BYTES_DEFAULT: u64 = 320 << 20;
+/// Default budget of all accounts together, in bytes: room for ten million keys.
+pub const REGION_BUDGET_BYTES_DEFAULT: u64 = 12 << 30;
+/// The budgets that an operator can set, in bytes.
+pub const BUDGET_BYTES: std::ops::RangeInclusive<u64> = (1 << 20)..=(1 << 40);
+/// Maximum number of budgets that operators set. They are all in one row.
+pub const BUDGETS_MAX: usize = 10_000;
 /// Maximum number of on-demand rotations of a key (AWS: 25).
 pub const ON_DEMAND_ROTATIONS_MAX: u32 = 25;
 /// Default waiting period before deletion, in days (AWS: 30).
@@ -40,6 +49,9 @@ pub const AUTHORITIES_MAX: usize = 32;
 /// Maximum size of an authority's certificate, in bytes. Every node holds these certificates in
 /// memory.
 pub const AUTHORITY_BYTES_MAX: usize = 16 * 1024;
+/// Maximum number of replaced authorities that are kept of one Region. Each one makes every TLS
+/// handshake longer.
+pub const FORMER_AUTHORITIES_MAX: usize = 16;
 /// Maximum number of quotas: two for each of [`PRINCIPALS_MAX`] principals.
 pub const QUOTAS_MAX: usize = 200_000;
 /// Maximum number of certificates of a principal, including revoked ones. They are all in the
@@ -108,10 +120,6 @@ pub const WAITS_IN_FLIGHT_MAX: usize = 256;
 /// Maximum number of rejected calls on a connection whose certificate is no longer accepted. After
 /// that many, the server closes the connection.
 pub const REJECTED_CALLS_PER_CONNECTION_MAX: u32 = 100;
-/// Maximum size of the request parameters in the audit record of a rejected call, in bytes, so that
-/// rejected callers cannot fill the disk. The parameters of a successful call are always recorded
-/// in full.
-pub const REJECTED_PARAMETERS_BYTES_MAX: usize = 16 * 1024;
 /// Maximum size of the error message in an audit record, in bytes.
 pub const RECORDED_MESSAGE_BYTES_MAX: usize = 1024;
 /// Maximum size of a gRPC request, in bytes. The largest valid request (50 tags, an encryption

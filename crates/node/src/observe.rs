@@ -214,6 +214,10 @@ pub async fn update_gauges(kms: Arc<Kms<RealEnv>>, alarm: Duration) {
         metrics::gauge!("keyward_lease_seconds").set(status.lease_ms as f64 / 1000.0);
         metrics::gauge!("keyward_lease_serving").set(f64::from(u8::from(serves)));
         metrics::gauge!("keyward_keys").set(kms.node().state().key_count() as f64);
+        let fullest = state.account_budgets().map(|(_, budget)| budget.ratio()).fold(0.0, f64::max);
+        metrics::gauge!("keyward_budget_used_ratio", "of" => "fullest_account").set(fullest);
+        metrics::gauge!("keyward_budget_used_ratio", "of" => "region")
+            .set(state.budget(keyward_state::BudgetScope::Region).ratio());
         metrics::gauge!("keyward_unsealed_keys").set(cache.keys as f64);
         metrics::counter!("keyward_unsealed_hits_total").absolute(cache.hits);
         metrics::counter!("keyward_unsealed_misses_total").absolute(cache.misses);

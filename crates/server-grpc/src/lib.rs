@@ -23,6 +23,7 @@
 
 mod access;
 mod audit;
+mod budgets;
 mod common;
 mod connection;
 mod data_plane;

@@ -9,6 +9,7 @@ use keyward_quota::{Limit, PROFILES_AS_OF, Profile, Quota, QuotaName, Scope};
 use keyward_service::{BucketUsage, QuotaUsage};
 use tonic::Request;
 
+use crate::budgets;
 use crate::common::{Parameters, RpcResult};
 use crate::operator::OperatorServiceHandler;
 
@@ -109,6 +110,35 @@ impl QuotaService for QuotaServiceHandler {
                     Err(error) => Err(error),
                 }
                 .map(|quota| v1::SetQuotaResponse { quota: Some(quota_message(&quota)) })
+            })
+            .await
+    }
+
+    async fn set_budget(
+        &self,
+        request: Request<v1::SetBudgetRequest>,
+    ) -> RpcResult<v1::SetBudgetResponse> {
+        let r = request.get_ref();
+        let mut parameters = vec![("scope", r.scope.clone())];
+        parameters.extend(r.account.clone().map(|account| ("account", account)));
+        parameters.extend(r.limit_bytes.map(|bytes| ("limitBytes", bytes.to_string())));
+        self.0
+            .serve(&request, parameters, |call| async move {
+                self.0.kms.quotas.set_budget(call, budgets::parse_scope(r)?, r.limit_bytes).await?;
+                Ok(v1::SetBudgetResponse {})
+            })
+            .await
+    }
+
+    async fn list_budgets(
+        &self,
+        request: Request<v1::ListBudgetsRequest>,
+    ) -> RpcResult<v1::ListBudgetsResponse> {
+        let r = request.get_ref();
+        self.0
+            .serve(&request, Vec::new(), |call| async move {
+                let account = r.account.as_deref().map(budgets::parse_account).transpose()?;
+                Ok(budgets::list_message(self.0.kms.quotas.list_budgets(&call, account)))
             })
             .await
     }

@@ -35,6 +35,7 @@ impl<E: Env> Kms<E> {
         self.host.env().spawn(Arc::clone(&self.quotas).run_quota_requests());
         self.host.env().spawn(Arc::clone(&self.quotas).run_quota_allocator());
         self.host.env().spawn(Arc::clone(&self.links).run_region_links());
+        self.host.env().spawn(Arc::clone(&self.links).run_removal_of_ended_rows());
         if self.serve {
             self.host.env().spawn(Arc::clone(&self.trails).run_audit_commits());
         }

@@ -73,6 +73,7 @@ pub use pipeline::kms_call::{Pipeline, ResponseFuture};
 pub use pipeline::operator_call::{Credential, OperatorRequest};
 pub use pipeline::record::RejectedRequest;
 pub use quota::Quotas;
+pub use quota::budgets::BudgetList;
 pub use quota::operator::{BucketUsage, NodeBucketUsage, NodeLossImpact, QuotaUsage};
 pub use resolve::node_hosts;
 pub use trails::Trails;

@@ -17,8 +17,10 @@ use crate::access::{
     NewSession,
 };
 use crate::access_key::AccessKeyUpdate;
+use crate::apply::EndedRow;
 use crate::audit_chain::AuditCommit;
 use crate::holders::Holders;
+use crate::budget::BudgetScope;
 use crate::import::ImportOptions;
 use crate::multi_region::{
     Cursor, Epoch, HistoryId, InitialProperties, KeyUpdate, OfferId, PeerRegion, RegionKey,
@@ -456,6 +458,9 @@ pub enum Command {
         /// Who obtains the access key.
         #[serde(with = "crate::codec::Since::<5>")]
         obtained_by: Holders,
+        /// The break-glass session with which the access key ends. It is then not replicated.
+        #[serde(with = "crate::codec::Since::<5>")]
+        ends_with: Option<String>,
     },
     /// Enables or disables an access key.
     SetAccessKeyActive {
@@ -577,6 +582,9 @@ pub enum Command {
         secret_hash: [u8; 32],
         /// How long it stays open.
         seconds: u32,
+        /// Who may open it.
+        #[serde(with = "crate::codec::Since::<5>")]
+        openers: crate::Openers,
     },
     /// Opens a break-glass identity, once.
     OpenBreakGlass {
@@ -645,6 +653,33 @@ pub enum Command {
         #[serde(with = "crate::codec::Since::<5>")]
         lifetime_seconds: Option<u32>,
     },
+    /// Sets a budget.
+    SetBudget {
+        /// Whose rows the budget limits.
+        #[serde(with = "crate::codec::Requires::<5>")]
+        scope: BudgetScope,
+        /// The budget in bytes. `None` restores the default.
+        bytes: Option<u64>,
+    },
+    /// Removes expired sessions and tombstones ([`State::ended_rows`]).
+    RemoveEndedRows {
+        /// The rows.
+        #[serde(with = "crate::codec::Requires::<5>")]
+        rows: Vec<EndedRow>,
+        /// The index up to which every linked Region has applied this Region's feed.
+        delivered: u64,
+    },
+    /// Sets the authorities that a linked Region has replaced, as that Region lists them. Does
+    /// nothing if its authority is no longer `current`.
+    SetFormerPeerAuthorities {
+        /// The other Region.
+        #[serde(with = "crate::codec::Requires::<5>")]
+        region: Region,
+        /// The certificate of its current authority, DER.
+        current: Vec<u8>,
+        /// The certificates of its former authorities, DER, oldest first.
+        former: Vec<Vec<u8>>,
+    },
     /// Changes what a link grants the other Region.
     TrustRegion {
         /// The other Region.
@@ -652,6 +687,32 @@ pub enum Command {
         region: Region,
         /// What the link names. `None` makes it wide.
         trust: Option<crate::LinkTrust>,
+    },
+    /// Records that a keeper asks to open break-glass. Replaces the keeper's earlier consent.
+    ConsentToBreakGlass {
+        /// The account.
+        #[serde(with = "crate::codec::Requires::<5>")]
+        account: AccountId,
+        /// Identifies the seal.
+        secret_hash: [u8; 32],
+        /// The consent.
+        consent: Box<crate::Consent>,
+    },
+    /// Lists a change that break-glass is about to make. Rejected unless break-glass is open.
+    RecordBreakGlassChange {
+        /// The access key of the break-glass session.
+        #[serde(with = "crate::codec::Requires::<5>")]
+        session: String,
+        /// The change.
+        change: crate::BreakGlassChange,
+    },
+    /// Replaces the signing keys or secrets of another Region's access keys.
+    RenewSecrets {
+        /// The home Region of the access keys.
+        #[serde(with = "crate::codec::Requires::<5>")]
+        from: Region,
+        /// What that Region has sent.
+        renewals: Vec<crate::SecretRenewal>,
     },
 }
 

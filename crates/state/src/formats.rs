@@ -99,6 +99,9 @@ fn formats() -> Formats {
     f.since(4);
     f.record::<CertificateFamily>("certificate_families");
     f.record::<(PrincipalArn, Vec<u8>)>("certificate_families/key");
+
+    f.since(5);
+    written(f, "meta/budgets", |tx, row| tx.put_budgets(row));
     formats
 }
 

@@ -3,7 +3,7 @@
 //! The ids of a key's materials are shared between Regions, but imported material itself is not:
 //! an administrator imports it into each Region.
 
-use keyward_model::{KeyId, KeyMaterialId, KmsError, Origin, Region, Timestamp};
+use keyward_model::{AccountId, KeyId, KeyMaterialId, KmsError, Origin, Region, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::rows::{Key, Material};
@@ -53,6 +53,9 @@ pub struct MaterialDeletion {
     pub deleted: Timestamp,
     /// The number of the deletion. Deletions of keys and of materials are numbered together.
     pub number: u64,
+    /// The account whose budget the record counts against.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub account: Option<AccountId>,
 }
 
 impl Key {

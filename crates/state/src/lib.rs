@@ -11,6 +11,7 @@
 //! * `state.rs` and `state/` have the state in memory, its queries, and the feed for other Regions.
 //! * `rows.rs` has the main rows. `access/` has those of IAM, grants, sessions and approvals, and
 //!   `multi_region.rs` those about other Regions.
+//! * `budget.rs` and `budget/` estimate and limit the memory of each account's rows.
 //! * `codec.rs` encodes rows and commands, with the schemas that `version.rs` names. `frozen.rs`
 //!   encodes what is hashed, signed or sealed.
 //! * `store.rs` is the store's trait, and `mem_store.rs` a store for tests and the simulator.
@@ -19,6 +20,7 @@ mod access;
 mod access_key;
 mod apply;
 mod audit_chain;
+mod budget;
 mod certificate_family;
 pub mod codec;
 mod command;
@@ -34,6 +36,7 @@ mod multi_region;
 mod region_summary;
 mod replica_deletion;
 mod rows;
+mod signing_keys;
 mod state;
 mod store;
 mod usage;
@@ -45,8 +48,13 @@ pub use access::{
     NewSession, PolicyVersion, PrincipalRef, Session, SessionKind, built_in_policies,
     default_key_policy,
 };
+pub use access::{
+    Ancestor, BreakGlassChange, Consent, Credential, EXPIRED_SESSION_KEPT_MS, Keepers, Openers,
+    ServiceScope,
+};
 pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
-pub use apply::{RestorePlan, apply, restore};
+pub use apply::{EndedAccess, EndedRow, RestorePlan, TOMBSTONE_KEPT_DAYS, apply, restore};
+pub use budget::{BudgetScope, BudgetUse};
 pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
 pub use certificate_family::CertificateFamily;
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
@@ -69,6 +77,7 @@ pub use rows::{
     NodeCertificate, OutsideAuthority, Principal, PrincipalKinds, Purpose, RegionFacts, Root,
     Rotation, RotationKind, Timers, Tombstone,
 };
+pub use signing_keys::{SIGNING_SERVICES_MAX, SecretRenewal, SigningScopes, day_of};
 pub use state::{FeedEntry, ListedPrincipal, Page, State};
 pub use store::{
     Batch, Change, Checkpoint, Install, RowVisitor, SnapshotReader, Store, StoreSnapshot, Table,

@@ -24,8 +24,10 @@ use crate::access::{
     Approval, ApprovalRule, BoundPolicy, BreakGlass, Entities, Grants, HomeId, Sessions,
 };
 use crate::audit_chain::AuditChain;
+use crate::budget::{Budgets, Footprint};
 use crate::certificate_family::CertificateFamily;
 use crate::command::{CommandId, Outcome};
+use crate::import::MaterialDeletion;
 use crate::key_map::{KeyIdHashBuilder, KeyMap, empty_key_map};
 use crate::multi_region::{
     ChangeToken, Epoch, HistoryId, MultiRegionKey, PeerRegion, Reconciliation, RegionKey,
@@ -67,6 +69,8 @@ pub(crate) const META_REGION_KEY: &[u8] = b"region_key";
 pub(crate) const META_KEY_USES_SINCE: &[u8] = b"key_uses_since";
 /// Key of the row with the [`DeletionSecret`].
 pub(crate) const META_DELETION_SECRET: &[u8] = b"deletion_secret";
+/// Key of the row with the budgets.
+pub(crate) const META_BUDGETS: &[u8] = b"budgets";
 /// Key of the row with the two-person rule.
 pub(crate) const META_APPROVAL_RULE: &[u8] = b"approval_rule";
 
@@ -106,6 +110,9 @@ pub struct State {
     pub(crate) key_aliases: RedBlackTreeMapSync<KeyId, BTreeSet<AliasName>>,
     /// The default key policy of each account that has keys.
     pub(crate) default_key_policies: RedBlackTreeMapSync<AccountId, BoundPolicy>,
+    pub(crate) budgets: Arc<Budgets>,
+    /// Whoever inserts or removes a row of an account counts it here.
+    pub(crate) footprint: Footprint,
     pub(crate) grants: Grants,
     pub(crate) entities: Arc<BTreeMap<HomeId, Entities>>,
     pub(crate) sessions: Sessions,
@@ -150,8 +157,8 @@ pub struct State {
     pub(crate) expiries: RedBlackTreeMapSync<(Timestamp, KeyId, KeyMaterialId), ()>,
     /// Deleted imported materials by the number of their last deletion.
     pub(crate) material_deletions: RedBlackTreeMapSync<u64, KeyMaterialId>,
-    /// The reverse of `material_deletions`.
-    pub(crate) material_deletion_numbers: RedBlackTreeMapSync<KeyMaterialId, u64>,
+    /// The last deletion of each imported material.
+    pub(crate) last_material_deletions: RedBlackTreeMapSync<KeyMaterialId, MaterialDeletion>,
     /// Increases with every change of a quota.
     pub quotas_revision: u64,
     pub(crate) quotas: RedBlackTreeMapSync<QuotaName, Arc<Quota>>,
@@ -194,6 +201,8 @@ impl Default for State {
             aliases: RedBlackTreeMapSync::new_sync(),
             key_aliases: RedBlackTreeMapSync::new_sync(),
             default_key_policies: RedBlackTreeMapSync::new_sync(),
+            budgets: Arc::default(),
+            footprint: Footprint::default(),
             grants: Grants::new(),
             entities: Arc::default(),
             sessions: Sessions::new(),
@@ -219,7 +228,7 @@ impl Default for State {
             deletions: RedBlackTreeMapSync::new_sync(),
             expiries: RedBlackTreeMapSync::new_sync(),
             material_deletions: RedBlackTreeMapSync::new_sync(),
-            material_deletion_numbers: RedBlackTreeMapSync::new_sync(),
+            last_material_deletions: RedBlackTreeMapSync::new_sync(),
             quotas_revision: 0,
             quotas: RedBlackTreeMapSync::new_sync(),
             quota_use: RedBlackTreeMapSync::new_sync(),

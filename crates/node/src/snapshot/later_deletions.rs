@@ -1,4 +1,4 @@
-//! Finds the keys that were deleted after the backup. The sources are data directories of lost
+//! Finds what was deleted or revoked after the backup. The sources are data directories of lost
 //! nodes and later snapshots, which `--tombstones` names.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,8 @@ use keyward_model::{KeyId, KeyMaterialId, KeyState, Timestamp};
 use keyward_raft::read_stopped_stores;
 use keyward_snapshot::{RowControl, SnapshotError};
 use keyward_state::{
-    Command, Key, MaterialDeletion, RegionSummary, State, Table, Tombstone, codec,
+    Batch, Command, Envelope, Key, MaterialDeletion, MemStore, RegionSummary, State, Store, Table,
+    Tombstone, apply, codec,
 };
 
 use super::content::open;
@@ -30,6 +31,14 @@ pub struct LaterDeletions {
     pub pending_deletion: BTreeSet<KeyId>,
     /// The time of the last deletion of each imported material.
     pub materials: BTreeMap<KeyMaterialId, Timestamp>,
+    /// The states of the sources, which show their revocations. A node's state is here before and
+    /// after the entries that it had not applied, because these may not have been committed.
+    pub states: Vec<State>,
+}
+
+/// Whether a source's table is needed for its state.
+fn is_loaded(table: Table) -> bool {
+    !matches!(table, Table::Tokens | Table::UsageHistory)
 }
 
 fn decode_row<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
@@ -73,9 +82,11 @@ impl LaterDeletions {
             if found != Some(region_id) {
                 return Err(io::Error::other("it belongs to another Region"));
             }
-            rows.scan(Table::Tombstones, &mut |_, bytes| self.add_tombstone(decode_row(bytes)?))?;
-            rows.scan(Table::Keys, &mut |_, bytes| self.add_key(&decode_row(bytes)?))?;
-            rows.scan(Table::MaterialDeletions, &mut |_, bytes| self.add_material_row(bytes))?;
+            let mut all = Batch::default();
+            for table in Table::STATE.into_iter().filter(|table| is_loaded(*table)) {
+                rows.scan(table, &mut |key, bytes| self.add_row(&mut all, table, key, bytes))?;
+            }
+            self.add_states(all, in_log)?;
             for envelope in in_log {
                 if let Command::DeleteImportedMaterial { material, .. } = envelope.command {
                     self.add_material(material, envelope.time);
@@ -115,43 +126,67 @@ impl LaterDeletions {
         }
         let opener = offline_hsm.opener(reader.header()).await?;
         let read = move || {
-            reader.rows::<SnapshotError>(opener, &mut |table, _, bytes| {
-                match table {
-                    Table::Tombstones => self.add_tombstone(decode_row(bytes)?)?,
-                    Table::Keys => self.add_key(&decode_row(bytes)?)?,
-                    Table::MaterialDeletions => self.add_material_row(bytes)?,
-                    Table::Tokens => return Ok(RowControl::Stop),
-                    _ => {}
+            let mut all = Batch::default();
+            reader.rows::<SnapshotError>(opener, &mut |table, key, bytes| {
+                if is_loaded(table) {
+                    self.add_row(&mut all, table, key, bytes)?;
                 }
-                Ok(RowControl::Continue)
+                Ok(if table == Table::Tokens { RowControl::Stop } else { RowControl::Continue })
             })?;
+            self.add_states(all, &[]).map_err(SnapshotError::Io)?;
             Ok(self)
         };
         RealEnv.blocking(read).await
     }
 
-    #[expect(clippy::unnecessary_wraps, reason = "the closures that read rows return this result")]
-    fn add_tombstone(&mut self, tombstone: Tombstone) -> io::Result<()> {
+    /// Notes what a row says about deletions, and adds it to the rows of its source.
+    fn add_row(
+        &mut self,
+        all: &mut Batch,
+        table: Table,
+        key: &[u8],
+        bytes: &[u8],
+    ) -> io::Result<()> {
+        match table {
+            Table::Tombstones => self.add_tombstone(decode_row(bytes)?),
+            Table::Keys => self.add_key(&decode_row(bytes)?),
+            Table::MaterialDeletions => {
+                let deletion: MaterialDeletion = decode_row(bytes)?;
+                self.add_material(deletion.material, deletion.deleted);
+            }
+            _ => {}
+        }
+        all.put(table, key, bytes.to_vec());
+        Ok(())
+    }
+
+    fn add_states(&mut self, rows: Batch, in_log: &[Envelope]) -> io::Result<()> {
+        let store = MemStore::default();
+        store.write(rows, true)?;
+        let mut state = State::load(&store)?;
+        if !in_log.is_empty() {
+            self.states.push(state.clone());
+        }
+        for envelope in in_log {
+            // A rejected command has changed nothing, as on the node.
+            drop(apply(&mut state, &mut Batch::default(), envelope));
+        }
+        self.states.push(state);
+        Ok(())
+    }
+
+    fn add_tombstone(&mut self, tombstone: Tombstone) {
         // A replica can be deleted several times. Several sources can know of it.
         let known = self.deleted.get(&tombstone.key);
         if known.is_none_or(|known| known.number < tombstone.number) {
             self.deleted.insert(tombstone.key, tombstone);
         }
-        Ok(())
     }
 
-    #[expect(clippy::unnecessary_wraps, reason = "the closures that read rows return this result")]
-    fn add_key(&mut self, key: &Key) -> io::Result<()> {
+    fn add_key(&mut self, key: &Key) {
         if key.state == KeyState::PendingDeletion {
             self.pending_deletion.insert(key.id);
         }
-        Ok(())
-    }
-
-    fn add_material_row(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let deletion: MaterialDeletion = decode_row(bytes)?;
-        self.add_material(deletion.material, deletion.deleted);
-        Ok(())
     }
 
     fn add_material(&mut self, material: KeyMaterialId, deleted: Timestamp) {
@@ -163,6 +198,8 @@ impl LaterDeletions {
     /// then deleted again counts as deleted later. `backup` is the state without keys: with them,
     /// it would hide the tombstones of replicas that were created again.
     pub fn remove_known(&mut self, backup: &State) {
+        // What an earlier state lacks was not revoked, but created since.
+        self.states.retain(|state| state.time >= backup.time);
         self.deleted.retain(|key, later| {
             backup.tombstone(key).is_none_or(|known| known.number < later.number)
         });
@@ -203,9 +240,6 @@ impl LaterDeletions {
 
 #[cfg(test)]
 mod tests {
-    use keyward_model::Timestamp;
-    use keyward_state::{Batch, MemStore, Store};
-
     use super::*;
 
     fn tombstone(key: KeyId, number: u64) -> Tombstone {

@@ -2,6 +2,7 @@
 
 mod authorities;
 mod content;
+mod ended_access;
 pub mod file_rollback;
 pub mod inspect;
 mod later_deletions;

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use keyward_audit::{RealFiles, Record, Trail, TrailConfig, Value as Recorded, node_of};
 use keyward_authority::signing_request;
 use keyward_connection::{PrivateKeyPem, TlsFiles};
-use keyward_console::output::{Format, outln, print_fields};
+use keyward_console::output::{Format, errln, outln, print_fields};
 use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RootCopy, RootId};
@@ -17,13 +17,16 @@ use keyward_model::{DomainKeyId, KeyId, NodeId, Timestamp};
 use keyward_raft::{RocksStore, initialize_restored};
 use keyward_service::open_authority;
 use keyward_snapshot::{Header, SnapshotError};
-use keyward_state::{Batch, RestorePlan, State, Store, Table, Timers, restore as restore_state};
-use serde_json::{Value, json};
+use keyward_state::{
+    Batch, EndedAccess, RestorePlan, State, Store, Table, Timers, restore as restore_state,
+};
+use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::NodeRootsArgs;
-use super::authorities::{check_authority, successor_certificates};
+use super::authorities::{check_authority, succession};
 use super::content::{Importer, Preamble, SnapshotContent, open, read_preamble};
+use super::ended_access::{self, strings};
 use super::file_rollback::FileRollback;
 use super::inspect::{format_time, read_certificate};
 use super::later_deletions::LaterDeletions;
@@ -44,8 +47,9 @@ pub struct RestoreArgs {
     file: PathBuf,
     #[command(flatten)]
     node: NodeRootsArgs,
-    /// Do not restore keys that were deleted after the backup. Needs what is left of the lost
-    /// Region: the data directory of a lost node, or a later snapshot. Can be given several times
+    /// Do not restore keys that were deleted after the backup, nor certificates, principals, access
+    /// keys and grants that were revoked. Needs what is left of the lost Region: the data directory
+    /// of a lost node, or a later snapshot. Can be given several times
     #[arg(long, value_name = "DIR|FILE")]
     tombstones: Vec<PathBuf>,
     /// Restore this key, although it was deleted after the backup. Can be given several times
@@ -74,6 +78,7 @@ struct Restored {
     deleted: BTreeSet<KeyId>,
     /// Keys with imported material that was deleted after the backup, and not restored.
     without_material: BTreeSet<KeyId>,
+    ended: EndedAccess,
     /// Files of a lost node, at their new paths.
     moved_aside: Vec<PathBuf>,
 }
@@ -183,8 +188,8 @@ fn prepare_first_node(
         return Err(timers_failure(facts.timers, config.timers));
     }
     let authority = facts.ca_certificate.clone();
-    let successors = successor_certificates(&offline_hsm.hsm, &preamble.state)?;
-    check_authority(config, &authority, &successors)?;
+    let succession = succession(&offline_hsm.hsm, &preamble.state)?;
+    check_authority(config, &authority, &succession)?;
     let mut random = [0; 8];
     RealEnv.entropy().fill(&mut random);
     let distance = NODE_ID_DISTANCE + u64::from_le_bytes(random) % NODE_ID_RANDOM;
@@ -203,7 +208,7 @@ fn prepare_first_node(
         .issue_node(&request, node, &hosts, &*RealEnv.entropy(), now)
         .map_err(Failure::from_error)?;
     // Some callers still trust only a former one.
-    let chain = [vec![issued.certificate], successors].concat();
+    let chain = [vec![issued.certificate], succession.chain].concat();
     Ok(FirstNode { node, chain, private_key, authority })
 }
 
@@ -247,20 +252,21 @@ async fn fill_stores(
         copies,
         deleted: later.tombstones(&deleted, &content.state),
         deleted_materials: content.state.imports_deleted_later(&later.materials),
+        later: later.states.clone(),
     };
     let without_material = plan.deleted_materials.iter().map(|(key, _)| *key).collect();
     let (node, address) = (first.node, config.address());
-    let apply_plan = move || -> Result<SnapshotContent, Failure> {
+    let apply_plan = move || -> Result<_, Failure> {
         let mut batch = Batch::default();
-        restore_state(&mut content.state, &mut batch, &plan).map_err(Failure::from_error)?;
+        let ended = restore_state(&mut content.state, &mut batch, &plan).map_err(Failure::from_error)?;
         let written = store
             .write(batch, true)
             .and_then(|()| initialize_restored(&log, &store, node, &address));
         written.map_err(|e| Failure::new(format!("cannot write the stores: {e}")))?;
-        Ok(content)
+        Ok((content, ended))
     };
-    let content = RealEnv.blocking(apply_plan).await?;
-    Ok(Restored { history, content, deleted, without_material, moved_aside: Vec::new() })
+    let (content, ended) = RealEnv.blocking(apply_plan).await?;
+    Ok(Restored { history, content, deleted, without_material, ended, moved_aside: Vec::new() })
 }
 
 /// Returns the node's own roots. Also seals each domain key for every root that lacks a copy, and returns these copies.
@@ -367,10 +373,6 @@ async fn record(
     trail.close().await.map_err(audit_error)
 }
 
-fn strings<T: ToString>(items: impl Iterator<Item = T>) -> Value {
-    json!(items.map(|item| item.to_string()).collect::<Vec<_>>())
-}
-
 fn print_summary(
     format: Format,
     args: &RestoreArgs,
@@ -386,9 +388,7 @@ fn print_summary(
         .iter()
         .filter(|key| state.key(key).is_some_and(|key| key.deletion_date.is_none()))
         .collect();
-    print_fields(
-        format,
-        &[
+    let mut fields = vec![
             ("Region", json!(header.region)),
             ("RegionId", json!(header.region_id)),
             ("History", json!(hex::encode(restored.history))),
@@ -402,10 +402,16 @@ fn print_summary(
             ("DeletionScheduledLater", strings(scheduled_later.iter())),
             ("LostNodes", strings(lost.iter().map(|(node, at)| format!("node {node} ({at})")))),
             ("MovedAside", strings(restored.moved_aside.iter().map(|path| path.display()))),
-        ],
-    );
+    ];
+    fields.extend(ended_access::fields(&restored.ended));
+    let warnings = ended_access::warnings(&restored.ended, &later.states, state);
     if format == Format::Json {
-        return;
+        fields.push(("Warnings", json!(warnings)));
+        return print_fields(format, &fields);
+    }
+    print_fields(format, &fields);
+    for warning in warnings {
+        errln!("\nwarning: {warning}");
     }
     if args.tombstones.is_empty() {
         outln!(
@@ -439,8 +445,7 @@ fn print_summary(
     outln!(
         "\nThe Region is restored, with node {} as its only member.
   1. Start it:         systemctl start keyward   (or: keyward server --config {})
-  2. Add more nodes:   keyward cluster invite    (with empty data directories: the lost nodes are rejected)
-Operators, principals and their certificates are as they were at the backup.",
+  2. Add more nodes:   keyward cluster invite    (with empty data directories: the lost nodes are rejected)",
         first.node,
         args.node.config.display(),
     );

@@ -12,11 +12,13 @@ use super::{CURRENT, family, layout, other, read_current};
 pub(super) struct RocksSnapshot<'a> {
     db: &'a DB,
     rows: Snapshot<'a>,
+    /// Whether an earlier version may have written the database. A table that it lacks is empty.
+    may_lack_tables: bool,
 }
 
 impl<'a> RocksSnapshot<'a> {
     pub(super) fn of(db: &'a DB) -> Self {
-        Self { db, rows: db.snapshot() }
+        Self { db, rows: db.snapshot(), may_lack_tables: false }
     }
 }
 
@@ -28,7 +30,10 @@ impl StoreSnapshot for RocksSnapshot<'_> {
     fn scan(&self, table: Table, visit: RowVisitor<'_>) -> io::Result<()> {
         let mut uncached = ReadOptions::default();
         uncached.fill_cache(false);
-        let family = family(self.db, table)?;
+        let family = match family(self.db, table) {
+            Err(_) if self.may_lack_tables => return Ok(()),
+            family => family?,
+        };
         let rows = |from: &[u8]| {
             self.rows.iterator_cf_opt(
                 family,
@@ -64,7 +69,7 @@ pub(crate) fn read_closed_store(
     // Without this, RocksDB crashes if the manifest names a write-ahead log.
     options.set_track_and_verify_wals_in_manifest(true);
     let db = DB::open_cf_for_read_only(&options, &path, names, false).map_err(failed)?;
-    visit(&RocksSnapshot::of(&db))
+    visit(&RocksSnapshot { may_lack_tables: true, ..RocksSnapshot::of(&db) })
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@
 
 pub(crate) mod allocations;
 pub(crate) mod allocator;
+pub(crate) mod budgets;
 pub(crate) mod operator;
 pub(crate) mod shares;
 

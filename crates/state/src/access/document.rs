@@ -63,6 +63,11 @@ impl Document {
         &self.0.text
     }
 
+    /// Returns the text, the name and the kind: all that distinguishes documents.
+    pub(crate) fn content(&self) -> (&str, &str, u8) {
+        (&self.0.text, &self.0.name, self.0.kind as u8)
+    }
+
     /// Returns the size that IAM's limits count: characters without white space.
     #[must_use]
     pub fn chars(&self) -> usize {

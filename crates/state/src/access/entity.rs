@@ -12,7 +12,10 @@ use ring::digest::{SHA256, digest};
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
-use super::{BUILT_IN_PREFIX, BoundPolicy, Document, HomeId, built_in_policies, policies_of_kinds};
+use super::{
+    BUILT_IN_PREFIX, BoundPolicy, Document, HomeId, ServiceScope, built_in_policies,
+    policies_of_kinds,
+};
 use crate::codec;
 use crate::rows::Principal;
 use crate::state::{FeedRef, State, bounded_time};
@@ -65,6 +68,9 @@ pub struct Entity {
     pub default_version: u32,
     /// The highest number that a version ever had.
     pub last_version: u32,
+    /// The limits of a service's sessions. `None` if they have none.
+    #[serde(with = "codec::Since::<5>")]
+    pub service_scope: Option<ServiceScope>,
 }
 
 /// A version of a managed policy.
@@ -95,6 +101,7 @@ pub enum EntityChange {
     AddVersion { document: Document, is_default: bool },
     SetDefaultVersion(u32),
     DeleteVersion(u32),
+    SetServiceScope(#[serde(with = "codec::Requires::<5>")] Option<ServiceScope>),
 }
 
 impl Entity {
@@ -122,6 +129,7 @@ impl Entity {
             versions: BTreeMap::new(),
             default_version: 0,
             last_version: 0,
+            service_scope: None,
         }
     }
 
@@ -336,11 +344,13 @@ impl State {
         };
         let entities = Arc::make_mut(&mut self.entities).entry(entity.home).or_insert_with(empty);
         entities.count(&entity, usize::saturating_add);
+        self.footprint.put(None, &*entity);
         entities.rows.insert_mut(entity.arn.clone(), entity);
     }
 
-    fn remove_entity(&mut self, home: &HomeId, arn: &str) {
+    pub(crate) fn remove_entity(&mut self, home: &HomeId, arn: &str) {
         let Some(old) = self.entity_row(home, arn).cloned() else { return };
+        self.footprint.remove(&*old);
         if *home == self.region_id() && old.feed_index > 0 {
             self.feed.remove_mut(&old.feed_index);
         }

@@ -13,7 +13,9 @@ use keyward_sealed::SealedToken;
 
 use super::principals::disable;
 use super::{DONE, Tx};
-use crate::access::{HomeId, NewSession, SESSION_BYTES_MAX, Session, SessionKind};
+use crate::access::{
+    EXPIRED_SESSION_KEPT_MS, HomeId, NewSession, SESSION_BYTES_MAX, Session, SessionKind,
+};
 use crate::access_key::{AccessKeyReplication, AccessKeyUpdate};
 use crate::codec;
 use crate::command::Outcome;
@@ -21,8 +23,6 @@ use crate::holders::Holders;
 use crate::rows::AccessKey;
 use crate::state::bounded_time;
 
-/// How long an expired session is kept, so that its caller learns why it is rejected.
-const EXPIRED_SESSION_KEPT_MS: i64 = 3_600_000;
 /// Maximum number of sessions that one command removes. No command adds as many.
 const SESSIONS_REMOVED_AT_ONCE: usize = 512;
 
@@ -36,11 +36,12 @@ impl Tx<'_> {
 
     /// Stores the access key. Unless it is local, it becomes the latest change in this Region's
     /// feed.
-    fn publish_access_key(&mut self, mut key: AccessKey) {
+    pub(super) fn publish_access_key(&mut self, mut key: AccessKey) {
         if let Some(replication) = &key.replication {
             key.active = replication.is_active();
             if replication.deleted {
                 key.secret = SealedToken::from_bytes(Vec::new());
+                key.signing_scopes = None;
             }
             key.feed_index = self.state.feed_head() + 1;
             key.changed_at = self.now;
@@ -55,6 +56,7 @@ impl Tx<'_> {
         secret: &SealedToken,
         replicated: bool,
         obtained_by: &Holders,
+        ends_with: Option<&String>,
     ) -> Outcome {
         if self.known_principal(arn)?.kinds.operator {
             return Err(KmsError::validation(format!(
@@ -75,7 +77,22 @@ impl Tx<'_> {
                 format!("{arn} has {max} access keys, the most allowed: delete one of them first"),
             ));
         }
-        self.insert_access_key(id, arn, secret, replicated, None, obtained_by)
+        self.insert_access_key(id, arn, secret, replicated, None, obtained_by)?;
+        if let Some(key) = self.state.access_keys.get(id).filter(|_| ends_with.is_some()) {
+            self.put_access_key(AccessKey { ends_with: ends_with.cloned(), ..AccessKey::clone(key) });
+        }
+        DONE
+    }
+
+    /// Removes the access keys whose break-glass session was removed.
+    pub(super) fn remove_ended_access_keys(&mut self) {
+        let all = &self.state.access_keys;
+        let has_ended =
+            |key: &&Arc<AccessKey>| key.ends_with.as_ref().is_some_and(|id| !all.contains_key(id));
+        let lasting = all.values().take_while(|key| key.session.is_none());
+        for key in lasting.filter(has_ended).cloned().collect::<Vec<_>>() {
+            self.remove_access_key(&key);
+        }
     }
 
     pub(super) fn create_session(&mut self, new: &NewSession) -> Outcome {
@@ -162,11 +179,13 @@ impl Tx<'_> {
             home_id: home.region_id,
             disable_counts: BTreeMap::new(),
             deleted: false,
+            signers: self.signers(),
         });
         self.publish_access_key(AccessKey {
             id: id.to_owned(),
             principal: arn.clone(),
             secret: secret.clone(),
+            signing_scopes: None,
             created: self.now,
             active: true,
             last_used: None,
@@ -175,6 +194,8 @@ impl Tx<'_> {
             changed_at: Timestamp(0),
             session,
             obtained_by: obtained_by.clone(),
+            ends_with: None,
+            local_disablings: 0,
         });
         DONE
     }
@@ -201,7 +222,11 @@ impl Tx<'_> {
             // Count the change even if the access key is disabled already. Its home Region may
             // have enabled it since.
             Some(counts) => disable(counts, self.state.history_id()),
-            None => key.active = active,
+            None => {
+                let is_counted = !active && self.state.version() >= crate::RegionVersion::GUARDS;
+                key.local_disablings += u64::from(is_counted);
+                key.active = active;
+            }
         }
         self.publish_access_key(key);
         DONE
@@ -230,6 +255,10 @@ impl Tx<'_> {
         let Some(merged) = &mut key.replication else { return };
         let from_home = merged.home_id == *from_id;
         self.merge_disable_counts(&mut merged.disable_counts, &received.disable_counts, from_home);
+        // A link of an earlier version omits the signers.
+        if from_home && !received.signers.is_empty() {
+            merged.signers.clone_from(&received.signers);
+        }
         // Ids are random. If two Regions claim one, a malicious Region has copied it, and could
         // enable the access key as its own.
         merged.deleted |= received.deleted || merged.home_id != received.home_id;
@@ -259,7 +288,7 @@ impl Tx<'_> {
 /// Returns the row for an access key that is new here. `None` if the update does not come from the
 /// home Region, or lacks the secret.
 fn new_access_key(from_id: &HomeId, update: &AccessKeyUpdate) -> Option<AccessKey> {
-    let AccessKeyUpdate { view, secret } = update;
+    let AccessKeyUpdate { view, secret, signing_scopes } = update;
     let no_secret = view.replication.deleted.then(|| SealedToken::from_bytes(Vec::new()));
     let secret = no_secret.or_else(|| secret.clone())?;
     // The caller merges the received counts, like those for a known row.
@@ -269,6 +298,7 @@ fn new_access_key(from_id: &HomeId, update: &AccessKeyUpdate) -> Option<AccessKe
         id: view.id.clone(),
         principal: view.principal.clone(),
         secret,
+        signing_scopes: signing_scopes.clone(),
         created: bounded_time(view.created),
         active: false,
         last_used: None,
@@ -277,5 +307,7 @@ fn new_access_key(from_id: &HomeId, update: &AccessKeyUpdate) -> Option<AccessKe
         changed_at: Timestamp(0),
         session: view.session.clone(),
         obtained_by: Holders::default(),
+        ends_with: None,
+        local_disablings: 0,
     })
 }

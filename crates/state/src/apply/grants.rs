@@ -31,7 +31,7 @@ impl Tx<'_> {
             codec::row_key(&(grant.key, grant.id)),
             codec::encode(&grant),
         );
-        self.state.grants.insert(Arc::new(grant));
+        self.state.index_grant(Arc::new(grant));
         DONE
     }
 
@@ -45,6 +45,7 @@ impl Tx<'_> {
 
     pub(super) fn remove_grant(&mut self, grant: &Grant) {
         self.batch.delete(Table::Grants, codec::row_key(&(grant.key, grant.id)));
+        self.state.footprint.remove(grant);
         self.state.grants.remove(grant);
     }
 }

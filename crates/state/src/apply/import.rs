@@ -147,7 +147,8 @@ impl Tx<'_> {
         let Some(import) = import else { return };
         (import.imported, import.valid_to) = (None, None);
         let number = self.state.deletion_count() + 1;
-        let deletion = MaterialDeletion { material, deleted: self.now, number };
+        let account = (self.state.version() >= crate::RegionVersion::GUARDS).then_some(key.account);
+        let deletion = MaterialDeletion { material, deleted: self.now, number, account };
         self.batch.delete(Table::Tokens, material.bytes());
         self.batch.put(Table::MaterialDeletions, material.bytes(), codec::encode(&deletion));
         self.state.index_material_deletion(deletion);

@@ -4,8 +4,11 @@
 mod access_keys;
 mod approvals;
 mod authorities;
+mod break_glass;
+mod budgets;
 mod certificate_families;
 mod certificates;
+mod ended_rows;
 mod entities;
 mod grants;
 mod holders;
@@ -19,10 +22,14 @@ mod quotas;
 mod reconciliation;
 mod region;
 mod restore;
+mod revocations;
+mod signing_keys;
 mod upgrade;
 mod usage;
 
+pub use ended_rows::{EndedRow, TOMBSTONE_KEPT_DAYS};
 pub use restore::{RestorePlan, restore};
+pub use revocations::EndedAccess;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,7 +85,7 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
     let last = state.outcome_ages.last().map_or(now, |((last, _), ())| *last);
     let recorded_at = Timestamp(last.0.saturating_add(passed));
     let mut tx = Tx { state, batch, now };
-    let outcome = tx.run(&envelope.command);
+    let outcome = tx.run_within_budgets(&envelope.command);
     tx.record_outcome(envelope, &outcome, recorded_at);
     outcome
 }
@@ -139,8 +146,14 @@ impl Tx<'_> {
             Command::DecideApproval { id, by, approved, proof } => {
                 self.decide_approval(id, by, *approved, proof)
             }
-            Command::SealBreakGlass { account, secret_hash, seconds } => {
-                self.seal_break_glass(*account, *secret_hash, *seconds)
+            Command::SealBreakGlass { account, secret_hash, seconds, openers } => {
+                self.seal_break_glass(*account, *secret_hash, *seconds, openers)
+            }
+            Command::ConsentToBreakGlass { account, secret_hash, consent } => {
+                self.consent_to_break_glass(*account, secret_hash, consent)
+            }
+            Command::RecordBreakGlassChange { session, change } => {
+                self.record_break_glass_change(session, change)
             }
             Command::OpenBreakGlass { secret_hash, reason, session } => {
                 self.open_break_glass(secret_hash, reason, session)
@@ -240,6 +253,7 @@ impl Tx<'_> {
             Command::SetRegionKey { key } => self.set_region_key(key),
             Command::AddRegion { peer } => self.add_region(peer),
             Command::TrustRegion { region, trust } => self.trust_region(region, trust.as_ref()),
+            Command::RenewSecrets { from, renewals } => self.renew_secrets(from, renewals),
             Command::ForgetRegion { region } => self.forget_region(region),
             Command::BeginHistory { history } => {
                 self.put_history(*history);
@@ -258,17 +272,24 @@ impl Tx<'_> {
             Command::ReplaceAuthority { former, certificate, private_key } => {
                 self.replace_authority(former, certificate, private_key)
             }
+            Command::SetFormerPeerAuthorities { region, current, former } => {
+                self.set_former_peer_authorities(region, current, former)
+            }
             Command::ReplacePeerAuthority { region, certificate } => {
                 self.replace_peer_authority(region, certificate)
             }
             Command::CommitAuditHead(commit) => self.commit_audit_head(commit),
             Command::RecordKeyUses { uses } => self.record_key_uses(uses),
-            Command::CreateAccessKey { id, principal, secret, replicated, obtained_by } => {
-                self.create_access_key(id, principal, secret, *replicated, obtained_by)
+            Command::CreateAccessKey { id, principal, secret, replicated, obtained_by, ends_with } => {
+                self.create_access_key(id, principal, secret, *replicated, obtained_by, ends_with.as_ref())
             }
             Command::SetAccessKeyActive { id, active } => self.set_access_key_active(id, *active),
             Command::DeleteAccessKey { id } => self.delete_access_key(id),
             Command::RecordAccessKeyUses { uses } => self.record_access_key_uses(uses),
+            Command::SetBudget { scope, bytes } => self.set_budget(*scope, *bytes),
+            Command::RemoveEndedRows { rows, delivered } => {
+                self.remove_ended_rows(rows, *delivered)
+            }
             Command::SetDeletionSecret { secret } => {
                 if self.state.deletion_secret.is_none() {
                     self.put_deletion_secret(secret.clone());
@@ -442,6 +463,9 @@ impl Tx<'_> {
     pub(crate) fn remove_access_key(&mut self, key: &AccessKey) {
         self.batch.delete(Table::AccessKeys, key.id.as_bytes());
         self.state.remove_access_key(key);
+        if key.is_break_glass() {
+            self.remove_ended_access_keys();
+        }
     }
 
     pub(crate) fn put_foreign_principal(&mut self, row: ForeignPrincipal) {

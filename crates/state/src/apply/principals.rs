@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_model::limits::{CERTIFICATES_PER_PRINCIPAL_MAX, PRINCIPALS_MAX};
-use keyward_model::{ErrorCode, KmsError, PrincipalArn, Timestamp};
+use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn, Timestamp};
 
 use super::{DONE, Tx};
-use crate::access::{Entity, HomeId, policies_of_kinds};
+use crate::access::{Entity, HomeId, ServiceScope, policies_of_kinds};
 use crate::command::Outcome;
 use crate::multi_region::HistoryId;
 use crate::rows::{CertificateRecord, DisableCount, ForeignPrincipal, Principal, PrincipalKinds};
@@ -114,6 +114,12 @@ impl Tx<'_> {
                 ErrorCode::LimitExceededException,
                 format!("the Region has {PRINCIPALS_MAX} principals, the most allowed"),
             ));
+        }
+        if arn.kind() == EntityKind::Service && self.state.version() >= crate::RegionVersion::GUARDS {
+            // The entity precedes the principal in the feed, so no Region knows it without limits.
+            let service = Entity::of_principal(arn, policies_of_kinds(kinds));
+            self.insert_entity(Entity { service_scope: Some(ServiceScope::default()), ..service })?;
+            return certificate.map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end));
         }
         let certificates = certificate
             .map(|(serial, not_after)| (serial.clone(), CertificateRecord::first(*not_after)))
@@ -348,7 +354,12 @@ impl Tx<'_> {
         let Some(mut row) = known.clone().or_else(|| from_home.then(|| update.clone())) else {
             return;
         };
-        if known.is_none() {
+        // The home Region had removed the tombstone of a predecessor, and with it the counts.
+        let is_successor = from_home
+            && self.state.version() >= crate::RegionVersion::GUARDS
+            && update.principal.created > row.principal.created
+            && update.principal.disable_counts.is_empty();
+        if known.is_none() || is_successor {
             // The received counts are merged below, like those for a known row.
             row.principal.disable_counts.clear();
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use keyward_model::{DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KmsError, NodeId, Timestamp};
 use keyward_sealed::{RootCopy, RootId};
 
-use super::Tx;
+use super::{EndedAccess, Tx};
 use crate::multi_region::HistoryId;
 use crate::rows::{DomainKey, Key, Root, Tombstone};
 use crate::state::State;
@@ -31,13 +31,21 @@ pub struct RestorePlan {
     pub deleted: Vec<Tombstone>,
     /// Imported materials that were deleted after the backup ([`State::imports_deleted_later`]).
     pub deleted_materials: Vec<(KeyId, KeyMaterialId)>,
+    /// States of the Region that are not older than the backup. What they have revoked stays
+    /// revoked.
+    pub later: Vec<State>,
 }
 
-/// Changes `state` as the plan says, and adds the changed rows to `batch`.
+/// Changes `state` as the plan says, and adds the changed rows to `batch`. Sessions, approvals and
+/// break-glass seals always end.
 ///
 /// # Errors
 /// There is a domain key that none of the node's roots can open.
-pub fn restore(state: &mut State, batch: &mut Batch, plan: &RestorePlan) -> Result<(), KmsError> {
+pub fn restore(
+    state: &mut State,
+    batch: &mut Batch,
+    plan: &RestorePlan,
+) -> Result<EndedAccess, KmsError> {
     let now = state.time;
     let mut tx = Tx { state, batch, now };
     for tombstone in &plan.deleted {
@@ -58,7 +66,12 @@ pub fn restore(state: &mut State, batch: &mut Batch, plan: &RestorePlan) -> Resu
     let mut lost = BTreeMap::clone(&tx.state.lost);
     lost.extend(plan.lost.iter().map(|(node, address)| (*node, address.clone())));
     tx.put_recovery(plan.history, lost);
-    Ok(())
+    let mut ended = EndedAccess::default();
+    tx.end_temporary_access(&mut ended)?;
+    for later in &plan.later {
+        tx.keep_revoked(later, &mut ended);
+    }
+    Ok(ended)
 }
 
 impl Tx<'_> {

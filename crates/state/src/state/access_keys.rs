@@ -17,7 +17,9 @@ impl State {
     }
 
     pub(super) fn access_key_exists(&self, key: &AccessKey) -> bool {
+        let lasts = |id| self.access_keys.get(id).is_some_and(|one| !one.is_expired(self.time));
         key.replication.as_ref().is_none_or(|replication| !replication.deleted)
+            && key.ends_with.as_ref().is_none_or(lasts)
             && self.foreign_replication(key).is_none_or(|of| self.is_linked(&of.home, &of.home_id))
     }
 
@@ -63,8 +65,12 @@ impl State {
         })
     }
 
-    /// Removes a local access key, or a session.
+    /// Removes an access key, without a tombstone.
     pub(crate) fn remove_access_key(&mut self, key: &AccessKey) {
+        self.footprint.remove(key);
+        if let Some(foreign) = self.foreign_replication(key).filter(|_| key.session.is_none()) {
+            self.release_foreign_entries(foreign.home_id, 1);
+        }
         self.sessions.update(self.region_id(), key, false);
         self.feed.remove_mut(&key.feed_index);
         self.access_keys.remove_mut(&key.id);
@@ -72,6 +78,7 @@ impl State {
 
     /// Inserts or replaces an access key and its index entries.
     pub(crate) fn index_access_key(&mut self, key: Arc<AccessKey>) {
+        self.footprint.put(self.access_keys.get(&key.id), &key);
         if let Some(old) = self.access_keys.get(&key.id) {
             self.feed.remove_mut(&old.feed_index);
         } else if key.session.is_some() {

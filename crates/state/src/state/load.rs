@@ -9,11 +9,11 @@ use keyward_quota::{BucketId, Quota, WindowUse};
 
 use super::feed::FeedRef;
 use super::{
-    META_APPROVAL_RULE, META_COUNTERS, META_DELETION_SECRET, META_FORMER_AUTHORITIES, META_HISTORY,
+    META_APPROVAL_RULE, META_BUDGETS, META_COUNTERS, META_DELETION_SECRET, META_FORMER_AUTHORITIES, META_HISTORY,
     META_KEY_USES_SINCE, META_LOST, META_NODE_CERTIFICATES, META_OFFSET, META_QUOTAS, META_REGION,
     META_REGION_KEY, META_TIME, State,
 };
-use crate::access::{Approval, default_key_policy};
+use crate::access::{Approval, Grant, default_key_policy};
 use crate::codec;
 use crate::command::{CommandId, Outcome};
 use crate::import::MaterialDeletion;
@@ -69,6 +69,9 @@ impl State {
         if let Some(bytes) = store.get(Table::Meta, META_DELETION_SECRET)? {
             state.deletion_secret = Some(row(Table::Meta, &bytes)?);
         }
+        if let Some(bytes) = store.get(Table::Meta, META_BUDGETS)? {
+            state.budgets = Arc::new(row(Table::Meta, &bytes)?);
+        }
         let mut peers = BTreeMap::new();
         store.scan(Table::PeerRegions, &mut |_, bytes| {
             let peer: PeerRegion = row(Table::PeerRegions, bytes)?;
@@ -120,7 +123,7 @@ impl State {
             Ok(())
         })?;
         store.scan(Table::Grants, &mut |_, bytes| {
-            state.grants.insert(row(Table::Grants, bytes)?);
+            state.index_grant(row(Table::Grants, bytes)?);
             Ok(())
         })?;
         store.scan(Table::Entities, &mut |_, bytes| {
@@ -132,6 +135,7 @@ impl State {
         }
         store.scan(Table::Approvals, &mut |_, bytes| {
             let approval: Arc<Approval> = row(Table::Approvals, bytes)?;
+            state.footprint.put(None, &*approval);
             Arc::make_mut(&mut state.approvals).insert(approval.id.clone(), approval);
             Ok(())
         })?;
@@ -200,7 +204,9 @@ impl State {
 
     /// Inserts or replaces a key and its index entries.
     pub(crate) fn index_key(&mut self, key: Arc<Key>) {
-        match self.keys.get(&key.id).cloned() {
+        let old = self.keys.get(&key.id).cloned();
+        let key = self.footprint.put_key(old.as_ref(), key);
+        match old {
             Some(old) => self.unschedule(&old),
             None => {
                 self.account_keys.insert_mut((key.account, key.id), ());
@@ -233,6 +239,7 @@ impl State {
     }
 
     pub(crate) fn index_multi_region(&mut self, row: Arc<MultiRegionKey>) {
+        self.footprint.put(self.multi_region.get(&row.key), &row);
         if let Some(old) = self.multi_region.get(&row.key) {
             self.feed.remove_mut(&old.feed_index);
         }
@@ -247,6 +254,7 @@ impl State {
     }
 
     pub(crate) fn index_principal(&mut self, principal: Arc<Principal>) {
+        self.footprint.put(self.principals.get(&principal.arn), &principal);
         if let Some(old) = self.principals.get(&principal.arn) {
             self.feed.remove_mut(&old.feed_index);
         }
@@ -262,6 +270,7 @@ impl State {
         let slot = (row.principal.arn.clone(), row.home_id);
         let entries = |row: &ForeignPrincipal| 1 + row.principal.certificates.len();
         let mut total = self.foreign_entries.get(&slot.1).copied().unwrap_or(0) + entries(&row);
+        self.footprint.put(self.foreign.get(&slot), &row);
         if let Some(old) = self.foreign.get(&slot) {
             total -= entries(old);
             self.feed.remove_mut(&old.principal.feed_index);
@@ -288,6 +297,7 @@ impl State {
         if let Some(old) = self.tombstones.get(&tombstone.key) {
             self.deletions.remove_mut(&old.number);
         }
+        self.footprint.put(self.tombstones.get(&tombstone.key), &tombstone);
         self.deletions.insert_mut(tombstone.number, tombstone.key);
         self.tombstones.insert_mut(tombstone.key, tombstone);
     }
@@ -299,10 +309,12 @@ impl State {
         }
         let names = self.alias_names(alias.target).chain([&alias.name]).cloned().collect();
         self.key_aliases.insert_mut(alias.target, names);
+        self.footprint.put(None, &*alias);
         self.aliases.insert_mut(slot, alias);
     }
 
     pub(crate) fn remove_alias(&mut self, alias: &Alias) {
+        self.footprint.remove(alias);
         self.aliases.remove_mut(&(alias.account, alias.name.clone()));
         match self.key_aliases.get_mut(&alias.target) {
             Some(names) if names.len() > 1 => drop(names.remove(&alias.name)),
@@ -318,11 +330,19 @@ impl State {
     }
 
     pub(crate) fn index_material_deletion(&mut self, deletion: MaterialDeletion) {
-        if let Some(old) = self.material_deletion_numbers.get(&deletion.material) {
-            self.material_deletions.remove_mut(old);
+        if let Some(old) = self.last_material_deletions.get(&deletion.material) {
+            self.material_deletions.remove_mut(&old.number);
+            self.footprint.remove(old);
         }
+        self.footprint.put(None, &deletion);
         self.material_deletions.insert_mut(deletion.number, deletion.material);
-        self.material_deletion_numbers.insert_mut(deletion.material, deletion.number);
+        self.last_material_deletions.insert_mut(deletion.material, deletion);
+    }
+
+    /// Inserts a new grant.
+    pub(crate) fn index_grant(&mut self, grant: Arc<Grant>) {
+        self.footprint.put(None, &*grant);
+        self.grants.insert(grant);
     }
 
     /// Removes a key from the indexes of rotations, deletions and expiry dates.
@@ -340,6 +360,7 @@ impl State {
     /// Removes a key and its index entries.
     pub(crate) fn remove_key(&mut self, key: &Key) {
         self.unschedule(key);
+        self.footprint.remove_key(key);
         self.account_keys.remove_mut(&(key.account, key.id));
         match self.account_key_count(key.account) {
             0 | 1 => {

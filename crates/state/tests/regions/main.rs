@@ -3,6 +3,7 @@
 //! encrypted still exists.
 
 mod access_keys;
+mod budgets;
 mod identities;
 mod import;
 mod keys;

@@ -1,5 +1,6 @@
 //! Tests of the state of one Region.
 
+mod memory;
 mod model;
 mod restore;
 #[path = "../../../../tests/support/row_versions.rs"]

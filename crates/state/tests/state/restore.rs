@@ -15,7 +15,7 @@ fn root(digit: char) -> RootId {
     format!("memory:{}", digit.to_string().repeat(32)).parse().expect("a root id")
 }
 
-fn token() -> SealedToken {
+pub fn token() -> SealedToken {
     let mut bytes = vec![1, 1];
     bytes.extend(DOMAIN.bytes());
     bytes.extend([0; 16 + 32 + 16]);
@@ -39,7 +39,7 @@ fn run(state: &mut State, store: &MemStore, number: u8, command: Command) {
 }
 
 /// Returns a Region with two keys, one of them with an alias.
-fn region() -> (State, MemStore) {
+pub fn region() -> (State, MemStore) {
     let (mut state, store) = (State::default(), MemStore::default());
     let copies = vec![RootCopy { root: root('1'), sealed: vec![1] }];
     let initialization = Command::InitializeRegion(Box::new(Initialization {
