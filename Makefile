@@ -100,7 +100,7 @@ test-other-clients: test-binaries $(VENV)/ready $(NODE_MODULES)/ready
 	$(PYTHON) -m pytest tests/clients --ignore tests/clients/parity
 
 test-stored-data: test-binaries $(VENV)/ready ## Open the data that earlier versions have written
-	$(PYTHON) -m pytest tests/upgrade/test_stored_data.py
+	$(PYTHON) -m pytest tests/upgrade/test_stored_data.py tests/upgrade/test_certificates.py
 
 test-surface: test-binaries $(VENV)/ready ## Check that no command, field, RPC, setting or metric has gone or changed
 	$(PYTHON) -m pytest tests/surface

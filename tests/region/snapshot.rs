@@ -221,16 +221,19 @@ async fn a_region_is_saved_and_restored_after_a_node_was_removed() {
     let blob = encrypt(&client, &key).await.expect("a ciphertext").ciphertext_blob;
     let older = region.dir.path().join("older.snapshot");
     region.run_ok(&["snapshot", "save", text(&older)]);
-    region.kill(3);
-    region.run_ok(&["cluster", "remove", "3"]);
     let ca = region.pki("ca.pem");
     let former = fs::read(&ca).expect("a CA file");
+    region.kill(3);
+    region.run_ok(&["cluster", "remove", "3"]);
+    let former_file = region.dir.path().join("former.pem");
+    fs::write(&former_file, &former).expect("written");
+    let with_former = ["--ca", text(&former_file)];
     let file = region.dir.path().join("one.snapshot");
-    region.run_ok(&["snapshot", "save", text(&file)]);
+    region.run_ok(&[&["snapshot", "save", text(&file)][..], &with_former].concat());
     let lost = region.config(1);
     let (verified, output) = keyward(&["snapshot", "verify", text(&file), "--config", text(&lost)]);
     assert!(verified, "{output}");
-    let inspected = region.run(&["snapshot", "inspect", text(&file)]);
+    let inspected = region.run(&[&["snapshot", "inspect", text(&file)][..], &with_former].concat());
     let error = String::from_utf8_lossy(&inspected.stderr);
     assert!(!inspected.status.success() && error.contains("replaced its authority"), "{error}");
     assert!(String::from_utf8_lossy(&inspected.stdout).contains("by another authority"));
@@ -238,6 +241,8 @@ async fn a_region_is_saved_and_restored_after_a_node_was_removed() {
     let (node, config) = prepare_node(&mut region);
     region.kill(1);
     region.kill(2);
+    // The nodes may have updated the file.
+    fs::write(&ca, &former).expect("written");
     let with_lost_root = ["--config", text(&config), "--roots-of", text(&lost)];
     let restore = ["snapshot", "restore", text(&file)];
     let (succeeded, output) = keyward(&[&restore[..], &with_lost_root].concat());

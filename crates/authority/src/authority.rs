@@ -6,13 +6,14 @@ use keyward_model::{KmsError, NodeId, PrincipalArn, Region, Timestamp};
 use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
-    SanType, SerialNumber, SubjectPublicKeyInfo,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs8KeyDer};
 use time::OffsetDateTime;
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
+use crate::succession::{name_of, name_prefix};
 use crate::{Subject, subject_of};
 
 /// Lifetime of a Region's certificate, in days. It is renewed long before it expires.
@@ -26,6 +27,8 @@ const P256_SPKI: [u8; 26] = [
 /// How far in the past the validity of a new certificate begins, for callers whose clocks are
 /// behind.
 pub const CERTIFICATE_BACKDATED_MS: i64 = 5 * 60 * 1000;
+/// The longest common name (RFC 5280, appendix A.1).
+pub(crate) const NAME_CHARS_MAX: usize = 64;
 /// Lifetime of the authority's own certificate.
 const AUTHORITY_DAYS: u32 = 3650;
 /// Default lifetime of a node's certificate. Nodes renew their certificates automatically.
@@ -106,8 +109,13 @@ pub fn has_bound_serial(certificate: &X509Certificate<'_>) -> bool {
 
 fn distinguished_name(name: &str) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
-    subject.push(DnType::CommonName, name.chars().take(64).collect::<String>());
+    subject.push(DnType::CommonName, name.chars().take(NAME_CHARS_MAX).collect::<String>());
     subject
+}
+
+fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, AuthorityError> {
+    let unread = |_| AuthorityError::Internal(rcgen::Error::CouldNotParseCertificate);
+    X509Certificate::from_der(certificate).map(|(_, parsed)| parsed).map_err(unread)
 }
 
 fn authority_params(
@@ -127,21 +135,37 @@ fn authority_params(
 }
 
 impl Authority {
-    /// Creates an authority with a new private key.
+    /// Creates an authority with a new private key and a new name.
     pub fn generate(
         region: &str,
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Self, AuthorityError> {
-        let key = KeyPair::generate().map_err(AuthorityError::Internal)?;
-        // Each authority of a Region has a unique name, because a verifier finds the issuer of a
-        // certificate by its name.
+        // The number distinguishes Regions of the same name.
         let mut number = [0; 4];
         entropy.fill(&mut number);
-        let name = format!("Keyward {region} {}", hex::encode(number));
+        Self::with_name(&(name_prefix(region) + &hex::encode(number)), entropy, now)
+    }
+
+    /// Creates an authority with a new private key, and the name of the authority `former` (DER).
+    /// [`crate::succession_chain`] says why the name stays.
+    pub fn generate_successor(
+        former: &[u8],
+        entropy: &dyn Entropy,
+        now: Timestamp,
+    ) -> Result<Self, AuthorityError> {
+        Self::with_name(name_of(&parse(former)?), entropy, now)
+    }
+
+    fn with_name(
+        name: &str,
+        entropy: &dyn Entropy,
+        now: Timestamp,
+    ) -> Result<Self, AuthorityError> {
+        let key = KeyPair::generate().map_err(AuthorityError::Internal)?;
         // A certification path may contain one more authority: the successor, once this authority
         // is replaced.
-        let params = authority_params(&name, 1, entropy, now);
+        let params = authority_params(name, 1, entropy, now);
         let certificate = params.self_signed(&key).map_err(AuthorityError::Internal)?;
         Ok(Self { certificate: certificate.der().to_vec(), key })
     }
@@ -198,24 +222,45 @@ impl Authority {
         self.sign(request, &subject, &[], not_after, entropy, now)
     }
 
-    /// Certifies the authority that replaces this one, so that clients that trust this one also
-    /// trust the new one.
+    /// Returns whether both authorities have the same name.
+    pub(crate) fn has_name_of(&self, other: &Self) -> Result<bool, AuthorityError> {
+        Ok(parse(&self.certificate)?.subject() == parse(&other.certificate)?.subject())
+    }
+
+    /// Certifies a later authority, so that clients that trust this one also trust the later one.
+    /// Never certify an earlier authority: a removed node knows its private key.
     pub fn certify_successor(
         &self,
         successor: &Self,
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Vec<u8>, AuthorityError> {
-        let unread = |_| AuthorityError::Internal(rcgen::Error::CouldNotParseCertificate);
-        let (_, latest) = X509Certificate::from_der(&successor.certificate).map_err(unread)?;
-        let name = latest.subject().iter_common_name().find_map(|name| name.as_str().ok());
-        // No other authority may stand between the successor and the certificates that it issues.
-        let mut params = authority_params(name.unwrap_or_default(), 0, entropy, now);
-        params.not_after = date(Timestamp(latest.validity().not_after.timestamp() * 1000));
+        let later = parse(&successor.certificate)?;
+        // No authority of another name may stand between the successor and the certificates that
+        // it issues.
+        let mut params = authority_params(name_of(&later), 0, entropy, now);
+        params.not_after = date(Timestamp(later.validity().not_after.timestamp() * 1000));
+        // The successor's certificates name their issuer by the identifier in its own certificate.
+        for extension in later.extensions() {
+            if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
+                params.key_identifier_method = KeyIdMethod::PreSpecified(id.0.to_vec());
+            }
+        }
+        self.sign_params(params, &successor.key)
+    }
+
+    /// Signs a certificate, and returns it in DER.
+    fn sign_params(
+        &self,
+        mut params: CertificateParams,
+        public_key: &impl PublicKeyData,
+    ) -> Result<Vec<u8>, AuthorityError> {
+        // Required by RFC 5280, section 4.2.1.1. It also tells authorities of one name apart.
+        params.use_authority_key_identifier_extension = true;
         let own = CertificateDer::from(self.certificate.as_slice());
         let issuer = Issuer::from_ca_cert_der(&own, &self.key).map_err(AuthorityError::Internal)?;
         let certificate =
-            params.signed_by(&successor.key, &issuer).map_err(AuthorityError::Internal)?;
+            params.signed_by(public_key, &issuer).map_err(AuthorityError::Internal)?;
         Ok(certificate.der().to_vec())
     }
 
@@ -379,11 +424,8 @@ impl Authority {
         params.serial_number = Some(SerialNumber::from_slice(&serial));
         params.not_before = date(Timestamp(now.0 - CERTIFICATE_BACKDATED_MS));
         params.not_after = date(not_after);
-        let own = CertificateDer::from(self.certificate.as_slice());
-        let issuer = Issuer::from_ca_cert_der(&own, &self.key).map_err(AuthorityError::Internal)?;
-        let certificate =
-            params.signed_by(public_key, &issuer).map_err(AuthorityError::Internal)?;
-        Ok(IssuedCertificate { certificate: certificate.der().to_vec(), serial, not_after })
+        let certificate = self.sign_params(params, public_key)?;
+        Ok(IssuedCertificate { certificate, serial, not_after })
     }
 }
 

@@ -8,10 +8,12 @@
 //! # Files
 //! * `authority.rs` issues certificates, for the keys of signing requests (`request.rs`).
 //! * `identity.rs` reads what a certificate identifies.
+//! * `succession.rs` connects the current authority with those that it has replaced.
 
 mod authority;
 mod identity;
 mod request;
+mod succession;
 
 pub use authority::{
     AttestedRegion, Authority, AuthorityError, CERTIFICATE_BACKDATED_MS, IssuedCertificate,
@@ -19,3 +21,4 @@ pub use authority::{
 };
 pub use identity::{Issuer, NODE_URN, REGION_URN, SNAPSHOT_URN, Subject, fingerprint, subject_of};
 pub use request::{requested_key_sha256, signing_request, signing_request_for};
+pub use succession::{is_authority_of, succession_chain};

@@ -1,5 +1,7 @@
 //! `keyward cluster`: manages the nodes of a Region.
 
+use std::path::PathBuf;
+
 use clap::Subcommand;
 use keyward_client::Retry;
 use keyward_console::output::{
@@ -13,6 +15,7 @@ use keyward_node::{
 use keyward_proto::v1;
 use serde_json::{Value, json};
 
+use crate::ca_file::{AFTER_REMOVAL, current_authority};
 use crate::upgrade::{UpgradeCommand, Versions, upgrade};
 
 /// The commands of `keyward cluster`.
@@ -55,6 +58,19 @@ pub enum ClusterCommand {
     Readdress(ReaddressArgs),
     /// Show the nodes, their versions, their leases, their clocks and their roots
     Status,
+    /// Print the certificate of the Region's current authority: the CA file of clients
+    #[command(after_help = "Examples:
+  keyward cluster ca
+  keyward cluster ca --out /etc/app/ca.pem
+
+Removing a node replaces the authority. Every principal with a certificate may run this command, also with an earlier
+CA file.")]
+    Ca {
+        /// Replace this file with the certificate, and print its fingerprint. It may be the file of
+        /// --ca
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
     /// Add a running node that is not a member yet
     #[command(after_help = "Example:\n  keyward cluster add 4 10.0.0.4:7100 --timeout 60")]
     Add {
@@ -67,7 +83,8 @@ pub enum ClusterCommand {
         #[arg(long)]
         learner: bool,
     },
-    /// Remove a node from the Region permanently
+    /// Remove a node from the Region permanently, and replace the Region's certificate authority
+    #[command(after_help = "Example:\n  keyward cluster remove 3")]
     Remove {
         /// Id of the node
         node: u64,
@@ -106,6 +123,9 @@ pub async fn cluster(
                 .await?;
             print_status(format, &status);
         }
+        ClusterCommand::Ca { out } => {
+            current_authority(&operator()?, format, out.as_deref()).await?;
+        }
         ClusterCommand::Add { node, address, learner } => {
             let request = v1::AddNodeRequest { node_id: node, address, learner };
             operator()?
@@ -122,7 +142,10 @@ pub async fn cluster(
                     |mut c, r| async move { c.remove_node(r).await },
                 )
                 .await?;
-            print_done(format, &format!("node {node} was removed"));
+            match format {
+                Format::Table => outln!("node {node} was removed\n\n{}", AFTER_REMOVAL.join("\n")),
+                Format::Json => print_json(json!({ "Advice": AFTER_REMOVAL.join(" ") })),
+            }
         }
         ClusterCommand::Transfer { to } => {
             let request = v1::TransferLeadershipRequest { to };

@@ -141,3 +141,38 @@ pub struct TrustedRegion {
     /// Its authorities.
     pub authorities: RegionAuthorities,
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use keyward_authority::{Authority, signing_request, succession_chain};
+    use keyward_env::OsEntropy;
+    use keyward_model::limits::FORMER_AUTHORITIES_MAX;
+    use rustls_pki_types::UnixTime;
+
+    use super::*;
+
+    /// rustls limits the signatures that it checks, and all these authorities have one name.
+    #[test]
+    fn the_longest_chain_verifies_with_each_authority_and_not_for_a_removed_node() {
+        let now = Timestamp(1_800_000_000_000);
+        let mut all = vec![Authority::generate("eu-west-1", &OsEntropy, now).unwrap()];
+        for last in 0..FORMER_AUTHORITIES_MAX {
+            let next = Authority::generate_successor(all[last].certificate(), &OsEntropy, now);
+            all.push(next.unwrap());
+        }
+        let (current, former) = all.split_last().unwrap();
+        let chain = succession_chain(former, current, &OsEntropy, now).unwrap();
+        let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
+        let (_, request) = signing_request().unwrap();
+        let accepts = |trusted: &Authority, issuer: &Authority| {
+            let leaf = issuer.issue_node(&request, 1, &[], &OsEntropy, now).unwrap().certificate;
+            let at = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
+            let verifier = OutsideVerifier::new(trusted.certificate()).unwrap().verifier;
+            verifier.verify_client_cert(&leaf.into(), &chain, at).is_ok()
+        };
+        assert!(all.iter().all(|trusted| accepts(trusted, current)));
+        assert!(former.iter().all(|stolen| !accepts(current, stolen)));
+    }
+}

@@ -1,7 +1,8 @@
 //! The certificate that this node presents: the configured one, until the node has renewed it.
 //!
-//! The renewed certificate is in the data directory. The node never writes to the directory of its
-//! configuration, which may be read-only.
+//! The renewed certificate is in the data directory, because the directory of the configuration may
+//! be read-only. The node keeps its CA file current for the programs on its host, if it can. It
+//! does not depend on that: a member reads the authority from its state.
 
 use std::fs;
 use std::io;
@@ -14,6 +15,7 @@ use keyward_console::{Failure, pem, replace_file};
 use keyward_service::{NodeCredentials, QueuedOperator};
 
 use crate::config::Config;
+use crate::snapshot::inspect::read_certificate;
 
 /// The renewed certificate, in the data directory.
 const RENEWED: &str = "node-certificate.pem";
@@ -35,13 +37,15 @@ pub fn with_renewed(files: TlsFiles, config: &Config) -> TlsFiles {
 pub struct Credentials {
     tls: Terminator,
     data: PathBuf,
+    ca_file: PathBuf,
     lifetime: Duration,
 }
 
 impl Credentials {
     pub fn new(tls: Terminator, config: &Config) -> Self {
         let lifetime = Duration::from_secs(config.tls.certificate_seconds.into());
-        Self { tls, data: config.node.data.clone(), lifetime }
+        let (data, ca_file) = (config.node.data.clone(), config.tls.authority.clone());
+        Self { tls, data, ca_file, lifetime }
     }
 }
 
@@ -61,6 +65,18 @@ impl NodeCredentials for Credentials {
         self.tls.replace(&files).map_err(|e| e.to_string())?;
         let path = self.data.join(RENEWED);
         replace_file(&path, text.as_bytes()).map_err(|e| format!("{}: {e}", path.display()))
+    }
+
+    fn store_authority(&self, certificate: &[u8]) -> Result<(), String> {
+        if read_certificate(&self.ca_file).is_ok_and(|stored| stored == certificate) {
+            return Ok(());
+        }
+        // A symbolic link stays one.
+        let path = fs::canonicalize(&self.ca_file).unwrap_or_else(|_| self.ca_file.clone());
+        replace_file(&path, pem::encode("CERTIFICATE", certificate).as_bytes())
+            .map_err(|e| format!("{}: {e}", path.display()))?;
+        tracing::info!(file = %path.display(), "the CA file now has the Region's current authority");
+        Ok(())
     }
 
     fn lifetime(&self) -> Duration {

@@ -1,11 +1,13 @@
 //! Messages between Regions. A pull has the schema of the sender's Region version, and the response
 //! that of the lower one of the two Regions. This is the version of the link.
 
+use std::collections::BTreeSet;
+
 use keyward_model::{KeyId, KeyMaterialId, Region};
 use keyward_state::codec::{self, CodecError};
 use keyward_state::{
     AccessKeyView, Cursor, Entity, ForeignPrincipal, Frozen, HistoryId, KeyView, OutsideAuthority,
-    Version,
+    SigningScopes, Version,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -32,12 +34,22 @@ pub enum RegionRequest {
         /// The authority's certificate, DER.
         ca_certificate: Vec<u8>,
     },
-    /// Requests the secrets of the access keys with these ids, sealed for the requesting Region.
+    /// Requests the secrets of the access keys with these ids, sealed for the requesting Region. A
+    /// Region with a narrow link gets none.
     AccessKeySecrets(Vec<String>),
     /// Asks whether the node serves forwarded requests at the moment.
     Probe,
     /// Forwards a client's signed request.
     Forward(ForwardedRequest),
+    /// Requests signing keys for the name of the requesting Region, sealed for it. The response is
+    /// [`RegionResponse::AccessKeySecrets`].
+    SigningKeys {
+        /// The ids of the access keys.
+        #[serde(with = "codec::Requires::<5>")]
+        ids: Vec<String>,
+        /// The services, by their names in credential scopes.
+        services: BTreeSet<String>,
+    },
 }
 
 /// Requests the changes after a position in the feed.
@@ -98,6 +110,14 @@ pub struct FeedPage {
     /// The changed IAM entities, in their current state.
     #[serde(with = "codec::Since::<3>")]
     pub entities: Vec<Entity>,
+    /// Whether the Region's link with the reader is narrow, so that it sends signing keys and no
+    /// secrets.
+    #[serde(with = "codec::Since::<5>")]
+    pub is_narrow: bool,
+    /// The certificates of the Region's former authorities, DER, oldest first. Its callers keep the
+    /// certificates that these have issued.
+    #[serde(with = "codec::Since::<5>")]
+    pub former_authorities: Vec<Vec<u8>>,
 }
 
 /// The secret of an access key, sealed for the requesting Region.
@@ -107,6 +127,9 @@ pub struct SealedSecret {
     pub id: String,
     /// The secret, sealed for the HSM of the requesting Region.
     pub message: Vec<u8>,
+    /// Set if `message` has the signing keys for these scopes, and not the secret.
+    #[serde(with = "codec::Since::<5>")]
+    pub signing_scopes: Option<SigningScopes>,
 }
 
 /// A key material, sealed for the requesting Region.
@@ -220,6 +243,8 @@ mod tests {
             now_ms: 8,
             access_keys: Vec::new(),
             entities: Vec::new(),
+            is_narrow: true,
+            former_authorities: Vec::new(),
         };
         let sealed =
             SealedMaterial { material: KeyMaterialId::new([3; 32]), message: vec![2; 100] };
@@ -232,6 +257,10 @@ mod tests {
         let samples = [
             encode(&RegionRequest::Forward(forwarded)),
             encode(&RegionRequest::AccessKeySecrets(vec!["AKIA".to_owned()])),
+            encode(&RegionRequest::SigningKeys {
+                ids: vec!["AKIA".to_owned()],
+                services: ["kms".to_owned()].into(),
+            }),
             encode(&RegionRequest::Pull(pull)),
             encode(&RegionRequest::Announce { ca_certificate: vec![1; 300] }),
             encode(&RegionResponse::Page(page)),

@@ -1,7 +1,9 @@
 //! Pulling changes from the feeds of other Regions. The leader runs one task for each link.
 
+mod secrets;
+
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +21,8 @@ use crate::link::Links;
 use crate::messages::{
     FeedPage, PullRequest, RegionRequest, RegionResponse, SealedMaterial, SealedSecret, encode,
 };
+use secrets::RenewalPass;
+pub use secrets::SIGNING_KEYS_PER_REQUEST;
 
 /// The most changes in one response.
 pub const PAGE_CHANGES_MAX: u32 = 256;
@@ -109,7 +113,11 @@ pub trait LocalRegion: Send + Sync + 'static {
         view: &'a KeyView,
         sealed: Vec<SealedMaterial>,
     ) -> BoxFuture<'a, Result<Vec<(KeyMaterialId, SealedToken)>, KmsError>>;
-    /// Imports the secret of an access key that `peer` sealed for this Region into its HSM.
+    /// Returns the services whose signatures this Region verifies, by their names in credential
+    /// scopes.
+    fn signing_services(&self, state: &State) -> BTreeSet<String>;
+    /// Imports the secret or the signing keys of an access key that `peer` sealed for this Region
+    /// into its HSM.
     fn import_secret<'a>(
         &'a self,
         peer: &'a PeerRegion,
@@ -121,6 +129,12 @@ pub trait LocalRegion: Send + Sync + 'static {
         &'a self,
         region: &'a Region,
         certificate: Vec<u8>,
+    ) -> BoxFuture<'a, Result<(), KmsError>>;
+    /// Accepts the registered callers of the former authorities that a page of `peer` lists.
+    fn trust_former_authorities<'a>(
+        &'a self,
+        peer: &'a PeerRegion,
+        listed: &'a [Vec<u8>],
     ) -> BoxFuture<'a, Result<(), KmsError>>;
     /// Issues a certificate for links with other Regions, if `transport` needs a new one.
     fn renew_identity<'a>(
@@ -151,6 +165,7 @@ struct Puller<L: LocalRegion> {
     /// The authority of this Region that the other Region has accepted.
     announced: Vec<u8>,
     scan: FeedScan,
+    renewal: RenewalPass,
 }
 
 /// The position in a feed that contains a key which cannot be applied. The cursor stays before that
@@ -181,6 +196,7 @@ pub async fn pull<L: LocalRegion>(
         endpoint_until,
         announced: Vec::new(),
         scan: FeedScan::default(),
+        renewal: RenewalPass::default(),
     };
     let mut retry_delay = RETRY_DELAY;
     // An earlier leader may have applied changes without fencing them. A pull reports changes as
@@ -271,6 +287,8 @@ impl<L: LocalRegion> Puller<L> {
             let replaced = self.local.trust_authority(&self.region, page.ca_certificate);
             return replaced.await.map_err(PullError::ApplyFailed);
         }
+        let former = self.local.trust_former_authorities(peer, &page.former_authorities);
+        former.await.map_err(PullError::ApplyFailed)?;
         let received = self.local.env().boot_now();
         let first_head = {
             let mut first = page.head;
@@ -283,6 +301,7 @@ impl<L: LocalRegion> Puller<L> {
             });
             first
         };
+        let mut applied_page = Ok(());
         if page.end != applied || after.is_some() || version != peer.version {
             if !self.wait_for_delay(received, &page).await {
                 return Ok(());
@@ -291,15 +310,23 @@ impl<L: LocalRegion> Puller<L> {
                 let early = PullRequest { applied: page.end, after: None, wait_ms: 0, limit: 1 };
                 self.call(peer, &RegionRequest::Pull(early), RESPONSE_TIMEOUT).await?;
             }
-            self.apply_page(peer, &page, version).await?;
+            applied_page = self.apply_page(peer, &page, version).await;
         }
+        // A change that cannot be applied must not let signing keys run out.
+        let can_renew = version >= RegionVersion::GUARDS
+            && !matches!(applied_page, Err(PullError::ApplyFailed(_)));
+        let renewed = if can_renew { self.renew_secrets(peer, page.is_narrow).await } else { Ok(()) };
+        if let Err(PullError::ApplyFailed(_)) = renewed {
+            return renewed;
+        }
+        applied_page?;
         let cursor = self.local.state().peer_region(&self.region).map(|peer| peer.cursor);
         self.local.links().update(&self.region, |link| {
             link.caught_up |= cursor
                 .is_some_and(|cursor| cursor.history == page.history && cursor.index >= first_head)
                 || page.head == 0;
         });
-        Ok(())
+        renewed
     }
 
     /// Waits as long as [`LocalRegion::delay`] demands. Returns false if this node no longer leads,
@@ -348,11 +375,11 @@ impl<L: LocalRegion> Puller<L> {
             .access_keys
             .iter()
             .filter(|view| is_valid(state.check_access_key(&self.region, view)))
-            .map(|view| AccessKeyUpdate { view: view.clone(), secret: None })
+            .map(|view| AccessKeyUpdate { view: view.clone(), secret: None, signing_scopes: None })
             .collect();
         let mut updates = Vec::with_capacity(views.len());
         // A missing secret must not delay the disabling of another access key.
-        let fetched = self.fetch_secrets(&state, peer, &mut access_keys).await;
+        let fetched = self.fetch_secrets(&state, peer, page.is_narrow, &mut access_keys).await;
         let mut rejection = fetched.err().map(|error| format!("secrets of access keys: {error}"));
         for view in views {
             match self.fetch_missing_materials(&state, peer, page, &view).await {
@@ -406,34 +433,6 @@ impl<L: LocalRegion> Puller<L> {
             }
             None => Ok(()),
         }
-    }
-
-    /// Fetches the secrets of the access keys that are new here, and adds them to the updates.
-    async fn fetch_secrets(
-        &mut self,
-        state: &State,
-        peer: &Arc<PeerRegion>,
-        updates: &mut [AccessKeyUpdate],
-    ) -> Result<(), PullError> {
-        let mut new: Vec<_> = updates
-            .iter_mut()
-            .filter(|one| state.needs_secret(&peer.region_id, &one.view))
-            .collect();
-        for chunk in new.chunks_mut(MATERIALS_PER_REQUEST) {
-            let ids = chunk.iter().map(|update| update.view.id.clone()).collect();
-            let request = RegionRequest::AccessKeySecrets(ids);
-            let response = self.call(peer, &request, RESPONSE_TIMEOUT).await?;
-            let RegionResponse::AccessKeySecrets(secrets) = response else {
-                return Err(unexpected());
-            };
-            for AccessKeyUpdate { view, secret } in chunk {
-                // If the access key was deleted meanwhile, a later page has its tombstone.
-                let Some(sealed) = secrets.iter().find(|one| one.id == view.id) else { continue };
-                let imported = self.local.import_secret(peer, view, sealed).await;
-                *secret = Some(imported.map_err(PullError::ApplyFailed)?);
-            }
-        }
-        Ok(())
     }
 
     /// Fetches the materials of a key that this Region lacks, and imports them.
@@ -551,6 +550,13 @@ fn feed_page(state: &State, reader: &Region, request: &PullRequest, now_ms: i64)
         now_ms,
         access_keys: Vec::new(),
         entities: Vec::new(),
+        is_narrow: state.peer_region(reader).is_some_and(|peer| peer.trust.is_some()),
+        former_authorities: own
+            .and_then(|facts| state.former_authorities.get(&facts.region_id))
+            .into_iter()
+            .flatten()
+            .map(|former| former.certificate.clone())
+            .collect(),
     };
     let limit = request.limit.clamp(1, PAGE_CHANGES_MAX) as usize;
     let rows: Vec<_> = state.feed_after(from.index).take(limit).collect();

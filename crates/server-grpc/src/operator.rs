@@ -559,6 +559,17 @@ impl OperatorService for OperatorServiceHandler {
         .await
     }
 
+    async fn get_ca_certificate(
+        &self,
+        request: Request<v1::GetCaCertificateRequest>,
+    ) -> RpcResult<v1::GetCaCertificateResponse> {
+        self.serve(&request, Vec::new(), |call| async move {
+            let ca_certificate = self.kms.certificates.ca_certificate(&call)?;
+            Ok(v1::GetCaCertificateResponse { ca_certificate })
+        })
+        .await
+    }
+
     async fn list_principals(
         &self,
         request: Request<v1::ListPrincipalsRequest>,

@@ -71,6 +71,10 @@ impl NodeCredentials for FixedCertificate {
         Err("this certificate stays".to_owned())
     }
 
+    fn store_authority(&self, _: &[u8]) -> Result<(), String> {
+        Err("this node has no CA file".to_owned())
+    }
+
     fn lifetime(&self) -> Duration {
         Duration::from_secs(86_400)
     }

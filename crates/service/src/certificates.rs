@@ -1,6 +1,7 @@
 //! The Region's certificate authority, the certificates that it issues, and outside authorities.
 
 pub(crate) mod authority;
+mod ca_file;
 pub(crate) mod expiry;
 pub(crate) mod families;
 pub(crate) mod node_certificate;
@@ -11,6 +12,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use keyward_env::Env;
+use parking_lot::Mutex;
 
 use crate::host::Host;
 use node_certificate::NodeCredentials;
@@ -22,6 +24,7 @@ pub struct Certificates<E: Env> {
     credentials: OnceLock<Arc<dyn NodeCredentials>>,
     /// When certificates are next checked for expiry, in seconds of boot time.
     next_expiry_check: AtomicU64,
+    ca_file: Mutex<ca_file::CaFileCheck>,
 }
 
 impl<E: Env> Certificates<E> {
@@ -29,6 +32,7 @@ impl<E: Env> Certificates<E> {
         Arc::new(Self {
             host: Arc::clone(host),
             credentials: OnceLock::new(),
+            ca_file: Mutex::default(),
             next_expiry_check: AtomicU64::new(0),
         })
     }

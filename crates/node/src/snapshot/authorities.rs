@@ -4,6 +4,7 @@
 //! older or newer than the snapshot. Each replaced authority issues a certificate for the current
 //! one. Nodes present it to callers that know only the replaced one.
 
+use keyward_authority::succession_chain;
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::Hsm;
@@ -18,36 +19,41 @@ use super::restore_error::RestoreError;
 use crate::config::Config;
 use crate::server;
 
-/// Issues a certificate for the current authority from each replaced one. The most recently
-/// replaced authority comes first. The domain keys must be open in `hsm`.
-pub fn successor_certificates(hsm: &Hsm, state: &State) -> Result<Vec<Vec<u8>>, Failure> {
-    let Some(facts) = &state.region else { return Ok(Vec::new()) };
+/// The replaced authorities whose private keys a snapshot has.
+#[derive(Default)]
+pub struct Succession {
+    /// Their own certificates, DER.
+    former: Vec<Vec<u8>>,
+    /// Their [`succession_chain`] to the snapshot's authority.
+    pub chain: Vec<Vec<u8>>,
+}
+
+/// Opens the replaced authorities in `state`. The domain keys must be open in `hsm`.
+pub fn succession(hsm: &Hsm, state: &State) -> Result<Succession, Failure> {
+    let Some(facts) = &state.region else { return Ok(Succession::default()) };
     let current = open_authority(hsm, facts).map_err(Failure::from_error)?;
-    let now = Timestamp(RealEnv.wall_now_ms());
-    let mut certificates = Vec::new();
-    for former in state.former_authorities.get(&facts.region_id).into_iter().flatten().rev() {
+    let mut opened = Vec::new();
+    for former in state.former_authorities.get(&facts.region_id).into_iter().flatten() {
         let Some(private_key) = &former.private_key else { continue };
         let former = RegionFacts {
             ca_certificate: former.certificate.clone(),
             ca_private_key: private_key.clone(),
             ..RegionFacts::clone(facts)
         };
-        let certificate = open_authority(hsm, &former)
-            .map_err(Failure::from_error)?
-            .certify_successor(&current, &*RealEnv.entropy(), now)
-            .map_err(Failure::from_error)?;
-        certificates.push(certificate);
+        opened.push(open_authority(hsm, &former).map_err(Failure::from_error)?);
     }
-    Ok(certificates)
+    let now = Timestamp(RealEnv.wall_now_ms());
+    let chain = succession_chain(&opened, &current, &*RealEnv.entropy(), now)
+        .map_err(Failure::from_error)?;
+    Ok(Succession { former: opened.iter().map(|one| one.certificate().to_vec()).collect(), chain })
 }
 
 /// Checks that the snapshot is of this machine's Region. Accepts every Region if the machine has no
-/// CA file. `in_snapshot` is the authority in the snapshot, and `successors` are its
-/// [`successor_certificates`].
+/// CA file. `in_snapshot` is the authority in the snapshot.
 pub fn check_authority(
     config: &Config,
     in_snapshot: &[u8],
-    successors: &[Vec<u8>],
+    succession: &Succession,
 ) -> Result<(), Failure> {
     let path = &config.tls.authority;
     if !path.exists() {
@@ -55,22 +61,26 @@ pub fn check_authority(
     }
     // The certificate of this machine's node, with those that link it to replaced authorities.
     let own = server::tls_files(config).map(|tls| tls.chain()).unwrap_or_default();
-    if is_same_region(&read_certificate(path)?, in_snapshot, successors, &own) {
+    if is_same_region(&read_certificate(path)?, in_snapshot, succession, &own) {
         return Ok(());
     }
     Err(RestoreError::OtherAuthority { file: path_string(path) }.into())
 }
 
 /// Returns whether `known`, the authority in this machine's CA file, belongs to the snapshot's
-/// Region. It does if it equals the snapshot's authority, if it has certified that one (`known` is
-/// older), or if that one has certified it (`known` is newer).
+/// Region. It does if it equals the snapshot's authority, or if it has certified that one (`known`
+/// is older). If `known` is newer, one of the snapshot's authorities has signed a part of the
+/// node's own chain. After the loss of the data directory, that is the node's first certificate.
 fn is_same_region(
     known: &[u8],
     in_snapshot: &[u8],
-    successors: &[Vec<u8>],
+    succession: &Succession,
     own_chain: &[Vec<u8>],
 ) -> bool {
-    known == in_snapshot || has_issued(known, successors) || has_issued(in_snapshot, own_chain)
+    known == in_snapshot
+        || has_issued(known, &succession.chain)
+        || has_issued(in_snapshot, own_chain)
+        || succession.former.iter().any(|former| has_issued(former, own_chain))
 }
 
 /// Returns whether the authority has issued one of the certificates. All are DER.
@@ -97,15 +107,21 @@ mod tests {
         let successor = old.certify_successor(&new, &*entropy, now).unwrap();
         let (_, request) = signing_request().unwrap();
         let node = new.issue_node(&request, 1, &[], &*entropy, now).unwrap().certificate;
+        let first = [old.issue_node(&request, 1, &[], &*entropy, now).unwrap().certificate];
+        let newest = Authority::generate_successor(new.certificate(), &*entropy, now).unwrap();
         let (old, new, other) = (old.certificate(), new.certificate(), other.certificate());
-        // The CA file is older than the snapshot: running nodes keep their CA file when the
-        // authority is replaced.
-        assert!(is_same_region(old, new, std::slice::from_ref(&successor), &[]));
+        let none = Succession::default();
+        let replaced = Succession { former: vec![old.to_vec()], chain: vec![successor.clone()] };
+        // The CA file is older than the snapshot.
+        assert!(is_same_region(old, new, &replaced, &[]));
         // The CA file is newer than the snapshot.
-        let chain = [node, successor.clone()];
-        assert!(is_same_region(new, old, &[], &chain));
+        let chain = [node, successor];
+        assert!(is_same_region(new, old, &none, &chain));
+        // The same, but the node has only a certificate that is older than the snapshot.
+        assert!(is_same_region(newest.certificate(), new, &replaced, &first));
+        assert!(!is_same_region(newest.certificate(), new, &replaced, &[]));
         // Another Region of the same name.
-        assert!(!is_same_region(other, new, &[successor], &[]));
-        assert!(!is_same_region(new, other, &[], &chain));
+        assert!(!is_same_region(other, new, &replaced, &[]));
+        assert!(!is_same_region(new, other, &none, &chain));
     }
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use super::NodeRootsArgs;
-use super::authorities::{check_authority, successor_certificates};
+use super::authorities::{check_authority, succession};
 use super::content::{Importer, open};
 use super::inspect::fields;
 use super::offline_hsm::{OfflineHsm, matching_roots, path_string};
@@ -56,8 +56,7 @@ pub async fn verify(format: Format, args: VerifyArgs) -> Result<(), Failure> {
     let content = RealEnv.blocking(import).await?;
     let authority = content.state.region.as_ref().map(|facts| facts.ca_certificate.clone());
     let authority = authority.unwrap_or_default();
-    let successors = successor_certificates(&offline_hsm.hsm, &content.state)?;
-    check_authority(&config, &authority, &successors)?;
+    check_authority(&config, &authority, &succession(&offline_hsm.hsm, &content.state)?)?;
     content.trailer.verify(&authority).map_err(Failure::from_error)?;
     let trail = check_audit_trail(&config, &header).await?;
     let mut shown = fields(&header);

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use keyward_authority::{Authority, IssuedCertificate};
+use keyward_authority::{Authority, IssuedCertificate, succession_chain};
 use keyward_env::Env;
-use keyward_model::{KmsError, PrincipalArn};
-use keyward_state::{Command, FormerAuthority, State};
+use keyward_model::{KmsError, PrincipalArn, Timestamp};
+use keyward_state::{Command, FormerAuthority, RegionVersion, State};
 
 use super::Certificates;
+use crate::access::call::OperatorCall;
 use crate::errors::{hsm_error, internal_error, not_initialized};
 
 /// The label under which the private key of the Region's authority is sealed. A secret can only be
@@ -38,9 +39,8 @@ impl<E: Env> Certificates<E> {
             .map_err(|e| KmsError::validation(e.to_string()))
     }
 
-    /// Returns a new certificate, followed by one certificate from each earlier authority of this
-    /// Region, which certifies the current authority. So callers that know only an earlier
-    /// authority accept the new certificate too.
+    /// Returns a new certificate, followed by the certificates with which callers accept it if they
+    /// know only an earlier authority of this Region.
     pub(crate) async fn chain(
         &self,
         state: &State,
@@ -48,21 +48,30 @@ impl<E: Env> Certificates<E> {
         certificate: Vec<u8>,
     ) -> Result<Vec<Vec<u8>>, KmsError> {
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
-        let mut chain = vec![certificate];
-        for former in state.former_authorities.get(&facts.region_id).into_iter().flatten().rev() {
-            chain.push(self.successor_certificate(state, former, authority).await?);
+        let mut opened = Vec::new();
+        for former in state.former_authorities.get(&facts.region_id).into_iter().flatten() {
+            opened.push(self.open_former(state, former).await?);
         }
-        Ok(chain)
+        let (entropy, now) = (&*self.host.entropy, self.time_of_issue(state));
+        let succession = succession_chain(&opened, authority, entropy, now).map_err(|e| {
+            internal_error("a replaced authority failed to certify its successor", &e)
+        })?;
+        Ok([vec![certificate], succession].concat())
     }
 
-    /// Returns a certificate of the latest authority that the replaced authority `former` issues.
-    /// Callers that know only `former` need it.
-    pub(crate) async fn successor_certificate(
+    /// Returns from when the certificates that this node presents are valid. Before it knows Region
+    /// time, it has only its own clock, which may be ahead. They must be valid anyway, because the
+    /// node needs them to learn Region time.
+    pub(super) fn time_of_issue(&self, state: &State) -> Timestamp {
+        let now = self.host.now();
+        if self.host.node.knows_time() { now } else { state.time.min(now) }
+    }
+
+    async fn open_former(
         &self,
         state: &State,
         former: &FormerAuthority,
-        latest: &Authority,
-    ) -> Result<Vec<u8>, KmsError> {
+    ) -> Result<Authority, KmsError> {
         let key = former.private_key.as_ref();
         let domain_key = key.and_then(|key| key.domain_key_id());
         let (Some(key), Some(domain_key)) = (key, domain_key) else {
@@ -74,10 +83,12 @@ impl<E: Env> Certificates<E> {
         self.host.open_domain_key(state, domain_key).await?;
         let key = self.host.hsm.open_secret(key, CA_LABEL).map_err(|e| hsm_error(&e))?;
         Authority::open(&former.certificate, key.expose())
-            .and_then(|former| {
-                former.certify_successor(latest, &*self.host.entropy, self.host.now())
-            })
-            .map_err(|e| internal_error("a replaced authority failed to certify its successor", &e))
+            .map_err(|e| internal_error("a replaced authority cannot be opened", &e))
+    }
+
+    /// Returns the certificate (DER) of the Region's current authority.
+    pub fn ca_certificate(&self, call: &OperatorCall) -> Result<Vec<u8>, KmsError> {
+        Ok(call.state.region.as_ref().ok_or_else(not_initialized)?.ca_certificate.clone())
     }
 
     /// Replaces the Region's authority, because the node that is being removed knows its private
@@ -88,9 +99,17 @@ impl<E: Env> Certificates<E> {
         }
         let state = self.host.admit(deadline).await?;
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
-        let successor =
-            Authority::generate(facts.region.as_str(), &*self.host.entropy, self.host.now())
-                .map_err(|e| internal_error("failed to create a new certificate authority", &e))?;
+        let (entropy, now) = (&*self.host.entropy, self.host.now());
+        // Nodes of earlier releases issue certificates without key identifiers, so their clients
+        // can tell authorities apart only by name. While such nodes may run, the first successor
+        // gets a new name. A second new name would lock out OpenSSL's clients with the first CA
+        // file for good, on all nodes.
+        let is_first = !state.former_authorities.contains_key(&facts.region_id);
+        let successor = match is_first && state.version() < RegionVersion::GUARDS {
+            true => Authority::generate(facts.region.as_str(), entropy, now),
+            false => Authority::generate_successor(&facts.ca_certificate, entropy, now),
+        }
+        .map_err(|e| internal_error("failed to create a new certificate authority", &e))?;
         let domain_key = self.host.active_domain_key(&state).await?;
         let private_key = self
             .host

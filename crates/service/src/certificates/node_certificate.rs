@@ -9,7 +9,7 @@ use keyward_authority::{Subject, subject_of};
 use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
 use keyward_state::{Command, NodeCertificate, State};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate};
 
 use super::Certificates;
 use crate::errors::{internal_error, not_initialized};
@@ -33,6 +33,13 @@ pub trait NodeCredentials: Send + Sync + 'static {
     /// Fails if the chain could not be stored. It may be in use anyway.
     fn install(&self, chain: &[Vec<u8>]) -> Result<(), String>;
 
+    /// Makes this certificate (DER) the content of the node's CA file, unless the file begins with
+    /// it already. May block.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    fn store_authority(&self, certificate: &[u8]) -> Result<(), String>;
+
     /// Returns the lifetime of the next certificate.
     fn lifetime(&self) -> Duration;
 }
@@ -44,6 +51,9 @@ struct NodeCertificateInfo {
     not_after: Timestamp,
     is_member: bool,
     issued_by_current_authority: bool,
+    /// Whether it identifies the key of its authority. Those of earlier releases do not, and strict
+    /// verifiers reject them.
+    names_authority_key: bool,
     /// The names and IP addresses that the certificate is valid for.
     hosts: Vec<String>,
 }
@@ -58,6 +68,9 @@ impl NodeCertificateInfo {
             not_before: at(certificate.validity().not_before),
             not_after: at(certificate.validity().not_after),
             is_member: matches!(subject_of(&certificate), Some(Subject::Node(_))),
+            names_authority_key: certificate.extensions().iter().any(|extension| {
+                matches!(extension.parsed_extension(), ParsedExtension::AuthorityKeyIdentifier(_))
+            }),
             hosts: hosts_of(&certificate),
             issued_by_current_authority: certificate
                 .verify_signature(Some(authority.public_key()))
@@ -73,6 +86,7 @@ impl NodeCertificateInfo {
         let life = (self.not_after.0 - self.not_before.0).min(lifetime_ms);
         !self.is_member
             || !self.issued_by_current_authority
+            || !self.names_authority_key
             || now < self.not_before
             || left < life / 3
             || left > lifetime_ms
@@ -135,9 +149,6 @@ impl<E: Env> Certificates<E> {
                 internal_error("failed to issue a certificate for this node", why)
             };
             let request = credentials.signing_request().map_err(|e| failed(&e))?;
-            // Before this node knows Region time, it has only its own clock, which may be ahead.
-            // The certificate must be valid anyway, because the node needs it to learn Region time.
-            let not_before = if self.host.node.knows_time() { now } else { state.time.min(now) };
             let issued = authority
                 .renew_node(
                     &request,
@@ -145,7 +156,7 @@ impl<E: Env> Certificates<E> {
                     &hosts,
                     Timestamp(now.0 + lifetime_ms),
                     &*self.host.entropy,
-                    not_before,
+                    self.time_of_issue(state),
                 )
                 .map_err(|e| failed(&e))?;
             let chain = self.chain(state, &authority, issued.certificate).await?;
@@ -161,6 +172,8 @@ impl<E: Env> Certificates<E> {
                 ),
             }
         }
+        // Programs on this host may use the file to reach this node, so it changes last.
+        self.update_ca_file(state, credentials).await;
         let registered = state.node_certificates.get(&me);
         if registered.is_some_and(|known| known.serial == certificate.serial)
             || self.host.node.admit_now().is_err()

@@ -157,6 +157,10 @@ impl<E: Env> LocalRegion for RegionLinks<E> {
         })
     }
 
+    fn signing_services(&self, state: &State) -> std::collections::BTreeSet<String> {
+        crate::identities::signing_keys::services(state)
+    }
+
     fn import_secret<'a>(
         &'a self,
         peer: &'a PeerRegion,
@@ -194,6 +198,19 @@ impl<E: Env> LocalRegion for RegionLinks<E> {
             LocalRegion::change(self, command).await?;
             self.links.update(region, |link| link.authority_replaced = Some(now));
             Ok(())
+        })
+    }
+
+    fn trust_former_authorities<'a>(
+        &'a self,
+        peer: &'a PeerRegion,
+        listed: &'a [Vec<u8>],
+    ) -> BoxFuture<'a, Result<(), KmsError>> {
+        Box::pin(async move {
+            match super::former_authorities::change(&self.host.node.state(), peer, listed) {
+                Some(command) => LocalRegion::change(self, command).await,
+                None => Ok(()),
+            }
         })
     }
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use keyward_model::limits::AUTHORITY_BYTES_MAX;
+use keyward_model::limits::{AUTHORITY_BYTES_MAX, FORMER_AUTHORITIES_MAX};
 use keyward_model::{KmsError, NodeId, Region, Timestamp};
 use keyward_sealed::SealedToken;
 
@@ -18,8 +18,6 @@ use crate::rows::{FormerAuthority, NodeCertificate, RegionFacts};
 
 /// How long a replaced authority is kept: as long as the longest certificate of a caller is valid.
 const FORMER_KEPT_MS: i64 = 398 * Timestamp::DAY_MS;
-/// The most replaced authorities kept of one Region. Each one makes every TLS handshake longer.
-const FORMER_MAX: usize = 16;
 
 /// Rejects an authority of another Region whose certificate is too large.
 pub(super) fn check_authority_size(region: &Region, certificate: &[u8]) -> Result<(), KmsError> {
@@ -95,6 +93,34 @@ impl Tx<'_> {
         DONE
     }
 
+    pub(super) fn set_former_peer_authorities(
+        &mut self,
+        region: &Region,
+        current: &[u8],
+        former: &[Vec<u8>],
+    ) -> Outcome {
+        let peer = self.linked_region(region)?;
+        if former.len() > FORMER_AUTHORITIES_MAX {
+            return Err(KmsError::validation(format!(
+                "{region} lists {} former authorities: at most {FORMER_AUTHORITIES_MAX} are allowed",
+                former.len()
+            )));
+        }
+        former.iter().try_for_each(|certificate| check_authority_size(region, certificate))?;
+        // Otherwise the list is outdated, and a removed node may have sent it.
+        if peer.ca_certificate == current {
+            let mut all = BTreeMap::clone(&self.state.former_authorities);
+            let row = |certificate: &Vec<u8>| FormerAuthority {
+                certificate: certificate.clone(),
+                private_key: None,
+                replaced: self.now,
+            };
+            all.insert(peer.region_id, former.iter().map(row).collect());
+            self.put_former_authorities(all);
+        }
+        DONE
+    }
+
     fn keep_former_authority(
         &mut self,
         region: [u8; 16],
@@ -110,7 +136,7 @@ impl Tx<'_> {
             private_key: key.cloned(),
             replaced: now,
         });
-        let surplus = former.len().saturating_sub(FORMER_MAX);
+        let surplus = former.len().saturating_sub(FORMER_AUTHORITIES_MAX);
         former.drain(..surplus);
         self.put_former_authorities(all);
     }

@@ -367,6 +367,26 @@ fn a_malicious_region_cannot_fill_another_one_with_authorities() {
     assert_eq!(error_code(test.regions[VICTIM].run(replace)), ErrorCode::ValidationException);
 }
 
+#[test]
+fn former_authorities_are_limited_and_come_only_from_the_current_one() {
+    let mut test = MultiRegionTest::new();
+    let (victim, region) = (&mut test.regions[VICTIM], region_name(MALICIOUS));
+    let version = keyward_state::RegionVersion::GUARDS;
+    victim.run(Command::FinalizeUpgrade { version, nodes: [1].into() }).expect("finalized");
+    let peer = victim.state.peer_region(&region).expect("a link").clone();
+    let mut set = |current: &[u8], former: Vec<Vec<u8>>| {
+        let (region, current) = (region.clone(), current.to_vec());
+        let outcome = victim.run(Command::SetFormerPeerAuthorities { region, current, former });
+        let known = victim.state.former_authorities.get(&peer.region_id).into_iter().flatten();
+        (outcome.is_ok(), known.map(|one| one.certificate.clone()).collect::<Vec<_>>())
+    };
+    let listed = vec![vec![7], vec![8]];
+    assert_eq!(set(&peer.ca_certificate, listed.clone()), (true, listed.clone()));
+    assert_eq!(set(&[8], vec![vec![9]]), (true, listed.clone()), "sent by a replaced authority");
+    assert_eq!(set(&peer.ca_certificate, vec![vec![9]; 17]), (false, listed.clone()));
+    assert_eq!(set(&peer.ca_certificate, vec![vec![9; 100_000]]), (false, listed));
+}
+
 /// Small counters, and extreme ones.
 fn counter() -> impl Strategy<Value = u64> {
     prop_oneof![3 => 0..6_u64, 1 => Just(500_000), 1 => Just(1 << 40), 1 => Just(u64::MAX)]

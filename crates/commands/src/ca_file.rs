@@ -1,0 +1,44 @@
+//! `keyward cluster ca`: gets the CA file that clients need.
+
+use std::path::Path;
+
+use keyward_authority::fingerprint;
+use keyward_client::{Client, Retry};
+use keyward_console::output::{Format, outln, print_fields};
+use keyward_console::{Failure, pem, replace_file};
+use keyward_proto::v1;
+use serde_json::json;
+
+/// What clients should do after a node was removed.
+pub const AFTER_REMOVAL: [&str; 4] = [
+    "The Region has a new certificate authority, because that node knows the key of the former one.",
+    "Callers keep their certificates, and nodes update their own CA files.",
+    "Give every client the new CA file: `keyward cluster ca --out ca.pem`.",
+    "Until then a client still connects, but the removed node could pose as the Region to it.",
+];
+
+/// Prints the Region's current authority, or writes it to `out`.
+pub async fn current_authority(
+    client: &Client,
+    format: Format,
+    out: Option<&Path>,
+) -> Result<(), Failure> {
+    let request = v1::GetCaCertificateRequest {};
+    let response = client
+        .operator(Retry::Safe, request, |mut c, r| async move { c.get_ca_certificate(r).await })
+        .await?;
+    let text = pem::encode("CERTIFICATE", &response.ca_certificate);
+    let fingerprint = ("Fingerprint", json!(hex::encode(fingerprint(&response.ca_certificate))));
+    match (out, format) {
+        (Some(path), _) => {
+            replace_file(path, text.as_bytes()).map_err(|e| {
+                Failure::new(format!("cannot write {}: {e}", path.display()))
+                    .next("pass --out a file in a directory that you may write to")
+            })?;
+            print_fields(format, &[("File", json!(path)), fingerprint]);
+        }
+        (None, Format::Json) => print_fields(format, &[("Certificate", json!(*text)), fingerprint]),
+        (None, Format::Table) => outln!("{}", text.trim_end()),
+    }
+    Ok(())
+}
