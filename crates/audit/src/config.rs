@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 * 1024 * 1024;
 /// Minimum size of a segment in bytes.
 pub const SEGMENT_BYTES_MIN: u64 = 4096;
+/// Default of [`TrailConfig::budget_bytes`]: about 10,000 records at once, and then 10 a second.
+pub const BUDGET_BYTES_DEFAULT: u64 = 16 * 1024 * 1024;
 
 /// Configuration of an audit trail.
 #[derive(Clone, Debug)]
@@ -30,6 +32,9 @@ pub struct TrailConfig {
     pub retention: Retention,
     /// Whether closed segments are compressed with gzip.
     pub compress: bool,
+    /// The size in bytes of an account's budgets ([`crate::Trail::append_within_budget`]). Each
+    /// second refills a thousandth.
+    pub budget_bytes: u64,
 }
 
 impl TrailConfig {
@@ -45,6 +50,7 @@ impl TrailConfig {
             sync: SyncMode::default(),
             retention: Retention::default(),
             compress: false,
+            budget_bytes: BUDGET_BYTES_DEFAULT,
         }
     }
 }

@@ -52,6 +52,7 @@ impl ConnectionInfo {
 /// A principal, and the certificate or the access key that it used, as serialized JSON.
 #[derive(Clone, Debug)]
 pub struct Actor {
+    pub(crate) principal: PrincipalArn,
     /// `,"certificateSerial":"..."`. Empty for an access key.
     pub(crate) serial: Box<[u8]>,
     /// `{"type":...}`.
@@ -133,6 +134,7 @@ impl Actor {
             ("userName", name.into()),
         ];
         Self {
+            principal: arn.clone(),
             serial,
             identity: serialize(|out| json::object(out, &identity)),
             account: serialize(|out| json::member(out, "recipientAccountId", account)),

@@ -33,6 +33,8 @@ pub enum Value<'a> {
     Object(&'a [Pair<'a>]),
     /// A list of the strings that are present.
     Labels(&'a [Option<Arc<str>>]),
+    /// A list of any values.
+    List(&'a [Value<'a>]),
 }
 
 /// A member of an object: its name, in lower camel case as CloudTrail writes it, and its value.
@@ -153,7 +155,8 @@ fn list<T>(
     out.push(b']');
 }
 
-fn value(out: &mut Vec<u8>, value: &Value<'_>) {
+/// Writes a value.
+pub(crate) fn value(out: &mut Vec<u8>, value: &Value<'_>) {
     match *value {
         Value::Absent => out.extend_from_slice(b"null"),
         Value::Str(one) => text(out, one),
@@ -169,6 +172,7 @@ fn value(out: &mut Vec<u8>, value: &Value<'_>) {
         }),
         Value::Object(pairs) => object(out, pairs),
         Value::Labels(labels) => list(out, labels.iter().flatten(), |out, one| text(out, one)),
+        Value::List(items) => list(out, items, self::value),
         Value::Date(time) => date_in_words(out, time),
     }
 }

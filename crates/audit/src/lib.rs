@@ -1,5 +1,6 @@
 //! Keyward's audit trail. Every call, including a rejected one, gets a record in CloudTrail's
-//! format. The operating system has the record before the call completes.
+//! format. The operating system has the record before the call completes. Only floods of calls that
+//! need no permission are summarized instead (`budget.rs`).
 //!
 //! Records are stored in *segments*: files of 64 MiB by default. The newest records are first in
 //! the *ring*, a memory-mapped file, from which a background task writes them to the current
@@ -11,7 +12,7 @@
 //! * [`read()`] and [`follow`] read the trail.
 //! * [`Verification`] checks the hash chain (`chain.rs`) against the heads that the node committed
 //!   ([`Trail::checkpoint`]).
-//! * `trail.rs` appends records, and `record.rs` has their format.
+//! * `trail.rs` appends records, and `record.rs` has their format. `shorten.rs` limits their size.
 //! * `recovery.rs` repairs the trail after a crash. `retention.rs` compresses and removes old
 //!   segments.
 //! * `page.rs` answers queries in pages.
@@ -31,6 +32,7 @@
 //!   [`keyward_env::Env::blocking`].
 //! * After a failed write or sync, a segment is never written or synced again.
 
+mod budget;
 mod chain;
 mod compress;
 mod config;
@@ -47,13 +49,18 @@ mod retention;
 mod ring;
 mod scan;
 mod segment;
+mod shorten;
 pub mod testing;
 mod trail;
 mod verify;
 mod writer;
 
+pub use budget::SUMMARY_EVENT;
 pub use chain::{ChainHash, ChainHead};
-pub use config::{Retention, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MIN, SyncMode, TrailConfig};
+pub use config::{
+    BUDGET_BYTES_DEFAULT, Retention, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MIN, SyncMode,
+    TrailConfig,
+};
 pub use connection::{Actor, ClientDetails, ConnectionInfo, Tls};
 pub use error::{AuditError, Damage, ReadError};
 pub use files::{FileVersion, Files, MappedFile, RealFiles, SegmentFile};

@@ -62,7 +62,8 @@ impl std::str::FromStr for CallOutcome {
     }
 }
 
-/// Selects records. Criteria that are `None` match every record.
+/// Selects records. Criteria that are `None` match every record. A summary matches like the calls
+/// that it lists.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Filter {
     /// The sequence numbers.
@@ -113,6 +114,22 @@ struct FilterFields<'a> {
     resources: Vec<Resource<'a>>,
     #[serde(borrow)]
     request_parameters: Option<FilterParameters<'a>>,
+    service_event_details: Option<EventDetails>,
+}
+
+#[derive(Deserialize)]
+struct EventDetails {
+    /// The calls that a summary stands for.
+    #[serde(default)]
+    calls: Vec<SummarizedCalls>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SummarizedCalls {
+    principal_arn: Option<String>,
+    event_name: String,
+    error_code: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -167,23 +184,34 @@ impl CompiledFilter {
             wanted.as_deref().is_none_or(|wanted| found == Some(wanted))
         };
         let time = &*fields.event_time;
-        let error_code = fields.error_code.as_deref();
-        Some(
-            self.since.as_deref().is_none_or(|since| time >= since)
-                && self.until.as_deref().is_none_or(|until| time < until)
-                && name.as_deref().is_none_or(|name| fields.has_name(name))
-                && (matches(principal, fields.user_identity.arn.as_deref())
-                    || fields.user_identity.session_context.as_ref().is_some_and(|session| {
-                        matches(principal, session["sessionIssuer"]["arn"].as_str())
-                            || matches(principal, session["sourceIdentity"].as_str())
-                    }))
-                && (matches(error, error_code)
-                    || matches(error, error_code.map(api_name).as_deref()))
+        let has_outcome = |error_code: Option<&str>| {
+            (matches(error, error_code) || matches(error, error_code.map(api_name).as_deref()))
                 && self.criteria.outcome.is_none_or(|outcome| match outcome {
                     CallOutcome::Success => error_code.is_none(),
                     CallOutcome::Failure => error_code.is_some(),
                     CallOutcome::Denied => error_code == Some("AccessDenied"),
                 })
+        };
+        let has_name = name.as_deref().is_none_or(|name| fields.has_name(name));
+        let has_principal = matches(principal, fields.user_identity.arn.as_deref())
+            || fields.user_identity.session_context.as_ref().is_some_and(|session| {
+                matches(principal, session["sessionIssuer"]["arn"].as_str())
+                    || matches(principal, session["sourceIdentity"].as_str())
+            });
+        let is_selected = match fields.service_event_details.as_ref().map(|all| &all.calls[..]) {
+            None | Some([]) => {
+                has_name && has_principal && has_outcome(fields.error_code.as_deref())
+            }
+            Some(summarized) => summarized.iter().any(|calls| {
+                (has_name || name.as_deref().is_some_and(|name| is_same(name, &calls.event_name)))
+                    && matches(principal, calls.principal_arn.as_deref())
+                    && has_outcome(calls.error_code.as_deref())
+            }),
+        };
+        Some(
+            is_selected
+                && self.since.as_deref().is_none_or(|since| time >= since)
+                && self.until.as_deref().is_none_or(|until| time < until)
                 && key.as_deref().is_none_or(|key| fields.uses_key(key)),
         )
     }
@@ -201,6 +229,10 @@ fn current_event_name(name: &str) -> &str {
     renamed.map_or(name, |(_, current)| current)
 }
 
+fn is_same(name: &str, other: &str) -> bool {
+    current_event_name(name).eq_ignore_ascii_case(current_event_name(other))
+}
+
 impl FilterFields<'_> {
     fn has_name(&self, wanted: &str) -> bool {
         let action = self.request_parameters.as_ref().and_then(|all| all.action_name.as_deref());
@@ -209,7 +241,7 @@ impl FilterFields<'_> {
         [Some(&*self.event_name), action, short]
             .iter()
             .flatten()
-            .any(|name| current_event_name(name).eq_ignore_ascii_case(current_event_name(wanted)))
+            .any(|name| is_same(name, wanted))
     }
 
     fn uses_key(&self, key: &str) -> bool {

@@ -2,11 +2,12 @@
 //! contents"; AWS KMS developer guide, "Logging AWS KMS API calls with AWS CloudTrail").
 
 use keyward_api::{Operation, Plane};
-use keyward_model::limits::{RECORDED_MESSAGE_BYTES_MAX, REJECTED_PARAMETERS_BYTES_MAX};
+use keyward_model::limits::RECORDED_MESSAGE_BYTES_MAX;
 use keyward_model::{ErrorCode, KmsError, Region, Timestamp};
 
 use crate::connection::{Actor, ClientDetails, account_in};
 use crate::json::{self, Pair, Value};
+use crate::shorten;
 
 /// The bytes between a record's additional data and its user identity. They contain the version of
 /// CloudTrail's record format.
@@ -16,9 +17,9 @@ const HEAD: &[u8] = b"},\"eventVersion\":\"1.11\",\"userIdentity\":";
 /// to six times as long (`\u0000`). The rest of a record has a few KiB.
 pub const RECORD_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// Maximum size of the request parameters in the record of a call whose caller was rejected or
-/// throttled, in bytes. Rejected calls cost the caller nothing, and their records must not fill the
-/// disk.
+/// The size in bytes above which request parameters are shortened, if a call changed nothing.
+const PARAMETERS_BYTES_MAX: usize = 16 * 1024;
+/// The same for a call whose caller was rejected or throttled. Such calls cost the caller nothing.
 const UNAUTHORIZED_PARAMETERS_BYTES_MAX: usize = 1024;
 
 /// The identity that made a call.
@@ -80,6 +81,8 @@ pub struct Record<'a> {
     pub request_id: Option<[u8; 16]>,
     /// The request parameters. `None` is written as `null`.
     pub parameters: Option<&'a [Pair<'a>]>,
+    /// Whether large parameters stay whole although this is no successful change.
+    pub in_full: bool,
     /// The response elements. Only operations that change something have them. `None` is written as
     /// `null`.
     pub response: Option<&'a [Pair<'a>]>,
@@ -112,6 +115,7 @@ impl<'a> Record<'a> {
             client: None,
             request_id: None,
             parameters: None,
+            in_full: false,
             response: None,
             additional: &[],
             key_arns: &[],
@@ -185,30 +189,12 @@ impl<'a> Record<'a> {
             }
         }
         out.extend_from_slice(b",\"requestParameters\":");
-        let begin = out.len();
-        object_or_null(out, self.parameters);
-        // Rejected callers must not be able to fill the disk with large requests.
-        let bytes = out.len() - begin;
-        let max = match self.failure.map(|failure| failure.code) {
-            None => usize::MAX,
-            Some(
-                ErrorCode::AccessDeniedException
-                | ErrorCode::ThrottlingException
-                | ErrorCode::UnrecognizedClientException
-                | ErrorCode::ExpiredTokenException
-                | ErrorCode::IncompleteSignatureException
-                | ErrorCode::InvalidSignatureException
-                | ErrorCode::MissingAuthenticationTokenException,
-            ) => UNAUTHORIZED_PARAMETERS_BYTES_MAX,
-            Some(_) => REJECTED_PARAMETERS_BYTES_MAX,
-        };
-        if bytes > max {
-            out.truncate(begin);
-            let omitted = i64::try_from(bytes).unwrap_or(i64::MAX);
-            json::object(out, &[("omittedBytes", Value::Int(omitted))]);
+        match self.parameters {
+            Some(pairs) => shorten::parameters(out, pairs, self.parameters_limit()),
+            None => out.extend_from_slice(b"null"),
         }
         out.extend_from_slice(b",\"responseElements\":");
-        object_or_null(out, self.response);
+        json::value(out, &self.response.map_or(Value::Absent, Value::Object));
         if let Some(id) = &self.request_id {
             json::name(out, "requestID");
             json::uuid(out, id);
@@ -233,6 +219,24 @@ impl<'a> Record<'a> {
         out.extend_from_slice(b",\"eventCategory\":\"Management\"");
     }
 
+    /// Returns the size in bytes above which the request parameters are shortened.
+    fn parameters_limit(&self) -> usize {
+        match self.failure.map(|failure| failure.code) {
+            _ if self.in_full => usize::MAX,
+            None if !self.read_only => usize::MAX,
+            Some(
+                ErrorCode::AccessDeniedException
+                | ErrorCode::ThrottlingException
+                | ErrorCode::UnrecognizedClientException
+                | ErrorCode::ExpiredTokenException
+                | ErrorCode::IncompleteSignatureException
+                | ErrorCode::InvalidSignatureException
+                | ErrorCode::MissingAuthenticationTokenException,
+            ) => UNAUTHORIZED_PARAMETERS_BYTES_MAX,
+            _ => PARAMETERS_BYTES_MAX,
+        }
+    }
+
     fn resources(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(b",\"resources\":[");
         for (index, arn) in self.key_arns.iter().enumerate() {
@@ -250,13 +254,6 @@ impl<'a> Record<'a> {
             out.push(b'}');
         }
         out.push(b']');
-    }
-}
-
-fn object_or_null(out: &mut Vec<u8>, pairs: Option<&[Pair<'_>]>) {
-    match pairs {
-        Some(pairs) => json::object(out, pairs),
-        None => out.extend_from_slice(b"null"),
     }
 }
 

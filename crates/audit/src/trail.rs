@@ -5,10 +5,12 @@
 //! writer        writes the ring's contents to the segment    (not on an async thread)
 //! maintenance   syncs the segment within 100 ms, recovers from failures
 //! archiver      removes and compresses old segments
+//! later         appends summaries and deferred records
 //! ```
 
 mod append_future;
 mod commits;
+mod later;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -22,6 +24,7 @@ use keyward_model::Timestamp;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
+use crate::budget::Budgets;
 use crate::chain::BodyHash;
 use crate::config::{SyncMode, TrailConfig};
 use crate::error::AuditError;
@@ -90,6 +93,13 @@ pub(crate) struct TrailInner {
     pub(crate) config: TrailConfig,
     pub(crate) files: Arc<dyn Files>,
     wall_now_ms: Box<dyn Fn() -> i64 + Send + Sync>,
+    boot_now: Box<dyn Fn() -> Duration + Send + Sync>,
+    /// Lock order: a budget before `queue`.
+    budgets: Budgets,
+    /// Lock order: `deferred` before `queue`.
+    deferred: Mutex<later::Deferred>,
+    /// Wakes the task that appends summaries and deferred records.
+    later: Notify,
     /// A random number that is drawn when the trail is opened. It makes event ids unique across
     /// restarts.
     boot: u64,
@@ -173,8 +183,12 @@ impl Trail {
         let ring = Ring::create(&*files, &config)?;
         let mut boot = [0; 8];
         env.entropy().fill(&mut boot);
-        let clock = env.clone();
+        let (clock, boot_clock) = (env.clone(), env.clone());
         let inner = Arc::new(TrailInner {
+            boot_now: Box::new(move || boot_clock.boot_now()),
+            budgets: Budgets::new(config.budget_bytes),
+            deferred: Mutex::default(),
+            later: Notify::new(),
             config,
             files,
             wall_now_ms: Box::new(move || clock.wall_now_ms()),
@@ -206,6 +220,7 @@ impl Trail {
         env.spawn(run_writer(env.clone(), Arc::clone(&inner)));
         env.spawn(run_maintenance(env.clone(), Arc::clone(&inner)));
         env.spawn(retention::run_archiver(env.clone(), Arc::clone(&inner)));
+        env.spawn(later::run(env.clone(), Arc::clone(&inner)));
         Ok((Self(inner), recovery))
     }
 
@@ -343,10 +358,18 @@ impl TrailInner {
         self: &Arc<Self>,
         record: &Record<'_>,
     ) -> Result<AppendFuture, AuditError> {
+        self.append_measured(record).map(|(future, _)| future)
+    }
+
+    /// Also returns the size of the record in bytes.
+    fn append_measured(
+        self: &Arc<Self>,
+        record: &Record<'_>,
+    ) -> Result<(AppendFuture, usize), AuditError> {
         LINE.with_borrow_mut(|line| {
             line.resize(segment::BEFORE_BODY_BYTES, 0);
             record.write(line);
-            let future = self.enqueue(line);
+            let future = self.enqueue(line).map(|future| (future, line.len()));
             if line.capacity() > BUFFER_CAPACITY_MAX {
                 *line = Vec::new();
             }
@@ -390,8 +413,12 @@ impl TrailInner {
         Ok(AppendFuture { trail: waits.then(|| Arc::clone(self)), sequence })
     }
 
-    fn begin_close(&self) {
+    fn begin_close(self: &Arc<Self>) {
+        if !self.is_closed() && self.append_waiting(Duration::MAX) {
+            tracing::error!("the audit trail closes without some summaries or deferred records");
+        }
         self.queue.lock().closed = true;
+        self.later.notify_one();
         self.archive.notify_one();
         self.work.notify_one();
         self.maintenance.notify_one();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use keyward_audit::{SEGMENT_BYTES_DEFAULT, SyncMode};
+use keyward_audit::{BUDGET_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SyncMode};
 use keyward_hsm::RootWatchConfig;
 use keyward_model::{NodeId, Region};
 use keyward_state::Timers;
@@ -236,6 +236,9 @@ pub struct AuditSection {
     pub keep_bytes: Option<u64>,
     /// The minimum retention of a record, in days. Unlimited by default.
     pub keep_days: Option<u32>,
+    /// Each account's budget for the records of calls that are rejected or need no permission, in
+    /// bytes. Further calls are summarized. Each second refills a thousandth.
+    pub budget_bytes: u64,
     /// Whether closed segments are compressed with gzip.
     pub compress: bool,
 }
@@ -248,6 +251,7 @@ impl Default for AuditSection {
             segment_bytes: SEGMENT_BYTES_DEFAULT,
             keep_bytes: None,
             keep_days: None,
+            budget_bytes: BUDGET_BYTES_DEFAULT,
             compress: false,
         }
     }

@@ -344,6 +344,7 @@ async fn open_trail(config: &Config, id: NodeId) -> Result<Audit, Failure> {
         segment_bytes: config.audit.segment_bytes,
         sync: config.audit.sync,
         compress: config.audit.compress,
+        budget_bytes: config.audit.budget_bytes,
         retention: Retention { bytes: config.audit.keep_bytes, days: config.audit.keep_days },
         ..TrailConfig::new(config.audit_directory(), id, config.node.region.clone())
     };

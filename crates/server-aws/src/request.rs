@@ -64,8 +64,10 @@ struct Signer {
     limits: Arc<IdentityLimits>,
 }
 
-/// A request whose signature is valid.
+/// A request whose signature is valid, or that only `other_region` can verify.
 struct VerifiedRequest {
+    /// False if this Region has no key to verify the signature with. Such a request is forwarded.
+    is_verified: bool,
     service: Service,
     caller: Arc<Caller>,
     /// The linked Region that the request is signed for. `None` if this Region serves the request.
@@ -89,6 +91,11 @@ struct Event {
 }
 
 impl Event {
+    fn rejected<'a>(&self, caller: Option<&'a Caller>, trace: &'a Trace) -> RejectedRequest<'a> {
+        let Self { source, name, changes, .. } = *self;
+        RejectedRequest { source, name, changes, caller, trace, parameters: &[] }
+    }
+
     /// Returns the operation that the headers name. A request to STS or IAM names it in its body.
     fn of(headers: &HeaderMap) -> Self {
         match Service::of(headers) {
@@ -161,14 +168,26 @@ impl Client {
         };
         if let Some(region) = &request.other_region {
             let kms = &self.services.kms;
-            if let Err(error) = kms.check_caller(&request.caller) {
+            if request.is_verified
+                && let Err(error) = kms.check_caller(&request.caller)
+            {
                 return Err(self.reject(event(), Some(&request.caller), &trace, error).await);
             }
             let is_secure = trace.client.as_ref().is_some_and(|client| client.is_secure);
             let forwarded = forwarded_request(self.address, is_secure, head, request.body);
-            let changes = event().changes || request.service == Service::Sts;
+            let changes = event().changes || request.service != Service::Kms;
             let response = Box::pin(kms.links.forward(region, forwarded, changes)).await?;
             *request_id = response.request_id;
+            match response.result.as_ref().map_err(|error| error.code) {
+                _ if request.is_verified => {}
+                Ok(_) => self.identified.notify_one(),
+                Err(
+                    ErrorCode::InvalidSignatureException
+                    | ErrorCode::UnrecognizedClientException
+                    | ErrorCode::ExpiredTokenException,
+                ) => self.limits.record_rejection(RealEnv.boot_now()),
+                Err(_) => {}
+            }
             return response.result;
         }
         match request.service {
@@ -180,7 +199,8 @@ impl Client {
     }
 
     /// Verifies the signature of a request. A request for another Region is verified here too, so
-    /// that strangers cannot use the link.
+    /// that strangers cannot use the link. If this Region has only signing keys for its own name, it
+    /// cannot do that, and the other Region's rejections count against the client's address.
     async fn verify(&self, head: &Parts, body: RequestBody) -> Result<VerifiedRequest, KmsError> {
         if head.method != Method::POST || head.uri.path() != "/" || head.uri.query().is_some() {
             let message = "a request must be 'POST /' without a query";
@@ -205,7 +225,27 @@ impl Client {
                 let message = "The security token included in the request is invalid.";
                 KmsError::new(ErrorCode::UnrecognizedClientException, message)
             })?;
+        let verifying_region = match (&access_key.secret, service, &body) {
+            (None, Service::Iam, RequestBody::Incoming(_)) => access_key.home.clone(),
+            (None, ..) => other_region.clone(),
+            (Some(_), ..) => None,
+        };
         let (body, memory) = body.receive(&self.limits).await?;
+        if verifying_region.is_some() {
+            let in_progress = self.limits.reserve(Resource::Requests, 1);
+            let in_progress = in_progress.filter(|_| !self.limits.is_blocked()).ok_or_else(|| {
+                throttled("too many requests from this address are in progress, or were rejected")
+            })?;
+            return Ok(VerifiedRequest {
+                is_verified: false,
+                service,
+                caller: access_key.caller,
+                other_region: verifying_region,
+                body,
+                _memory: memory,
+                in_progress,
+            });
+        }
 
         let known = self.signer.load_full().filter(|signer| {
             // The caller is the same object as long as the access key stays open.
@@ -218,7 +258,8 @@ impl Client {
                 signer
             }
             None => {
-                let signing_key = signed.signing_key(&access_key.secret);
+                let signing_key =
+                    Box::pin(kms.identities.signing_key(&access_key, signed.scope)).await?;
                 signed.verify(&signing_key, &body)?;
                 let limits = limits.of(format!("access key {}", signed.access_key_id));
                 let signer = Arc::new(Signer { caller: access_key.caller, signing_key, limits });
@@ -232,7 +273,15 @@ impl Client {
             .reserve(Resource::Requests, 1)
             .ok_or_else(|| throttled("too many requests with this access key are in progress"))?;
         let caller = Arc::clone(&signer.caller);
-        Ok(VerifiedRequest { service, caller, other_region, body, _memory: memory, in_progress })
+        Ok(VerifiedRequest {
+            is_verified: true,
+            service,
+            caller,
+            other_region,
+            body,
+            _memory: memory,
+            in_progress,
+        })
     }
 
     /// Calls an operation of the key service.
@@ -292,7 +341,9 @@ impl Client {
         // has the same limit as a rejected client.
         let limits = request.in_progress.limits();
         if limits.is_blocked() {
-            return Err(throttled("too many calls of IAM and STS with this access key"));
+            let event = Event { name: action.name(), changes: action.changes(), ..event };
+            let error = throttled("too many calls of IAM and STS with this access key");
+            return Err(kms.count_rejection(&event.rejected(Some(caller), trace), error));
         }
         let result = kms.call_action(caller, &message, trace, CALL_TIMEOUT_DEFAULT).await;
         let is_rejected = result.as_ref().is_err_and(|error| {
@@ -315,7 +366,7 @@ impl Client {
     }
 
     /// Records a request that does not reach the key service, and returns its error. If too many
-    /// requests of the client's address were rejected lately, the request is not recorded, and the
+    /// requests of the client's address were rejected lately, the request is only counted, and the
     /// client gets another error.
     async fn reject(
         &self,
@@ -324,19 +375,19 @@ impl Client {
         trace: &Trace,
         error: KmsError,
     ) -> KmsError {
+        let (kms, request) = (&self.services.kms, event.rejected(caller, trace));
         // Not the client's fault: the node is overloaded, or cannot serve now.
         if error.code.is_retryable() {
-            return error;
+            return kms.count_rejection(&request, error);
         }
         if self.limits.is_blocked() {
-            return throttled("too many requests from this address were rejected");
+            let error = throttled("too many requests from this address were rejected");
+            return kms.count_rejection(&request, error);
         }
         self.limits.record_rejection(RealEnv.boot_now());
-        let Event { source, name, changes, claimed_access_key } = event;
-        let claimed = claimed_access_key.as_deref().map(|id| ("accessKeyId", Value::Str(id)));
-        let parameters = claimed.as_slice();
-        let request = RejectedRequest { source, name, changes, caller, trace, parameters };
-        Box::pin(self.services.kms.record_rejection(request, error)).await
+        let claimed = event.claimed_access_key.as_deref().map(|id| ("accessKeyId", Value::Str(id)));
+        let request = RejectedRequest { parameters: claimed.as_slice(), ..request };
+        Box::pin(kms.record_rejection(request, error)).await
     }
 }
 

@@ -31,8 +31,9 @@ impl AccessService for AccessServiceHandler {
                     .await
             }
             None => {
-                kms.identities.check_action_rate(&caller).map_err(status)?;
-                let error = KmsError::validation(format!("there is no action '{action:.64}'"));
+                let error = kms.identities.check_action_rate(&caller).err().unwrap_or_else(|| {
+                    KmsError::validation(format!("there is no action '{action:.64}'"))
+                });
                 Err(record_rejection(kms, rpc, Some(&caller), &trace, error).await)
             }
         };

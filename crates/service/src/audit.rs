@@ -110,7 +110,7 @@ impl Audit {
     /// Writes and syncs all records, and frees the unused space of the trail's files. Calls that are
     /// not recorded yet are rejected from now on. A disk that hangs does not delay the caller for
     /// long: the next start recovers the records.
-    pub(crate) async fn close<E: Env>(&self, env: &E) {
+    pub async fn close<E: Env>(&self, env: &E) {
         let Some(trail) = &self.trail else { return };
         match env.timeout(CLOSE_TIMEOUT, trail.close()).await {
             Some(Ok(())) => {}
@@ -132,43 +132,53 @@ impl Audit {
         }
     }
 
-    /// Writes a record. Returns once the operating system has it, so that the response can be sent.
-    pub(crate) async fn put<E: Env>(
-        &self,
-        env: &E,
-        record: &Record<'_>,
-        changed: bool,
-    ) -> Result<(), KmsError> {
-        let Some(trail) = &self.trail else { return Ok(()) };
-        let put = trail.append_and_wait(env, |trail| trail.append(record)).await;
-        put.map_err(|error| audit_failed(&error, changed))
-    }
-
-    /// Records something that Keyward did without a call.
+    /// Records something that Keyward did without a call. If the trail cannot take the record now,
+    /// it waits in memory.
     pub(crate) fn event(&self, name: &str, now: Timestamp, key_arn: &str, details: &[Pair<'_>]) {
         let Some(trail) = &self.trail else { return };
-        let arns = Some(key_arn).filter(|arn| !arn.is_empty());
-        let record = Record {
-            key_arns: arns.as_slice(),
-            ..Record::service_event(name, now, &self.region, details)
-        };
-        if let Err(error) = trail.append(&record).map(drop) {
+        if let Err(error) = trail.append_or_defer(&self.event_record(name, now, &[key_arn], details)) {
             tracing::error!(%error, name, "failed to write an audit record of an event");
         }
     }
 
-    /// Records that the secrets of access keys are sent to another Region.
+    /// Like [`Self::event`], for something that must not go on without its record. Returns once the
+    /// operating system has it.
+    pub(crate) async fn required_event<E: Env>(
+        &self,
+        env: &E,
+        name: &str,
+        key_arn: &str,
+        details: &[Pair<'_>],
+    ) -> Result<(), KmsError> {
+        let Some(trail) = &self.trail else { return Ok(()) };
+        let arns = [key_arn];
+        let record = self.event_record(name, Timestamp(env.wall_now_ms()), &arns, details);
+        let written = trail.append_and_wait(env, |trail| trail.append(&record)).await;
+        written.map_err(|error| audit_failed(&error, false))
+    }
+
+    fn event_record<'a>(
+        &'a self,
+        name: &'a str,
+        now: Timestamp,
+        key_arn: &'a [&'a str; 1],
+        details: &'a [Pair<'a>],
+    ) -> Record<'a> {
+        let key_arns = if key_arn[0].is_empty() { &[][..] } else { key_arn };
+        Record { key_arns, ..Record::service_event(name, now, &self.region, details) }
+    }
+
+    /// Records that the secrets or signing keys of access keys are sent to another Region.
     pub(crate) async fn access_keys_exported<E: Env>(
         &self,
         env: &E,
+        event: &'static str,
         to: &Region,
         ids: &[String],
     ) -> Result<(), KmsError> {
         let details =
             [("destinationRegion", Value::Str(to.as_str())), ("accessKeyIds", Value::StrList(ids))];
-        let now = Timestamp(env.wall_now_ms());
-        let record = Record::service_event("ExportAccessKeys", now, &self.region, &details);
-        self.put(env, &record, false).await
+        self.required_event(env, event, "", &details).await
     }
 }
 

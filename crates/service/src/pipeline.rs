@@ -31,7 +31,7 @@ use crate::identities::approvals::GuardedCall;
 use crate::kms::Kms;
 use load::Load;
 use metrics::CallName;
-use record::{PendingRecord, Put};
+use record::{Basis, PendingRecord, Progress, Put};
 
 /// A call that checks its deadline itself knows more about its outcome. It gets this much longer.
 const DEADLINE_GRACE: Duration = Duration::from_millis(50);
@@ -113,8 +113,8 @@ pub(crate) trait Kind<E: Env>: Send + Sync {
     /// Forgets what an attempt has noted for the audit record.
     fn discard_attempt(&self);
 
-    /// Returns whether a call with this result gets an audit record.
-    fn is_recorded(&self, kms: &Kms<E>, result: Result<&Self::Response, &KmsError>) -> bool;
+    /// Returns what has allowed the call. That decides whether the audit trail may summarize it.
+    fn basis(&self, result: Result<&Self::Response, &KmsError>) -> Basis;
 
     /// Builds the audit record, and passes it to `put`.
     fn record(&self, kms: &Kms<E>, result: Result<&Self::Response, &KmsError>, put: Put<'_>);
@@ -126,7 +126,8 @@ pub(crate) fn run<E: Env, K: Kind<E>>(
     call: K,
 ) -> impl Future<Output = Result<K::Response, KmsError>> + Send {
     let began = kms.host.boot_now();
-    let place = kms.in_flight.enter(call.properties().load);
+    let Properties { load, caller, .. } = call.properties();
+    let place = kms.in_flight.enter(load, caller.map(|caller| caller.payer));
     async move {
         let (kms, call) = (&*kms, &call);
         // 2. Audit. A node that cannot record serves nothing. A call that is dropped is recorded too.
@@ -136,7 +137,7 @@ pub(crate) fn run<E: Env, K: Kind<E>>(
                 let result = match place {
                     // 4. Deadline.
                     Ok(_place) => {
-                        within_deadline(kms, call.properties(), pin!(under_lease(kms, call, began)))
+                        within_deadline(kms, call.properties(), pin!(under_lease(kms, call, &record.progress, began)))
                             .await
                     }
                     Err(error) => Err(error),
@@ -159,6 +160,7 @@ pub(crate) fn run<E: Env, K: Kind<E>>(
 async fn under_lease<E: Env, K: Kind<E>>(
     kms: &Kms<E>,
     call: &K,
+    progress: &Progress,
     mut began: Duration,
 ) -> Result<K::Response, KmsError> {
     let Properties { changes, lease, caller, trace, timeout, .. } = call.properties();
@@ -189,6 +191,7 @@ async fn under_lease<E: Env, K: Kind<E>>(
             call.validate(attempt)?;
             // 9. Authorization.
             let permit = call.authorize(attempt).await?;
+            progress.permit(attempt.identity.as_ref());
             // 10. Approval.
             if let (Some(_), Some(identity), Some(caller)) = (&state.approval_rule, &identity, caller)
                 && let Some(guarded) = call.guarded(attempt, &permit)?

@@ -81,6 +81,8 @@ impl AuditDisk {
     pub async fn open(&self, env: &SimEnv, node: NodeId, region: Region) -> Result<Audit, String> {
         let config = TrailConfig {
             segment_bytes: SEGMENT_BYTES,
+            // The invariants look for a record of every call.
+            budget_bytes: u64::MAX,
             ..TrailConfig::new(PathBuf::from(DIRECTORY), node, region.clone())
         };
         let files =

@@ -49,6 +49,7 @@ pub fn append_now(trail: &Trail, text: &str) -> Result<AppendFuture, AuditError>
     let actor = Actor::new(&arn, &[1]);
     trail.append(&Record {
         parameters: Some(&[("keyId", Value::Str(text))]),
+        in_full: true,
         ..Record::call(
             Operation::Encrypt,
             Timestamp(RealEnv.wall_now_ms()),

@@ -1,12 +1,13 @@
 //! Authorization. A [`Check`] collects from the state what `keyward_policy` needs for one
 //! decision. `keys/permissions.rs` has the checks of each KMS operation, and `conditions.rs` the values of
-//! condition keys.
+//! condition keys. `costly.rs` limits the work, and `spellings.rs` refuses ambiguous names.
 
 pub(crate) mod conditions;
 mod links;
+mod costly;
 pub(crate) mod principals;
+pub(crate) mod spellings;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
@@ -14,14 +15,15 @@ use keyward_api::Operation;
 use keyward_audit::{ClientDetails, Pair, Value};
 use keyward_model::{AccountId, KmsError, Region, Timestamp};
 use keyward_policy::{
-    Context, Denial, Explanation, Finding, GrantSet, GrantUse, Policy, PolicySource, PolicyType,
-    Principal, PrincipalPolicies, Request, Side, evaluate, explain,
+    Allowed, Budget, Context, Denial, Explanation, Finding, GrantSet, GrantUse, Policy, PolicySource, PolicyType,
+    Principal, PrincipalPolicies, Request, Side,
 };
 use keyward_state::{BUILT_IN_PREFIX, BoundPolicy, Entity, Key, State};
 use parking_lot::Mutex;
 
 use super::authenticate::Identity;
-use conditions::{AmbiguityDetector, NoParameters};
+use conditions::NoParameters;
+use costly::StepsLeft;
 
 /// A caller, and the circumstances of its call.
 #[derive(Clone, Copy)]
@@ -168,6 +170,14 @@ pub(crate) struct Check<'a> {
     pub(crate) parameters: &'a dyn Context,
 }
 
+/// Why a check fails.
+#[derive(Clone, Copy)]
+pub(crate) enum Refusal {
+    Denied(Denial),
+    /// The policies allow, but test a name that this side has in two spellings.
+    TwoSpellings(Side),
+}
+
 impl<'a> Check<'a> {
     pub(crate) fn request(&self) -> Request<'a, '_> {
         let identity = &self.requester.identity;
@@ -189,6 +199,18 @@ impl<'a> Check<'a> {
         }
     }
 
+    fn verdict(&self, budget: &Budget) -> Result<Allowed<'a>, Refusal> {
+        match spellings::detect(&self.request(), |request| budget.evaluate(request)) {
+            (Ok(_), Some(side)) => Err(Refusal::TwoSpellings(side)),
+            (verdict, _) => verdict.map_err(Refusal::Denied),
+        }
+    }
+
+    /// Decides, and adds only the work to `decisions`.
+    pub(crate) fn decide(&self, decisions: &Decisions) -> Result<Result<(), Refusal>, KmsError> {
+        self.within_budget(decisions, |budget| self.verdict(budget).map(drop))
+    }
+
     /// Decides, and adds the reason to `decisions`.
     pub(crate) fn enforce(&self, decisions: &Decisions) -> Result<(), KmsError> {
         self.enforce_as(self.resource, decisions)
@@ -196,18 +218,11 @@ impl<'a> Check<'a> {
 
     /// Like [`Self::enforce`], but the error shows `name` if the caller must not learn the ARN.
     pub(crate) fn enforce_as(&self, name: &str, decisions: &Decisions) -> Result<(), KmsError> {
-        let request = self.request();
-        let context = &AmbiguityDetector { context: self, found: Cell::new(false) };
-        let denial = match evaluate(&Request { context, ..request }) {
-            Ok(_) if context.found.get() => {
-                let reason =
-                    "because a condition tests a name that the request has in two spellings";
-                return Err(self.requester.denied(self.action, self.resource, reason));
-            }
+        let refusal = match self.within_budget(decisions, |budget| self.verdict(budget))? {
             Ok(_) if let Some(reason) = self.link_denial() => {
-                let (account, explanation) = (self.account, self.explain());
-                let denial = RecordedDenial { account, is_hidden: false, explanation };
-                decisions.0.lock().denial = Some(Box::new(denial));
+                let explanation = self.within_budget(decisions, |budget| self.explain_policies(budget))?;
+                let denial = RecordedDenial { account: self.account, is_hidden: false, explanation };
+                decisions.reasons.lock().denial = Some(Box::new(denial));
                 let reason = format!("because {reason}");
                 return Err(self.requester.denied(self.action, self.resource, &reason));
             }
@@ -215,23 +230,38 @@ impl<'a> Check<'a> {
                 decisions.record_allowed([allowed.by_resource, allowed.by_identity]);
                 return Ok(());
             }
-            Err(denial) => denial,
+            Err(refusal) => refusal,
         };
-        let is_hidden = self.account != self.requester.account()
-            && evaluate(&Request { policies: &AllowAll(self.requester.state), ..request }).is_err();
-        decisions.0.lock().denial = Some(Box::new(RecordedDenial {
-            account: self.account,
-            is_hidden,
-            explanation: self.explain(),
-        }));
-        Err(match is_hidden {
-            true => self.requester.opaque_denial(self.action, name),
-            false => self.requester.denied(self.action, self.resource, &denial.reason(self.action)),
+        let (is_hidden, explanation) = self.within_budget(decisions, |budget| match refusal {
+            Refusal::TwoSpellings(side) => (false, spellings::explanation(side)),
+            Refusal::Denied(_) => {
+                let policies = &AllowAll(self.requester.state);
+                let is_hidden = self.account != self.requester.account()
+                    && budget.evaluate(&Request { policies, ..self.request() }).is_err();
+                (is_hidden, self.explain_policies(budget))
+            }
+        })?;
+        decisions.reasons.lock().denial =
+            Some(Box::new(RecordedDenial { account: self.account, is_hidden, explanation }));
+        let denied = |reason: &str| self.requester.denied(self.action, self.resource, reason);
+        Err(match refusal {
+            _ if is_hidden => self.requester.opaque_denial(self.action, name),
+            Refusal::Denied(denial) => denied(&denial.reason(self.action)),
+            Refusal::TwoSpellings(_) => denied(spellings::REASON),
         })
     }
 
+    /// Explains the result of [`Self::enforce`]. It has no budget, so it must run in a search.
     pub(crate) fn explain(&self) -> Explanation {
-        let mut explanation = explain(&self.request());
+        let budget = &Budget::unlimited();
+        match self.verdict(budget) {
+            Err(Refusal::TwoSpellings(side)) => spellings::explanation(side),
+            _ => self.explain_policies(budget),
+        }
+    }
+
+    fn explain_policies(&self, budget: &Budget) -> Explanation {
+        let mut explanation = budget.explain(&self.request());
         if self.account != self.requester.account() && self.policy.is_none() {
             let finding = |text| Finding { side: Side::Resource, text };
             explanation.findings =
@@ -252,13 +282,18 @@ impl<'a> Check<'a> {
 /// The reasons for the decisions about one call. They go into its audit record, where
 /// `keyward explain` finds them.
 #[derive(Debug, Default)]
-pub(crate) struct Decisions(Mutex<Reasons>);
+pub(crate) struct Decisions {
+    reasons: Mutex<Reasons>,
+    steps_left: StepsLeft,
+}
 
 #[derive(Debug, Default)]
 struct Reasons {
     /// The labels of the statements and grants. UpdateAlias, with an alias and two keys, needs five.
     allowed_by: [Option<Arc<str>>; 5],
     denial: Option<Box<RecordedDenial>>,
+    /// The first other account whose resource was checked.
+    other_owner: Option<AccountId>,
 }
 
 #[derive(Debug)]
@@ -272,7 +307,7 @@ struct RecordedDenial {
 
 impl Decisions {
     pub(crate) fn record_allowed(&self, labels: [Option<&Arc<str>>; 2]) {
-        let allowed_by = &mut self.0.lock().allowed_by;
+        let allowed_by = &mut self.reasons.lock().allowed_by;
         for label in labels.into_iter().flatten() {
             if let Some(slot) =
                 allowed_by.iter_mut().find(|slot| slot.as_ref().is_none_or(|known| known == label))
@@ -282,14 +317,20 @@ impl Decisions {
         }
     }
 
-    /// Forgets the reasons, because the call is decided again.
+    /// Returns whether a policy or a grant has allowed anything.
+    pub(crate) fn allowed_any(&self) -> bool {
+        self.reasons.lock().allowed_by[0].is_some()
+    }
+
+    /// Forgets the reasons and the work, because the call is decided again.
     pub(crate) fn clear(&self) {
-        *self.0.lock() = Reasons::default();
+        *self.reasons.lock() = Reasons::default();
+        self.steps_left.reset();
     }
 
     /// Passes the reasons to `record`, as a member of `additionalEventData`.
     pub(crate) fn with_audit_member<T>(&self, record: impl FnOnce(Pair<'_>) -> T) -> T {
-        let Reasons { allowed_by, denial } = &*self.0.lock();
+        let Reasons { allowed_by, denial, .. } = &*self.reasons.lock();
         let Some(denial) = denial else {
             return record((
                 "allowedBy",

@@ -61,7 +61,10 @@ impl<'a> ActionContext<'a> {
             tags: BTreeMap::new(),
             deadline,
         };
-        ctx.target = ctx.find_target().map(|target| &**target);
+        // A denial names the target, so it must not depend on what another account has.
+        if account == requester.account() || requester.identity.is_operator() {
+            ctx.target = ctx.find_target().map(|target| &**target);
+        }
         for (key, value) in ctx.inherited_tags().chain(request.pairs("Tags")) {
             resolve::tag_key(key)?;
             if ctx.tags.keys().any(|known| eq_ignore_case(known, key)) {

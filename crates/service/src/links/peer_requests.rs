@@ -44,7 +44,9 @@ impl<E: Env> RegionLinks<E> {
                 // An announced authority has the same effect as the one in a page of the feed.
                 RegionRequest::Pull(_) | RegionRequest::Announce { .. } => PeerAction::ReadFeed,
                 RegionRequest::Materials { .. } => PeerAction::FetchKeyMaterial,
-                RegionRequest::AccessKeySecrets(_) => PeerAction::FetchAccessKeySecrets,
+                RegionRequest::AccessKeySecrets(_) | RegionRequest::SigningKeys { .. } => {
+                    PeerAction::FetchAccessKeySecrets
+                }
                 RegionRequest::Probe | RegionRequest::Forward(_) => PeerAction::ForwardRequest,
             };
             if !role.may(action) {
@@ -62,14 +64,11 @@ impl<E: Env> RegionLinks<E> {
                         Err(error) => RegionResponse::Rejected(error.to_string()),
                     }
                 }
-                // A follower may lack a new access key, and would omit it like a deleted one.
-                RegionRequest::AccessKeySecrets(_) if !this.leads() => RegionResponse::NotLeader,
                 RegionRequest::AccessKeySecrets(ids) => {
-                    match this.export_secrets(&state, &peer, &ids).await {
-                        Ok(_) if !this.leads() => RegionResponse::NotLeader,
-                        Ok(sealed) => RegionResponse::AccessKeySecrets(sealed),
-                        Err(error) => RegionResponse::Rejected(error.to_string()),
-                    }
+                    this.serve_secrets(&state, &peer, &ids, None).await
+                }
+                RegionRequest::SigningKeys { ids, services } => {
+                    this.serve_secrets(&state, &peer, &ids, Some(&services)).await
                 }
                 RegionRequest::Probe => {
                     this.forwarded_handler().map(|_| RegionResponse::Accepted)?
@@ -91,6 +90,24 @@ impl<E: Env> RegionLinks<E> {
         })
     }
 
+    async fn serve_secrets(
+        &self,
+        state: &State,
+        peer: &PeerRegion,
+        ids: &[String],
+        services: Option<&std::collections::BTreeSet<String>>,
+    ) -> RegionResponse {
+        // A follower may lack a new access key, and would omit it like a deleted one.
+        if !self.leads() {
+            return RegionResponse::NotLeader;
+        }
+        match self.export_secrets(state, peer, ids, services).await {
+            Ok(_) if !self.leads() => RegionResponse::NotLeader,
+            Ok(sealed) => RegionResponse::AccessKeySecrets(sealed),
+            Err(error) => RegionResponse::Rejected(error.to_string()),
+        }
+    }
+
     /// Seals key materials to a Region that has a replica of the key, or will have one.
     async fn export(
         &self,
@@ -106,8 +123,6 @@ impl<E: Env> RegionLinks<E> {
                 materials.len()
             )));
         }
-        // Key material must not leave the Region without an audit record.
-        self.host.audit.check()?;
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let related = |row: &Arc<MultiRegionKey>| {
             row.replication.as_ref().is_some_and(|here| here.related.contains_key(&peer.region))
@@ -160,7 +175,9 @@ impl<E: Env> RegionLinks<E> {
             ("destinationRegion", Value::Str(peer.region.as_str())),
             ("keyMaterialIds", Value::StrList(&ids)),
         ];
-        self.host.record_event("ExportKeyMaterial", state, key, &details);
+        let arn = state.key(&key).map(|key| keyward_model::key_arn(&facts.region, key.account, key.id));
+        let arn = arn.unwrap_or_else(|| key.to_string());
+        self.host.audit.required_event(self.host.env(), "ExportKeyMaterial", &arn, &details).await?;
         Ok(sealed)
     }
 

@@ -1,6 +1,5 @@
 //! The actions of IAM and STS, and Keyward's own actions on access, in the pipeline.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keyward_api::actions::{Handler, Write};
@@ -13,7 +12,7 @@ use serde_json::Value as Json;
 
 use super::load::Load;
 use super::metrics::CallName;
-use super::record::Put;
+use super::record::{Basis, Put};
 use super::{Attempt, Kind, Properties};
 use crate::access::call::Caller;
 use crate::analysis::policies::Analysis;
@@ -29,7 +28,6 @@ struct ActionCall<'a> {
     trace: &'a Trace,
     timeout: Duration,
     notes: ActionNotes,
-    is_throttled: AtomicBool,
 }
 
 impl<E: Env> Kms<E> {
@@ -41,10 +39,10 @@ impl<E: Env> Kms<E> {
         trace: &'a Trace,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<ActionResponse, KmsError>> {
-        let (notes, is_throttled) = Default::default();
+        let notes = ActionNotes::default();
         Box::pin(super::run(
             self,
-            ActionCall { caller, request, trace, timeout, notes, is_throttled },
+            ActionCall { caller, request, trace, timeout, notes },
         ))
     }
 }
@@ -79,9 +77,7 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
         if self.caller.asks_for_signer(self.request) {
             return Ok(());
         }
-        let taken = attempt.kms.identities.check_action_rate(self.caller);
-        self.is_throttled.store(taken.is_err(), Ordering::Relaxed);
-        taken
+        attempt.kms.identities.check_action_rate(self.caller)
     }
 
     fn validate(&self, _: &Attempt<'_, E>) -> Result<(), KmsError> {
@@ -89,7 +85,7 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
     }
 
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
-        self.context(attempt)?.authorize(&self.notes.decisions)
+        attempt.kms.identities.authorize(&self.context(attempt)?, &self.notes.decisions).await
     }
 
     fn guarded(&self, attempt: &Attempt<'_, E>, (): &()) -> Result<Option<GuardedCall>, KmsError> {
@@ -98,14 +94,7 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
 
     async fn execute(&self, attempt: &Attempt<'_, E>, (): ()) -> Result<ActionResponse, KmsError> {
         let (kms, ctx) = (attempt.kms, &self.context(attempt)?);
-        use Handler::{ExplainRequest, GetUsage, LintPolicies, SimulateRequest, WhoCan};
-        let _turn = match ctx.request.action.handler {
-            _ if ctx.requester.identity.is_operator() => None,
-            ExplainRequest | GetUsage | LintPolicies | SimulateRequest | WhoCan => {
-                Some(kms.searches.turn_of(ctx.account, ctx.deadline).await?)
-            }
-            _ => None,
-        };
+        kms.identities.list_changing_action(ctx).await?;
         let response = match ctx.request.action.handler {
             Handler::List(kind) => ctx.list_entities(kind),
             Handler::Read(_, part) => ctx.read_entity(part),
@@ -135,6 +124,8 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
             Handler::OpenBreakGlass => kms.identities.open_break_glass(ctx).await,
             Handler::CloseBreakGlass => kms.identities.close_break_glass(ctx).await,
             Handler::ListBreakGlass => Ok(ctx.list_break_glass()),
+            Handler::SetServiceScope => kms.identities.set_service_scope(ctx).await,
+            Handler::ListServiceScopes => ctx.list_service_scopes(),
         };
         response.map(ActionResponse)
     }
@@ -144,17 +135,20 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
         *self.notes.signed_request.lock() = (None, None);
     }
 
-    fn is_recorded(&self, kms: &Kms<E>, result: Result<&ActionResponse, &KmsError>) -> bool {
-        // Strangers and throttled principals must not fill the disk through a service.
+    fn basis(&self, result: Result<&ActionResponse, &KmsError>) -> Basis {
         let (signer, error) = &*self.notes.signed_request.lock();
         if (result.is_err() || error.is_some())
             && self.caller.asks_for_signer(self.request)
             && signer.is_none()
         {
             metrics::counter!("keyward_service_requests_rejected_total").increment(1);
-            return kms.host.audit.strangers.allow(kms.host.boot_now()).is_some();
+            return Basis::Stranger;
         }
-        !self.is_throttled.load(Ordering::Relaxed)
+        match (self.notes.decisions.allowed_any(), signer) {
+            (true, Some(_)) => Basis::PolicyForService,
+            (true, None) => Basis::Policy,
+            (false, _) => Basis::NoPolicy,
+        }
     }
 
     /// For AuthorizeRequest, the record describes the request that the service asks about.

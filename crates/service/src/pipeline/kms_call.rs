@@ -17,10 +17,11 @@ use keyward_usage::OwnedKey;
 use super::load::Load;
 use super::metrics::CallName;
 use super::parameters::{arns_of, with_parameters};
-use super::record::{PendingRecord, Put, traced};
+use super::record::{Basis, PendingRecord, Progress, Put, traced};
 use super::{Attempt, Kind, Properties};
 use crate::access::authorize::Requester;
 use crate::access::call::Call;
+use crate::access::service_scope;
 use crate::host::ADMIT_TIMEOUT;
 use crate::identities::approvals::GuardedCall;
 use crate::keys::context::{CallContext, PermittedKey};
@@ -84,7 +85,7 @@ impl<E: Env> tower::Service<Call> for Pipeline<E> {
 
 /// [`Bug::AuditAfterResponse`]: writes the record some time after the response was sent.
 async fn record_later<E: Env>(kms: Arc<Kms<E>>, call: Call) -> Result<Response, KmsError> {
-    let result = super::under_lease(&kms, &call, kms.host.boot_now()).await;
+    let result = super::under_lease(&kms, &call, &Progress::default(), kms.host.boot_now()).await;
     kms.host.env().clone().spawn(async move {
         kms.host.env().sleep(Duration::from_millis(5)).await;
         drop(PendingRecord::begin(&kms, &call));
@@ -112,6 +113,7 @@ fn context<'a, E: Env>(
         region: requester.region,
         requester,
         request: &call.request,
+        decisions: &call.request.decisions,
         operation: call.request.operation(),
         deadline: attempt.deadline,
         key: None,
@@ -156,11 +158,16 @@ impl<E: Env> Kind<E> for Call {
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<PermittedKeys, KmsError> {
         let (keys, mut later_state) = (&attempt.kms.keys, None);
         let mut ctx = context(self, attempt, None)?;
+        service_scope::check(&ctx.requester, &self.request)?;
         if let Some(missing) = ctx.missing_managed_key() {
             later_state = Some(Box::pin(keys.create_managed_key(&ctx, missing)).await?);
             ctx = context(self, attempt, later_state.as_deref())?;
         }
-        ctx.authorize()?;
+        let inline = ctx.authorize();
+        match ctx.decisions.are_too_costly() {
+            true => Box::pin(keys.authorize_again(&mut ctx)).await?,
+            false => inline?,
+        }
         for permitted in ctx.ciphertext_key.iter().chain(&ctx.key) {
             keys.check_state(&ctx, permitted)?;
         }
@@ -190,6 +197,11 @@ impl<E: Env> Kind<E> for Call {
         let PermittedKeys { key, ciphertext_key, later_state } = permit;
         let ctx =
             CallContext { key, ciphertext_key, ..context(self, attempt, later_state.as_deref())? };
+        if ctx.operation.plane() == Plane::Manage {
+            let (identities, key) = (&attempt.kms.identities, ctx.key.as_ref().map(|key| &key.arn));
+            Box::pin(identities.list_changing_operation(&ctx.requester, ctx.request, key, ctx.deadline))
+                .await?;
+        }
         dispatch!(attempt.kms.keys, &ctx, &**self.request)
     }
 
@@ -197,8 +209,11 @@ impl<E: Env> Kind<E> for Call {
         self.request.decisions.clear();
     }
 
-    fn is_recorded(&self, _: &Kms<E>, _: Result<&Response, &KmsError>) -> bool {
-        true
+    fn basis(&self, result: Result<&Response, &KmsError>) -> Basis {
+        match result.is_ok() || self.request.decisions.allowed_any() {
+            true => Basis::Policy,
+            false => Basis::NoPolicy,
+        }
     }
 
     fn record(&self, kms: &Kms<E>, result: Result<&Response, &KmsError>, put: Put<'_>) {

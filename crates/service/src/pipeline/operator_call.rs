@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::load::Load;
 use super::metrics::CallName;
-use super::record::Put;
+use super::record::{Basis, Put};
 use super::{Attempt, Kind, Properties};
 use crate::access::authenticate::Identity;
 use crate::access::call::{Caller, OperatorCall};
@@ -216,8 +216,8 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
 
     fn discard_attempt(&self) {}
 
-    fn is_recorded(&self, _: &Kms<E>, _: Result<&(), &KmsError>) -> bool {
-        true
+    fn basis(&self, _: Result<&(), &KmsError>) -> Basis {
+        Basis::NoPolicy
     }
 
     fn record(&self, kms: &Kms<E>, result: Result<&(), &KmsError>, put: Put<'_>) {

@@ -1,6 +1,8 @@
 //! Writes the audit record of a call before its response is sent, also if the call is rejected or its
 //! caller disconnects. If the record cannot be written, the call fails. If a change was already made
 //! by then, the error says that its outcome is unknown.
+//!
+//! No principal can fill the trail with calls that need no permission: see [`Coverage`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,18 +11,60 @@ use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
 
 use super::Kind;
+use crate::access::authenticate::Identity;
 use crate::access::call::Caller;
 use crate::audit::{Trace, audit_failed, may_have_changed};
 use crate::kms::Kms;
 
-/// Appends a record. Returns `None` if that fails, and else the record's event id, if the node has a trail.
+/// Appends a record. Returns `None` if that fails, and else the record's event id, if it has one yet.
 pub(crate) type Put<'a> = &'a mut dyn FnMut(&Record<'_>) -> Option<Option<[u8; 16]>>;
+
+/// What has allowed a call.
+pub(crate) enum Basis {
+    /// A policy or a grant has allowed at least one of its actions.
+    Policy,
+    /// The same for a request that a service asks about. The service may now change something.
+    PolicyForService,
+    /// No policy: the call needs none, or none allows it.
+    NoPolicy,
+    /// A service has passed on a request that is invalid or throttled. Anybody can cause that.
+    Stranger,
+}
+
+/// How the trail covers a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Coverage {
+    /// A record with all parameters in full.
+    Whole,
+    /// A record.
+    Always,
+    /// A record while the caller's account has budget left, and else a count in its summary.
+    Budgeted,
+    /// A count in the summary.
+    Counted,
+}
+
+/// How far a call has come.
+#[derive(Default)]
+pub(crate) struct Progress {
+    is_permitted: AtomicBool,
+    is_of_operator: AtomicBool,
+}
+
+impl Progress {
+    /// Notes that the call has passed authorization. Only from here on can it change something.
+    pub(crate) fn permit(&self, identity: Option<&Identity<'_>>) {
+        self.is_permitted.store(true, Ordering::Relaxed);
+        self.is_of_operator.store(identity.is_some_and(Identity::is_operator), Ordering::Relaxed);
+    }
+}
 
 /// A call that is not in the audit trail yet. If the caller disconnects, this is dropped, and then
 /// writes the record.
 pub(crate) struct PendingRecord<'a, E: Env, K: Kind<E>> {
     kms: &'a Kms<E>,
     call: &'a K,
+    pub(crate) progress: Progress,
     /// Whether nothing is left to do: the record is in the trail's ring buffer, or it could not be
     /// written and the call failed for that reason.
     recorded: AtomicBool,
@@ -29,7 +73,8 @@ pub(crate) struct PendingRecord<'a, E: Env, K: Kind<E>> {
 impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
     /// Fails if the call could not be recorded.
     pub(crate) fn begin(kms: &'a Kms<E>, call: &'a K) -> Result<Self, KmsError> {
-        kms.host.audit.check().map(|()| Self { kms, call, recorded: AtomicBool::new(false) })
+        let (progress, recorded) = Default::default();
+        kms.host.audit.check().map(|()| Self { kms, call, progress, recorded })
     }
 
     /// Writes the record, and then returns the result.
@@ -37,40 +82,77 @@ impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
         self,
         result: Result<K::Response, KmsError>,
     ) -> Result<K::Response, KmsError> {
-        let Self { kms, call, recorded } = &self;
-        if !call.is_recorded(kms, result.as_ref()) {
-            recorded.store(true, Ordering::Relaxed);
-            return result;
-        }
+        let Self { kms, call, recorded, .. } = &self;
+        let coverage = self.coverage(result.as_ref());
         let Some(trail) = &kms.host.audit.trail else {
             call.record(kms, result.as_ref(), &mut |_| Some(None));
             return result;
         };
-        let first = self.append(trail, result.as_ref());
+        let append = |trail: &Trail| self.append(trail, coverage, result.as_ref());
+        let first = append(trail);
         if first.as_ref().is_ok_and(AppendFuture::is_done) {
             return result;
         }
         // Boxed: most records wait neither for room nor for a disk.
-        let again = |trail: &Trail| self.append(trail, result.as_ref());
-        let written = Box::pin(trail.finish_append(kms.host.env(), first, again)).await;
-        recorded.store(true, Ordering::Relaxed);
+        let written = Box::pin(trail.finish_append(kms.host.env(), first, append)).await;
+        if !recorded.swap(true, Ordering::Relaxed) && self.is_permitted_change() {
+            self.defer(trail, coverage, result.as_ref());
+        }
         let changed = call.properties().changes && may_have_changed(result.as_ref().err());
         written.map_err(|error| audit_failed(&error, changed)).and(result)
+    }
+
+    fn is_permitted_change(&self) -> bool {
+        self.call.properties().changes && self.progress.is_permitted.load(Ordering::Relaxed)
+    }
+
+    /// Decides how the trail covers the call. The first arm that matches applies.
+    fn coverage(&self, result: Result<&K::Response, &KmsError>) -> Coverage {
+        let (host, is_change) = (&self.kms.host, self.is_permitted_change());
+        match self.call.basis(result) {
+            Basis::PolicyForService => Coverage::Whole,
+            _ if is_change && may_have_changed(result.err()) => Coverage::Whole,
+            _ if self.progress.is_of_operator.load(Ordering::Relaxed) => Coverage::Always,
+            // Quotas limit these calls. A change that fails may have asked for an approval.
+            Basis::Policy if is_change || result.is_ok() => Coverage::Always,
+            Basis::Stranger if host.audit.strangers.allow(host.boot_now()).is_none() => {
+                Coverage::Counted
+            }
+            Basis::Policy | Basis::NoPolicy | Basis::Stranger => Coverage::Budgeted,
+        }
     }
 
     fn append(
         &self,
         trail: &Trail,
+        coverage: Coverage,
         result: Result<&K::Response, &KmsError>,
     ) -> Result<AppendFuture, AuditError> {
         let mut appended = Err(AuditError::Closed);
         self.call.record(self.kms, result, &mut |record| {
-            appended = trail.append(record);
-            appended.as_ref().ok().map(|appended| Some(trail.event_id(appended)))
+            appended = match coverage {
+                Coverage::Whole => trail.append(&Record { in_full: true, ..*record }),
+                Coverage::Always => trail.append(record),
+                Coverage::Budgeted => trail.append_within_budget(record),
+                Coverage::Counted => trail.count(record),
+            };
+            let appended = appended.as_ref().ok()?;
+            Some((appended.sequence() > 0).then(|| trail.event_id(appended)))
         });
         // If the ring buffer is full, the record waits for room. The caller may disconnect meanwhile.
         self.recorded.store(appended.is_ok(), Ordering::Relaxed);
         appended
+    }
+
+    /// Leaves the record of a change to the trail, which writes it as soon as it can.
+    fn defer(&self, trail: &Trail, coverage: Coverage, result: Result<&K::Response, &KmsError>) {
+        self.call.record(self.kms, result, &mut |record| {
+            let record = Record { in_full: coverage == Coverage::Whole, ..*record };
+            let deferred = trail.append_or_defer(&record).inspect_err(|error| {
+                tracing::error!(%error, name = record.name, "failed to record a change");
+            });
+            deferred.ok().map(|()| None)
+        });
     }
 }
 
@@ -80,10 +162,15 @@ impl<E: Env, K: Kind<E>> Drop for PendingRecord<'_, E, K> {
             return;
         }
         let Some(trail) = &self.kms.host.audit.trail else { return };
-        let disconnected =
-            KmsError::unknown_outcome("the caller disconnected before the response was sent");
-        if let Err(error) = self.append(trail, Err(&disconnected)) {
-            tracing::error!(%error, "failed to record a call whose caller disconnected");
+        let result =
+            Err(&KmsError::unknown_outcome("the caller disconnected before the response was sent"));
+        let coverage = self.coverage(result);
+        match self.append(trail, coverage, result) {
+            Ok(_) => {}
+            Err(_) if self.is_permitted_change() => self.defer(trail, coverage, result),
+            Err(error) => {
+                tracing::error!(%error, "failed to record a call whose caller disconnected");
+            }
         }
     }
 }
@@ -101,21 +188,39 @@ pub struct RejectedRequest<'a> {
 }
 
 impl<E: Env> Kms<E> {
-    /// Records a rejected request. Returns its error, or that of the audit trail.
+    /// Records a rejected request, within the budget of its account. Returns its error, or that of
+    /// the audit trail.
     pub async fn record_rejection(
         &self,
         request: RejectedRequest<'_>,
         error: KmsError,
     ) -> KmsError {
-        let RejectedRequest { source, name, changes, caller, trace, parameters } = request;
-        let record = Record {
+        let Some(trail) = &self.host.audit.trail else { return error };
+        let record = self.rejection_record(&request, &error);
+        let append = |trail: &Trail| trail.append_within_budget(&record);
+        let written = trail.append_and_wait(self.host.env(), append).await;
+        written.err().map_or(error, |failure| audit_failed(&failure, false))
+    }
+
+    /// Like [`Self::record_rejection`], but only counts the request in its account's summary.
+    pub fn count_rejection(&self, request: &RejectedRequest<'_>, error: KmsError) -> KmsError {
+        let Some(trail) = &self.host.audit.trail else { return error };
+        let counted = trail.count(&self.rejection_record(request, &error));
+        counted.err().map_or(error, |failure| audit_failed(&failure, false))
+    }
+
+    fn rejection_record<'a>(
+        &'a self,
+        request: &RejectedRequest<'a>,
+        error: &'a KmsError,
+    ) -> Record<'a> {
+        let RejectedRequest { source, name, changes, caller, trace, parameters } = *request;
+        Record {
             source,
             parameters: (!parameters.is_empty()).then_some(parameters),
-            failure: Some(&error),
+            failure: Some(error),
             ..self.new_record(name, changes, caller, trace)
-        };
-        let written = self.host.audit.put(self.host.env(), &record, false).await;
-        written.err().unwrap_or(error)
+        }
     }
 
     /// Returns the members that the records of all calls have, except for those of KMS.

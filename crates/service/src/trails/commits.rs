@@ -95,6 +95,7 @@ impl<E: Env> Trails<E> {
     /// Commits the last records before the node stops.
     pub(crate) async fn commit_last_audit_head(&self) {
         let Some(trail) = &self.host.audit.trail else { return };
+        trail.append_waiting();
         if self.uncommitted_records() == 0 {
             return;
         }

@@ -50,6 +50,16 @@ pub async fn region_of_version(
     name: &str,
     directory: &std::path::Path,
 ) -> Arc<Kms<RealEnv>> {
+    region_on_files(version, name, directory, Arc::new(RealFiles)).await
+}
+
+/// Like [`region_of_version`], with the audit trail in `files`.
+pub async fn region_on_files(
+    version: RegionVersion,
+    name: &str,
+    directory: &std::path::Path,
+    files: Arc<dyn keyward_audit::Files>,
+) -> Arc<Kms<RealEnv>> {
     let region: Region = name.parse().unwrap();
     let root = MemoryRoot::new(b"allocations", RealEnv.entropy(), true).unwrap();
     let roots = Arc::new(FixedRootStore { root: root.identity().clone(), adding: None });
@@ -60,7 +70,7 @@ pub async fn region_of_version(
     let (log, state) = (Arc::new(MemStore::default()), Arc::new(MemStore::default()));
     let node = Node::start(config, RealEnv, log, state, Arc::new(NoPeers)).await.unwrap();
     let config = TrailConfig::new(directory.to_owned(), 1, region.clone());
-    let (trail, _) = Trail::open(&RealEnv, Arc::new(RealFiles), config).unwrap();
+    let (trail, _) = Trail::open(&RealEnv, files, config).unwrap();
     let audit = Audit::new(Some(trail), region.clone(), *b"allocate");
     let kms = Kms::new(node, hsm, roots, audit, true);
     kms.start();

@@ -9,4 +9,5 @@ mod authorization;
 mod common;
 mod linked_regions;
 mod load_shedding;
+mod records;
 mod upgrade;

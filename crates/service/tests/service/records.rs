@@ -1,0 +1,75 @@
+//! Changes while the audit trail takes no records.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use keyward_audit::Filter;
+use keyward_audit::testing::FaultyFiles;
+use keyward_env::{Env, RealEnv};
+use keyward_state::RegionVersion;
+
+use crate::authorization::act;
+use crate::common::{OPERATOR, TIMEOUT, USER, region_of_one, region_on_files};
+
+async fn wait_until(what: &str, condition: impl Fn() -> bool + Sync) {
+    let holds = async {
+        while !condition() {
+            RealEnv.sleep(Duration::from_millis(10)).await;
+        }
+    };
+    RealEnv.timeout(3 * TIMEOUT, holds).await.expect(what);
+}
+
+#[tokio::test]
+async fn a_change_is_recorded_once_the_trail_recovers_whether_its_caller_waits_or_not() {
+    let (directory, disk) = (Path::new("/audit"), FaultyFiles::new());
+    let files = Arc::new(disk.clone());
+    let kms = region_on_files(RegionVersion::NEWEST, "eu-west-1", directory, files).await;
+    let names = ["waits", "disconnects"];
+    let parameters = names.map(|name| [("UserName", name)]);
+    let [waits, disconnects] = parameters.each_ref().map(|parameters| {
+        let mut call = Box::pin(act(&kms, OPERATOR, "CreateUser", parameters));
+        assert!(call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        call
+    });
+    disk.set_faults(|faults| faults.failing_syncs = true);
+    // The sync of this call's record fails, unless an earlier one does.
+    drop(act(&kms, USER, "GetCallerIdentity", &[]).await);
+    wait_until("the trail fails", || kms.audit().failing().is_some()).await;
+    drop(disconnects);
+    assert!(waits.await.unwrap_err().outcome_unknown);
+
+    disk.set_faults(|faults| faults.failing_syncs = false);
+    for name in names {
+        let is_recorded = || {
+            let filter = Filter { name: Some("CreateUser".to_owned()), ..Filter::default() };
+            let records = keyward_audit::read(Arc::new(disk.clone()), directory, filter).unwrap();
+            records.flatten().any(|record| record.line.contains(&format!(r#""userName":"{name}""#)))
+        };
+        wait_until(name, is_recorded).await;
+    }
+}
+
+#[tokio::test]
+async fn an_approved_call_does_not_go_on_without_the_record_of_its_approval() {
+    let directory = tempfile::tempdir().unwrap();
+    let kms = region_of_one(directory.path()).await;
+    let administrator = [("UserName", "app"), ("PolicyArn", "arn:aws:iam::aws:policy/AdministratorAccess")];
+    act(&kms, OPERATOR, "AttachUserPolicy", &administrator).await.unwrap();
+    let second = [("Operations.member.1", "CreateGroup"), ("Approvers.member.1", crate::common::BUSY)];
+    act(&kms, OPERATOR, "SetApprovalRule", &second).await.unwrap();
+    let create = || act(&kms, USER, "CreateGroup", &[("GroupName", "guarded")]);
+    create().await.unwrap_err();
+    let id = kms.node().state().approvals.values().next().unwrap().id.clone();
+    act(&kms, OPERATOR, "ApproveRequest", &[("ApprovalId", &id)]).await.unwrap();
+
+    // A closed trail rejects records, like a full one, but does not reject calls at their start.
+    kms.audit().close(&RealEnv).await;
+    let error = create().await.unwrap_err();
+    assert!(error.message.contains("audit trail") && !error.outcome_unknown, "{error}");
+    let state = kms.node().state();
+    assert!(state.approvals.values().next().is_none(), "the approval was used");
+    assert!(state.entities_at("arn:aws:iam::111122223333:group/guarded").next().is_none());
+}
