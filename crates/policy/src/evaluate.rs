@@ -8,7 +8,10 @@ use crate::grant::GrantSearch;
 use crate::matcher::{Match, Matcher, Mode};
 use crate::policy::Statement;
 use crate::principal::Level;
-use crate::{Allowed, Denial, Policy, PolicyKind, PolicyType, Request};
+use crate::{Allowed, Budget, Denial, Policy, PolicyKind, PolicyType, Request};
+
+/// The steps of finding a policy of the caller.
+const POLICY_STEPS: usize = 128;
 
 /// Decides a request without allocating memory.
 ///
@@ -16,7 +19,7 @@ use crate::{Allowed, Denial, Policy, PolicyKind, PolicyType, Request};
 /// Returns the reason for a denial. Explicit denials take precedence. Within each kind, the order
 /// is resource policy, identity policy, permissions boundary, session policy.
 pub fn evaluate<'a>(request: &Request<'a, '_>) -> Result<Allowed<'a>, Denial> {
-    Evaluation::run(request, Mode::Exact).verdict()
+    Budget::unlimited().evaluate(request)
 }
 
 /// A statement or grant that allows the request.
@@ -47,8 +50,8 @@ pub(crate) struct Evaluation<'a, 'r> {
 }
 
 impl<'a, 'r> Evaluation<'a, 'r> {
-    pub(crate) fn run(request: &'r Request<'a, 'r>, mode: Mode) -> Self {
-        let matcher = Matcher::new(request.context, mode);
+    pub(crate) fn run(request: &'r Request<'a, 'r>, mode: Mode, budget: &Budget) -> Self {
+        let matcher = Matcher::new(request.context, mode, budget);
         let mut evaluation = Self {
             request,
             action: Action::new(request.action),
@@ -78,7 +81,11 @@ impl<'a, 'r> Evaluation<'a, 'r> {
 
     fn add_policy(&mut self, policy_type: PolicyType, policy: &'a Policy, matcher: &Matcher<'_>) {
         let mut outcome = Outcome { has_policy: true, ..*self.outcome(policy_type) };
+        matcher.spend(POLICY_STEPS);
         for statement in &policy.statements {
+            if !matcher.spend(statement.steps()) {
+                break;
+            }
             let Some(level) = self.level(statement) else { continue };
             let is_redundant =
                 statement.is_allow && outcome.allow.is_some_and(|best| best.level >= level);

@@ -12,12 +12,14 @@ use crate::matcher::{Matcher, Mode};
 use crate::policy::Statement;
 use crate::principal::Level;
 use crate::text::{excerpt, shorten};
-use crate::{Allowed, Denial, PolicyKind, PolicyType, Request};
+use crate::{Allowed, Budget, Denial, PolicyKind, PolicyType, Request};
 
 const FINDINGS_MAX: usize = 8;
 const FINDING_BYTES_MAX: usize = 500;
 /// The limit on findings of one kind, which leaves space for the other kinds.
 const EXAMPLES_MAX: usize = 3;
+/// How often an explanation may read each statement.
+const PASSES: usize = 4;
 
 /// A verdict with its reasons.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +62,11 @@ pub enum Side {
 /// Returns the verdict of [`evaluate()`](crate::evaluate()) with its reasons.
 #[must_use]
 pub fn explain(request: &Request<'_, '_>) -> Explanation {
-    Explainer::new(request, Mode::Exact).explain()
+    explain_within(request, &Budget::unlimited())
+}
+
+pub(crate) fn explain_within(request: &Request<'_, '_>, budget: &Budget) -> Explanation {
+    Explainer::new(request, Mode::Exact, budget).explain()
 }
 
 /// Returns whether any request could be allowed.
@@ -69,9 +75,10 @@ pub fn explain(request: &Request<'_, '_>) -> Explanation {
 /// avoidable in Denies. Each condition counts separately, so contradictions go unnoticed.
 #[must_use]
 pub fn could(request: &Request<'_, '_>) -> Explanation {
-    let mut explanation = Explainer::new(request, Mode::BestCase).explain();
+    let budget = &Budget::unlimited();
+    let mut explanation = Explainer::new(request, Mode::BestCase, budget).explain();
     if explanation.allowed {
-        let worst_case = Explainer::new(request, Mode::WorstCase);
+        let worst_case = Explainer::new(request, Mode::WorstCase, budget);
         if worst_case.evaluation.verdict().is_ok() {
             return worst_case.explain();
         }
@@ -90,18 +97,15 @@ struct Explainer<'a, 'r> {
 }
 
 impl<'a, 'r> Explainer<'a, 'r> {
-    fn new(request: &'r Request<'a, 'r>, mode: Mode) -> Self {
+    fn new(request: &'r Request<'a, 'r>, mode: Mode, budget: &'r Budget) -> Self {
+        let evaluation = Evaluation::run(request, mode, budget);
+        let matcher = Matcher::new(request.context, mode, budget);
         let mut statements = Vec::new();
         visit_policies(request, |policy_type, policy| {
-            statements.extend(policy.statements.iter().map(|statement| (policy_type, statement)));
+            let all = policy.statements.iter().take_while(|one| matcher.spend(PASSES * one.steps()));
+            statements.extend(all.map(|statement| (policy_type, statement)));
         });
-        Self {
-            request,
-            evaluation: Evaluation::run(request, mode),
-            matcher: Matcher::new(request.context, mode),
-            statements,
-            action: excerpt(request.action),
-        }
+        Self { request, evaluation, matcher, statements, action: excerpt(request.action) }
     }
 
     fn explain(&self) -> Explanation {

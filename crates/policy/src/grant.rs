@@ -15,9 +15,12 @@ use self::constraint::PairFilter;
 pub use self::operations::GrantOperations;
 pub use self::set::GrantSet;
 use self::set::Grantee;
-use crate::matcher::{Match, Matcher, Mode};
+use crate::matcher::{COMPARISON_STEPS, Match, Matcher, Mode};
 use crate::principal::Level;
 use crate::{Principal, Request};
+
+/// The steps of reading a grant's terms, which are seldom in the processor's cache.
+const TERMS_STEPS: usize = 2 * COMPARISON_STEPS;
 
 /// The parts of a grant that decisions depend on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,11 +82,15 @@ impl<'a, 'r> GrantSearch<'a, 'r> {
         ])
     }
 
-    /// Returns every grant that names the caller.
-    pub(crate) fn candidates(&self) -> impl Iterator<Item = (Level, &'a GrantTerms)> {
-        self.grantees().flat_map(|(level, grantee)| {
+    /// Returns every grant that names the caller, until the work limit is reached.
+    pub(crate) fn candidates(
+        &self,
+        matcher: &Matcher<'_>,
+    ) -> impl Iterator<Item = (Level, &'a GrantTerms)> {
+        let all = self.grantees().flat_map(|(level, grantee)| {
             self.set.of(grantee).flatten().map(move |entry| (level, &*entry.terms))
-        })
+        });
+        all.take_while(|_| matcher.spend(TERMS_STEPS))
     }
 
     /// Returns the matching grant with the most specific grantee and the lowest label.
@@ -94,10 +101,14 @@ impl<'a, 'r> GrantSearch<'a, 'r> {
         });
         for (level, grantee) in self.grantees() {
             for entries in self.set.of(grantee) {
+                if !matcher.spend(entries.len()) {
+                    return None;
+                }
                 let filter = *filter;
                 for entry in entries {
                     if filter.may_contain(entry.pairs)
                         && entry.operations.contains(self.needed)
+                        && matcher.spend(TERMS_STEPS)
                         && self.is_bound(level, &entry.terms)
                         && matcher
                             .mode

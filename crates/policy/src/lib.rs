@@ -7,7 +7,8 @@
 //! * [`could`] decides whether any request of a caller could be allowed.
 //!
 //! Policies and requests are untrusted. The parser limits the wildcard searches of a document, and
-//! each decision has a work limit. A request that exceeds the work limit is denied.
+//! each decision has a work limit. A request that exceeds the work limit is denied. A [`Budget`]
+//! counts the work, and can stop a decision earlier.
 //!
 //! # Files
 //! * `parse.rs` compiles a document into the types of `policy.rs`.
@@ -16,6 +17,7 @@
 //! * `condition_key.rs` lists the condition keys.
 
 mod action;
+mod budget;
 mod condition;
 mod condition_key;
 mod error;
@@ -34,6 +36,7 @@ mod tests;
 mod text;
 mod value;
 
+pub use budget::Budget;
 pub use condition_key::ConditionKey;
 pub use error::{PolicyError, Position};
 pub use evaluate::evaluate;
@@ -44,6 +47,7 @@ pub use policy::{Policy, PolicyKind};
 pub use principal::{NamedPrincipal, Principal, PrincipalName};
 pub use request::{
     Allowed, Context, Denial, PolicySource, PolicyType, PrincipalPolicies, Request, ResourcePolicy,
+    search_steps,
 };
 pub use text::eq_ignore_case;
 pub use value::Value;

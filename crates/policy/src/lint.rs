@@ -5,7 +5,7 @@ use crate::condition::{Condition, SetQualifier, Test};
 use crate::matcher::{EmptyContext, Match, Matcher, Mode};
 use crate::policy::Statement;
 use crate::text::{excerpt, strip_prefix_ignore_case};
-use crate::{ConditionKey, Policy};
+use crate::{Budget, ConditionKey, Policy};
 
 /// A likely mistake in a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,7 +98,8 @@ fn limits_callers(condition: &Condition) -> bool {
 }
 
 fn requires_key(condition: &Condition) -> bool {
-    condition.matches(&Matcher::new(&EmptyContext, Mode::Exact)) == Match::No
+    let budget = Budget::unlimited();
+    condition.matches(&Matcher::new(&EmptyContext, Mode::Exact, &budget)) == Match::No
 }
 
 fn allow_not_principal(statement: &Statement) -> Option<String> {
@@ -176,7 +177,8 @@ fn unmatched<'a>(actions: &'a Actions, known: &[&str]) -> Vec<&'a str> {
         .map(|(_, name)| &**name)
         .filter(|name| !known.iter().any(|known| known.eq_ignore_ascii_case(name)));
     let patterns = actions.patterns.iter().filter_map(|(pattern, name)| {
-        let matcher = Matcher::new(&EmptyContext, Mode::Exact);
+        let budget = Budget::unlimited();
+        let matcher = Matcher::new(&EmptyContext, Mode::Exact, &budget);
         (Match::any(known, |known| pattern.matches(known, &matcher)) == Match::No)
             .then_some(&**name)
     });

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use crate::{ConditionKey, Context, Value};
+use crate::{Budget, ConditionKey, Context, Value};
 
 /// The work limit of a decision. A step is about the work of comparing one character.
 ///
@@ -11,6 +11,11 @@ use crate::{ConditionKey, Context, Value};
 const STEPS_MAX: usize = 8_000_000;
 /// The steps of a comparison, in addition to its characters.
 pub(crate) const COMPARISON_STEPS: usize = 8;
+/// The steps of reading a condition key, in addition to a search for its name.
+const LOOKUP_STEPS: usize = 64;
+/// The most that reading a key counts against the work limit, so that a large encryption context
+/// does not deny a request. It counts against the budget in full.
+const LOOKUP_STEPS_MAX: usize = 4096;
 
 /// A result in three-valued logic: `min` is "and", `max` is "or".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,12 +79,22 @@ impl Mode {
 pub(crate) struct Matcher<'r> {
     context: &'r dyn Context,
     pub(crate) mode: Mode,
+    /// Is charged when the matcher is dropped.
+    budget: &'r Budget,
+    steps_max: usize,
     steps_left: Cell<usize>,
 }
 
+impl Drop for Matcher<'_> {
+    fn drop(&mut self) {
+        self.budget.spend(self.steps_max - self.steps_left.get());
+    }
+}
+
 impl<'r> Matcher<'r> {
-    pub(crate) fn new(context: &'r dyn Context, mode: Mode) -> Self {
-        Self { context, mode, steps_left: Cell::new(STEPS_MAX) }
+    pub(crate) fn new(context: &'r dyn Context, mode: Mode, budget: &'r Budget) -> Self {
+        let steps_max = STEPS_MAX.min(budget.left());
+        Self { context, mode, budget, steps_max, steps_left: Cell::new(steps_max) }
     }
 
     /// Counts work, and returns whether the limit permits it.
@@ -97,10 +112,20 @@ impl<'r> Matcher<'r> {
         self.mode == Mode::Exact || self.context.is_known(key)
     }
 
+    /// Counts the work of reading a key, and returns whether the limit permits it.
+    pub(crate) fn spend_on_lookup(&self, key: &ConditionKey) -> bool {
+        let steps = LOOKUP_STEPS + self.context.lookup_steps(key);
+        if steps > LOOKUP_STEPS_MAX {
+            self.budget.spend(steps - LOOKUP_STEPS_MAX);
+            if self.budget.left() <= self.steps_max - self.steps_left.get() {
+                self.steps_left.set(0);
+            }
+        }
+        self.spend(steps.min(LOOKUP_STEPS_MAX))
+    }
+
     pub(crate) fn values(&self, key: &ConditionKey, mut visit: impl FnMut(Value<'_>)) {
-        // A case-insensitive lookup may read every name of a large encryption context.
-        let steps = if matches!(key, ConditionKey::EncryptionContext(_)) { 4096 } else { 128 };
-        if self.spend(steps) {
+        if self.spend_on_lookup(key) {
             self.context.values(key, &mut |value| {
                 if self.spend(COMPARISON_STEPS) {
                     visit(value);

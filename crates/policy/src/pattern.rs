@@ -168,6 +168,10 @@ pub(crate) struct ArnPattern(pub(crate) Vec<Pattern>);
 
 impl ArnPattern {
     pub(crate) fn matches(&self, text: &str, matcher: &Matcher<'_>) -> Match {
+        // The search for the colons reads several characters at once.
+        if !matcher.spend(COMPARISON_STEPS * self.0.len() + text.len() / 8) {
+            return Match::No;
+        }
         let mut fields = text.splitn(self.0.len(), ':');
         Match::all(&self.0, |pattern| {
             fields.next().map_or(Match::No, |field| pattern.matches(field, matcher))

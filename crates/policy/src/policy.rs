@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::NamedPrincipal;
 use crate::action::Actions;
 use crate::condition::Condition;
-use crate::matcher::{Match, Matcher};
+use crate::matcher::{COMPARISON_STEPS, Match, Matcher};
 use crate::pattern::Pattern;
 use crate::principal::Principals;
 
@@ -65,6 +65,14 @@ pub(crate) struct Statement {
     pub(crate) actions: Actions,
     pub(crate) resources: Resources,
     pub(crate) conditions: Vec<Condition>,
+}
+
+impl Statement {
+    /// Returns the steps of testing the principals and the actions without wildcards.
+    pub(crate) fn steps(&self) -> usize {
+        let names = self.principals.as_ref().map_or(0, |principals| principals.names.len());
+        (2 + names) * COMPARISON_STEPS
+    }
 }
 
 /// A `Resource` or `NotResource` element. The default matches nothing.

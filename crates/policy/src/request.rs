@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use keyward_model::AccountId;
 
+use crate::matcher::COMPARISON_STEPS;
 use crate::{ConditionKey, GrantSet, GrantUse, Policy, Principal, Value};
 
 /// The values of the condition keys in one request.
@@ -12,10 +13,31 @@ pub trait Context {
     /// policy variable, `visit` may call this method again.
     fn values(&self, key: &ConditionKey, visit: &mut dyn FnMut(Value<'_>));
 
+    /// Returns the steps that [`Self::values`] needs to search for the key, such as
+    /// [`search_steps`] for a tag. Zero if it needs no search.
+    fn lookup_steps(&self, _key: &ConditionKey) -> usize {
+        0
+    }
+
+    /// Returns whether several values of the key come from two spellings of its name. Decisions do
+    /// not ask: their caller must refuse such a request.
+    fn has_two_spellings(&self, key: &ConditionKey) -> bool {
+        use ConditionKey::{EncryptionContext, PrincipalTag, RequestTag, ResourceTag};
+        matches!(key, EncryptionContext(_) | PrincipalTag(_) | RequestTag(_) | ResourceTag(_))
+    }
+
     /// Returns false if a request may give the key any value. Only [`could`](crate::could) asks.
     fn is_known(&self, _key: &ConditionKey) -> bool {
         true
     }
+}
+
+/// Returns the most steps that a search for `name` among `count` names takes, without regard to case.
+#[must_use]
+pub fn search_steps(count: usize, name: &str) -> usize {
+    // Unicode case folding is much slower than comparing bytes.
+    let weight = if name.is_ascii() { 1 } else { 8 };
+    count * (COMPARISON_STEPS + weight * name.len())
 }
 
 /// The way in which a policy is attached to a caller.

@@ -165,6 +165,63 @@ fn exceeding_the_work_limit_denies() {
 }
 
 #[test]
+fn a_budget_counts_the_same_steps_each_time_and_denies_once_it_is_spent() {
+    let condition = format!(r#""StringNotEquals":{{"aws:TagKeys":{:?}}}"#, ["a"; 100]);
+    let policy = parse(&with_condition("Allow", &condition)).unwrap();
+    let request = request(&policy, &Fixture(&["b"; 50]));
+    let ample = Budget::new(1_000_000);
+    assert!(ample.evaluate(&request).is_ok());
+    let steps = 1_000_000 - ample.left();
+    assert!(steps > 100 * 50, "{steps}");
+
+    let enough = Budget::new(steps + 1);
+    assert!(enough.evaluate(&request).is_ok() && enough.left() == 1);
+    for steps in [0, 1, steps / 2, steps] {
+        let short = Budget::new(steps);
+        assert!(short.evaluate(&request).is_err() && short.is_spent(), "{steps}");
+    }
+    let for_explanation = Budget::new(steps + 1);
+    drop(for_explanation.explain(&request));
+    assert!(for_explanation.is_spent());
+}
+
+#[test]
+fn statements_grants_and_lookups_take_steps_even_if_nothing_is_compared() {
+    struct LongSearch;
+    impl Context for LongSearch {
+        fn values(&self, _: &ConditionKey, _: &mut dyn FnMut(Value<'_>)) {}
+
+        fn lookup_steps(&self, _: &ConditionKey) -> usize {
+            search_steps(1000, "name")
+        }
+    }
+    let exceeds_budget = |request: &Request<'_, '_>| {
+        let budget = Budget::new(5000);
+        budget.evaluate(request).is_err() && budget.is_spent()
+    };
+    let short = parse(&with_condition("Deny", r#""Null":{"aws:ResourceTag/name":true}"#)).unwrap();
+    let cheap = request(&short, &Fixture(&[]));
+    assert!(!exceeds_budget(&cheap));
+    assert!(exceeds_budget(&Request { context: &LongSearch, ..cheap }));
+
+    let unrelated = r#"{"Effect":"Deny","Principal":"*","Action":"kms:Sign","Resource":"*"}"#;
+    let long = parse(&format!(r#"{{"Statement":[{}]}}"#, [unrelated; 400].join(","))).unwrap();
+    assert!(exceeds_budget(&request(&long, &Fixture(&[]))));
+
+    let (mut grants, pairs) = (GrantSet::default(), [].into());
+    for number in 0..5000 {
+        grants.insert(std::sync::Arc::new(GrantTerms {
+            label: format!("grant {number}").into(),
+            grantee: cheap.principal.arn.into(),
+            grantee_ids: Vec::new(),
+            operations: GrantOperations::named("Sign").unwrap(),
+            constraint: None,
+        }));
+    }
+    assert!(exceeds_budget(&Request { grants: Some((&grants, GrantUse::Context(&pairs))), ..cheap }));
+}
+
+#[test]
 fn lint_reports_each_rule() {
     let rules = |text: String| -> Vec<_> {
         parse(&text).unwrap().lint(&["kms:Decrypt"]).iter().map(|warning| warning.rule).collect()

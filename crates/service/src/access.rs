@@ -1,6 +1,8 @@
 //! Who calls, and what policies allow the caller.
 
+pub(crate) mod ancestry;
 pub(crate) mod authenticate;
 pub(crate) mod authorize;
 pub(crate) mod call;
+pub(crate) mod service_scope;
 pub(crate) mod holders;

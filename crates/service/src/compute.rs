@@ -1,13 +1,18 @@
 //! Runs slow cryptography off the async threads, so that it delays neither other calls nor Raft's
-//! heartbeats.
+//! heartbeats. `decisions` does the same for costly policies. In `queues`, accounts take turns.
+
+pub(crate) mod decisions;
+pub(crate) mod queues;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_hsm::{HsmError, PlainMaterial};
-use keyward_model::{KeyFamily, KeySpec};
-use tokio::sync::{Mutex, Semaphore};
+use keyward_model::{AccountId, KeyFamily, KeySpec};
+use tokio::sync::Mutex;
+
+use queues::{AccountQueues, Pool};
 
 const RSA_SPECS: [KeySpec; 3] = [KeySpec::Rsa2048, KeySpec::Rsa3072, KeySpec::Rsa4096];
 /// How long the generation of an RSA key may use only idle processors.
@@ -26,17 +31,26 @@ type RsaSlot = Arc<Mutex<Option<PlainMaterial>>>;
 
 /// The queues for slow cryptography. A call that ends while it waits leaves its queue.
 pub(crate) struct Compute {
-    /// One permit for each processor.
-    processors: Arc<Semaphore>,
+    /// One thread for each processor. An account can use all, while no other account waits.
+    processors: Pool,
+    /// For each of [`RSA_SPECS`], an account waits for one key of each [`Priority`] at a time.
+    rsa_queues: [[AccountQueues; 2]; RSA_SPECS.len()],
     /// One slot for each of [`RSA_SPECS`] and each [`Priority`].
     rsa_keys: [[RsaSlot; 2]; RSA_SPECS.len()],
 }
 
 impl Default for Compute {
     fn default() -> Self {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { processors: Arc::new(Semaphore::new(processors)), rsa_keys: Default::default() }
+        Self {
+            processors: Pool::new(processors(), processors()),
+            rsa_queues: RSA_SPECS.map(|_| [1, 1].map(AccountQueues::new)),
+            rsa_keys: Default::default(),
+        }
     }
+}
+
+fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Returns whether operations with such keys take so little time (under 100 us) that they can run
@@ -51,16 +65,16 @@ impl Compute {
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         env: &impl Env,
+        payer: AccountId,
         spec: KeySpec,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         if is_fast(spec) {
             return work();
         }
-        let permit = Arc::clone(&self.processors).acquire_owned().await;
-        // The work keeps the permit, because it continues even if the call ends.
+        let turns = self.processors.enter(payer).await;
         env.blocking(move || {
-            let _permit = permit;
+            let _turns = turns;
             work()
         })
         .await
@@ -72,18 +86,24 @@ impl Compute {
     pub(crate) async fn generate(
         &self,
         env: &impl Env,
+        payer: AccountId,
         spec: KeySpec,
     ) -> Result<PlainMaterial, HsmError> {
         let entropy = env.entropy();
         let generate = move || PlainMaterial::generate(spec, &*entropy);
         let Some(queue) = RSA_SPECS.iter().position(|rsa| *rsa == spec) else {
-            return self.run(env, spec, generate).await;
+            return self.run(env, payer, spec, generate).await;
         };
-        let slots = &self.rsa_keys[queue];
-        let when_idle = take_or_generate(env, slots, Priority::Idle, generate.clone());
-        match env.timeout(IDLE_TIMEOUT, when_idle).await {
+        let take = |priority: Priority| {
+            let generate = generate.clone();
+            async move {
+                let _turn = self.rsa_queues[queue][priority as usize].turn_of(payer).await;
+                take_or_generate(env, &self.rsa_keys[queue], priority, generate).await
+            }
+        };
+        match env.timeout(IDLE_TIMEOUT, take(Priority::Idle)).await {
             Some(result) => result,
-            None => take_or_generate(env, slots, Priority::Normal, generate).await,
+            None => take(Priority::Normal).await,
         }
     }
 }

@@ -14,6 +14,7 @@ use keyward_state::{Command, Envelope, Reply, State, codec};
 
 use crate::audit::events::CommandEvent;
 use crate::audit::{Audit, may_have_changed};
+use crate::compute::decisions::CostlyDecisions;
 use crate::errors::{not_initialized, not_serving};
 use crate::messages::{AppRequest, AppResponse};
 use leader::LeaderCommands;
@@ -33,6 +34,7 @@ pub(crate) struct Host<E: Env> {
     pub(crate) hsm: Arc<Hsm>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) audit: Audit,
+    pub(crate) costly_decisions: CostlyDecisions,
     /// Weak, because the service holds the host.
     pub(crate) leader: Weak<dyn LeaderCommands>,
 }

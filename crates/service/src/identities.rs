@@ -3,15 +3,20 @@
 pub(crate) mod access_keys;
 pub(crate) mod approvals;
 pub(crate) mod break_glass;
+mod break_glass_changes;
 pub(crate) mod context;
+mod decisions;
 pub(crate) mod iam_read;
 pub(crate) mod iam_write;
+mod keepers;
 pub(crate) mod limits;
 pub(crate) mod permissions;
 pub(crate) mod principals;
 mod request_digest;
+mod service_scopes;
 pub(crate) mod services;
 pub(crate) mod sessions;
+pub(crate) mod signing_keys;
 
 use std::sync::Arc;
 
@@ -34,6 +39,8 @@ pub struct Identities<E: Env> {
     action_limits: ActionLimits,
     /// The policies that services have sent.
     resource_policies: ResourcePolicies,
+    /// Counts in hours, and not in seconds.
+    unrestricted_service_log: keyward_env::LogLimit,
 }
 
 impl<E: Env> Identities<E> {
@@ -44,6 +51,7 @@ impl<E: Env> Identities<E> {
             access_keys: AccessKeys::default(),
             action_limits: ActionLimits::default(),
             resource_policies: ResourcePolicies::default(),
+            unrestricted_service_log: keyward_env::LogLimit::new(),
         })
     }
 

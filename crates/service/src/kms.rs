@@ -36,7 +36,6 @@ pub struct Kms<E: Env> {
     pub trails: Arc<Trails<E>>,
     pub usage: Arc<Usage<E>>,
     pub(crate) analyses: Arc<Analyses<E>>,
-    pub(crate) searches: Arc<Searches<E>>,
     pub(crate) in_flight: InFlight,
     pub(crate) metrics: CallMetrics,
     /// Whether the node serves calls. Otherwise it runs only to join the Region.
@@ -58,7 +57,8 @@ impl<E: Env> Kms<E> {
     ) -> Arc<Self> {
         Arc::new_cyclic(|this: &Weak<Self>| {
             let entropy = node.env().entropy();
-            let host = Arc::new(Host { node, hsm, entropy, audit, leader: this.clone() });
+            let (costly_decisions, leader) = (Default::default(), this.clone());
+            let host = Arc::new(Host { node, hsm, entropy, audit, costly_decisions, leader });
             let (quotas, certificates) = (Quotas::new(&host), Certificates::new(&host));
             let links = RegionLinks::new(&host, &certificates, &quotas);
             let searches = Searches::new(&host);
@@ -74,7 +74,6 @@ impl<E: Env> Kms<E> {
                 links,
                 usage,
                 trails,
-                searches,
                 in_flight: InFlight::default(),
                 metrics: CallMetrics::default(),
                 serve,

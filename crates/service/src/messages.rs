@@ -38,6 +38,13 @@ pub(crate) enum AppRequest {
     FlushUsage,
     /// Searches or verifies the receiver's audit trail. The sender has authorized the operator.
     ReadTrail { request: TrailRequest, timeout: Duration },
+    /// Like `FindRecord`. The search waits in the queue of this account, or else of the operators.
+    FindRecordFor {
+        request_id: String,
+        timeout: Duration,
+        #[serde(with = "keyward_state::codec::Requires::<5>")]
+        account: Option<keyward_model::AccountId>,
+    },
 }
 
 impl AppRequest {
@@ -50,6 +57,7 @@ impl AppRequest {
             | Self::Roots(_)
             | Self::Operate { .. }
             | Self::FindRecord { .. }
+            | Self::FindRecordFor { .. }
             | Self::ReadTrail { .. } => PeerAction::Operate,
             Self::Quota(_) => PeerAction::ShareQuotas,
         }

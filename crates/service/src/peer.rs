@@ -10,6 +10,7 @@ use keyward_state::codec;
 
 use crate::host::leader::LeaderCommands;
 use crate::kms::Kms;
+use crate::searches::Searcher;
 use crate::messages::{AppRequest, AppResponse, LeaderCommand, LeaderResponse};
 
 impl<E: Env> Kms<E> {
@@ -35,7 +36,13 @@ impl<E: Env> Kms<E> {
             AppRequest::Admitted => Ok(AppResponse::Admitted(self.links.is_admitted())),
             AppRequest::TrailEnd => Ok(AppResponse::TrailEnd(self.host.audit.next_sequence())),
             AppRequest::FindRecord { request_id, timeout } => {
-                Ok(AppResponse::Record(self.analyses.find_own_record(request_id, timeout).await))
+                let found = self.analyses.find_own_record(Searcher::Unnamed, request_id, timeout);
+                Ok(AppResponse::Record(found.await))
+            }
+            AppRequest::FindRecordFor { request_id, timeout, account } => {
+                let searcher = account.map_or(Searcher::Operator, Searcher::Account);
+                let found = self.analyses.find_own_record(searcher, request_id, timeout);
+                Ok(AppResponse::Record(found.await))
             }
             AppRequest::FlushUsage => Ok(AppResponse::UsageFlushed(
                 self.usage.flush_usage(self.host.step_deadline()).await.is_ok(),

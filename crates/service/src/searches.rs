@@ -1,106 +1,102 @@
-//! Long searches, of audit trails, usage and policies, take turns.
+//! Long searches, of audit trails, usage and policies, take turns. Each account runs one at a time.
+//! Operators have a thread of their own.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KmsError};
-use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::access::authorize::Requester;
+use crate::compute::queues::{Pool, Turn};
 use crate::host::Host;
+
+/// For whom a search runs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Searcher {
+    Operator,
+    Account(AccountId),
+    /// A caller of another node, before the Region has the version in which nodes name it.
+    Unnamed,
+}
+
+impl Searcher {
+    pub(crate) fn of(requester: &Requester<'_>) -> Self {
+        match requester.identity.is_operator() {
+            true => Self::Operator,
+            false => Self::Account(requester.payer()),
+        }
+    }
+}
 
 /// The searches of one node.
 pub(crate) struct Searches<E: Env> {
     host: Arc<Host<E>>,
-    /// Lets one long search run at a time.
-    running: Arc<Semaphore>,
-    queues: AccountQueues,
+    of_operators: Pool<Searcher>,
+    of_accounts: Pool<Searcher>,
 }
 
 impl<E: Env> Searches<E> {
     pub(crate) fn new(host: &Arc<Host<E>>) -> Arc<Self> {
         Arc::new(Self {
             host: Arc::clone(host),
-            running: Arc::new(Semaphore::new(1)),
-            queues: AccountQueues::default(),
+            of_operators: Pool::new(1, 1),
+            of_accounts: Pool::one_at_a_time(),
         })
     }
 
-    /// Runs a long search on a blocking thread, one at a time.
+    /// Runs a long search on a blocking thread. Nothing else can stop it, so `work` must check the
+    /// deadline in each of its loops.
     pub(crate) async fn search<T: Send + 'static>(
         &self,
+        searcher: Searcher,
         deadline: Duration,
         work: impl FnOnce() -> Result<T, KmsError> + Send + 'static,
     ) -> Result<T, KmsError> {
-        let permit = self.search_permit(self.host.remaining(deadline)).await?;
+        let turns = self.thread_for(searcher, deadline).await?;
         let work = move || {
-            let _permit = permit;
+            let _turns = turns;
             work()
         };
         self.host.env().blocking(work).await
     }
 
-    /// Waits until no other long search runs.
-    pub(crate) async fn search_permit(
+    /// Waits for the searcher's turn, and for a thread.
+    pub(crate) async fn thread_for(
         &self,
-        timeout: Duration,
-    ) -> Result<OwnedSemaphorePermit, KmsError> {
-        self.wait_in(Arc::clone(&self.running), timeout).await
+        searcher: Searcher,
+        deadline: Duration,
+    ) -> Result<[Turn; 2], KmsError> {
+        let pool = if searcher == Searcher::Operator { &self.of_operators } else { &self.of_accounts };
+        self.wait(pool.enter(searcher), deadline).await
     }
 
-    async fn wait_in(
+    /// Waits until no other search of an account runs or waits, for work that needs no thread.
+    pub(crate) async fn turn_of(&self, searcher: Searcher, deadline: Duration) -> Result<Turn, KmsError> {
+        match searcher {
+            Searcher::Operator => Ok(None),
+            _ => self.wait(self.of_accounts.accounts.turn_of(searcher), deadline).await,
+        }
+    }
+
+    async fn wait<T: Send>(
         &self,
-        queue: Arc<Semaphore>,
-        timeout: Duration,
-    ) -> Result<OwnedSemaphorePermit, KmsError> {
-        let permit = queue.acquire_owned();
-        self.host.env().timeout(timeout, permit).await.and_then(Result::ok).ok_or_else(|| {
+        turn: impl Future<Output = T> + Send,
+        deadline: Duration,
+    ) -> Result<T, KmsError> {
+        self.host.env().timeout(self.host.remaining(deadline), turn).await.ok_or_else(|| {
             KmsError::new(
                 ErrorCode::ThrottlingException,
                 "this node is busy with other searches: try again later",
             )
         })
     }
-
-    /// Waits until no other search of this account runs or waits.
-    pub(crate) async fn turn_of(
-        &self,
-        account: AccountId,
-        deadline: Duration,
-    ) -> Result<OwnedSemaphorePermit, KmsError> {
-        self.wait_in(self.queues.of(account), self.host.remaining(deadline)).await
-    }
 }
 
-#[derive(Default)]
-struct AccountQueues(Mutex<BTreeMap<AccountId, Weak<Semaphore>>>);
-
-impl AccountQueues {
-    /// Returns the queue of an account's searches. Only its first search competes with those of other
-    /// accounts and of operators.
-    fn of(&self, account: AccountId) -> Arc<Semaphore> {
-        let mut queues = self.0.lock();
-        queues.retain(|_, queue| queue.strong_count() > 0);
-        let queue = queues
-            .get(&account)
-            .and_then(Weak::upgrade)
-            .unwrap_or_else(|| Arc::new(Semaphore::new(1)));
-        queues.insert(account, Arc::downgrade(&queue));
-        queue
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_account_has_a_queue_of_its_own() {
-        let queues = AccountQueues::default();
-        let search = |digit: &str| queues.of(digit.repeat(12).parse().unwrap()).try_acquire_owned();
-        let _running = search("1").unwrap();
-        assert!(search("1").is_err() && search("2").is_ok());
-    }
+/// Returns the error of a search that has stopped at its deadline.
+pub(crate) fn took_too_long() -> KmsError {
+    KmsError::new(
+        ErrorCode::DependencyTimeoutException,
+        "the search took too long: allow more time, or ask for less",
+    )
 }

@@ -14,10 +14,11 @@ use keyward_state::{Command, UsageBatch};
 use keyward_usage::{Counts, Grouping, Hour, Query, Report, Series};
 use parking_lot::Mutex;
 
+use crate::compute::queues::Turn;
 use crate::errors::{internal_error, not_initialized};
 use crate::host::Host;
 use crate::messages::{AppRequest, AppResponse};
-use crate::searches::Searches;
+use crate::searches::{Searcher, Searches, took_too_long};
 
 /// The number of maps, each with its own lock.
 const SHARDS: usize = 64;
@@ -161,12 +162,35 @@ impl<E: Env> Usage<E> {
 
     /// Computes a report from this node's copy of the totals. It checks no permission.
     pub async fn usage_report(&self, query: Query, timeout: Duration) -> Result<Report, KmsError> {
-        let permit = self.searches.search_permit(timeout).await?;
+        let turns = self.searches.thread_for(Searcher::Operator, self.host.boot_now() + timeout).await?;
+        self.read_report(turns, query, || true).await
+    }
+
+    /// Like [`Self::usage_report`], for a call. It stops at the call's deadline.
+    pub(crate) async fn report_for(
+        &self,
+        searcher: Searcher,
+        query: Query,
+        deadline: Duration,
+    ) -> Result<Report, KmsError> {
+        let (turns, env) = (self.searches.thread_for(searcher, deadline).await?, self.host.env().clone());
+        self.read_report(turns, query, move || env.boot_now() < deadline).await
+    }
+
+    async fn read_report(
+        &self,
+        turns: [Turn; 2],
+        query: Query,
+        goes_on: impl Fn() -> bool + Send + 'static,
+    ) -> Result<Report, KmsError> {
         let state = self.host.node.state();
         let report = self.host.node.read_consistent(move |rows, _| {
-            let _permit = permit;
-            state.usage_report(rows, query)
+            let _turns = turns;
+            state.usage_report(rows, query, &goes_on)
         });
-        report.await.map_err(|error| internal_error("failed to read the totals of usage", &error))
+        report.await.map_err(|error| match error.kind() {
+            std::io::ErrorKind::TimedOut => took_too_long(),
+            _ => internal_error("failed to read the totals of usage", &error),
+        })
     }
 }

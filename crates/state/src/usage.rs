@@ -93,15 +93,24 @@ impl Key {
 }
 
 impl State {
-    /// Computes a report from the rows of this state's store. Blocks on the disk.
-    pub fn usage_report(&self, rows: &dyn StoreSnapshot, query: Query) -> io::Result<Report> {
+    /// Computes a report from the rows of this state's store. Blocks on the disk. Fails with
+    /// `TimedOut` once `goes_on` returns false.
+    pub fn usage_report(
+        &self,
+        rows: &dyn StoreSnapshot,
+        query: Query,
+        goes_on: &dyn Fn() -> bool,
+    ) -> io::Result<Report> {
         let mut report = ReportBuilder::new(query);
+        let check_time = || if goes_on() { Ok(()) } else { Err(io::ErrorKind::TimedOut) };
         rows.scan(Table::RecentUsage, &mut |key, counts| {
+            check_time()?;
             let (hour, series) = decode(key)?;
             report.add_calls(hour, &series, decode(counts)?);
             Ok(())
         })?;
         rows.scan(Table::UsageHistory, &mut |key, value| {
+            check_time()?;
             match key
                 .split_first_chunk()
                 .map(|(hour, rest)| (Hour(u32::from_be_bytes(*hour)), rest))
@@ -117,6 +126,7 @@ impl State {
             Ok(())
         })?;
         rows.scan(Table::Keys, &mut |_, value| {
+            check_time()?;
             let key: Key = decode(value)?;
             if key.deletion_date.is_none() && !self.is_aws_managed(&key) {
                 report.add_key(&key.lifetime(None));

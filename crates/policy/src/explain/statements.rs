@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use super::{EXAMPLES_MAX, Explainer, Finding};
 use crate::condition::Condition;
-use crate::matcher::Match;
+use crate::matcher::{COMPARISON_STEPS, Match};
 use crate::policy::Statement;
 use crate::principal::Level;
 use crate::text::{excerpt, shorten};
 use crate::{ConditionKey, PolicyType};
+
+/// More values of a key than an excerpt can show.
+const VALUES_MAX: usize = 26;
 
 /// The element in which a statement differs from a request, the most informative first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -184,9 +187,13 @@ impl Explainer<'_, '_> {
             return "private to the other account".into();
         }
         let mut values = Vec::new();
-        self.request
-            .context
-            .values(key, &mut |value| values.push(format!("{:?}", value.with_text(excerpt))));
+        self.matcher.spend_on_lookup(key);
+        self.request.context.values(key, &mut |value| {
+            self.matcher.spend(COMPARISON_STEPS);
+            if values.len() < VALUES_MAX {
+                values.push(format!("{:?}", value.with_text(excerpt)));
+            }
+        });
         if values.is_empty() { "absent".into() } else { excerpt(&values.join(", ")) }
     }
 }

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::GrantUse;
 use crate::matcher::{COMPARISON_STEPS, Matcher};
 use crate::text::{eq_ignore_case, fold_case, hash};
+use crate::{GrantUse, search_steps};
 
 type Pairs = BTreeMap<String, String>;
 
-/// The encryption context that a grant requires. Names ignore case, but values do not.
+/// The encryption context that a grant requires. Names ignore case, but values do not. A
+/// required name must not have another value in a second spelling.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GrantConstraint {
     /// The request must have exactly these pairs.
@@ -23,7 +24,9 @@ impl GrantConstraint {
     pub(super) fn permits(&self, usage: GrantUse<'_>, matcher: &Matcher<'_>) -> bool {
         let actual = usage.pairs();
         match (self, usage) {
-            (Self::Subset(required), _) => contains(actual, required, matcher),
+            (Self::Subset(required), _) => {
+                contains(actual, required, matcher) && !contradicts(actual, required, matcher)
+            }
             (Self::Equals(_), GrantUse::Child { constraint: None | Some(Self::Subset(_)), .. }) => {
                 false
             }
@@ -61,6 +64,18 @@ fn contains(all: &Pairs, part: &Pairs, matcher: &Matcher<'_>) -> bool {
                     && matcher.spend(name.len())
                     && eq_ignore_case(name, other_name)
             })
+    })
+}
+
+/// Returns whether `actual` has a required name in a second spelling, with a value that is not
+/// required. One spelling could satisfy the constraint, while the caller is after the other one.
+fn contradicts(actual: &Pairs, required: &Pairs, matcher: &Matcher<'_>) -> bool {
+    actual.iter().any(|(name, value)| {
+        if !matcher.spend(search_steps(required.len(), name)) {
+            return true;
+        }
+        let mut same = required.iter().filter(|(other, _)| eq_ignore_case(name, other)).peekable();
+        same.peek().is_some() && same.all(|(_, other)| other != value)
     })
 }
 

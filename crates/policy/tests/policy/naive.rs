@@ -190,7 +190,11 @@ fn granted_identity(grant: &Grant, call: &Call) -> Option<Named> {
     let gives = |name: &str| grant.scope.operations.iter().any(|given| given == name);
     let satisfies = |context: &Pairs| match &grant.scope.constraint {
         None => true,
-        Some(Subset(pairs)) => includes(context, pairs),
+        Some(Subset(pairs)) => {
+            let mut tested = context.clone();
+            tested.retain(|name, _| pairs.keys().any(|required| same_name(name, required)));
+            includes(context, pairs) && includes(pairs, &tested)
+        }
         Some(Equals(pairs)) => {
             context.len() == pairs.len() && includes(context, pairs) && includes(pairs, context)
         }

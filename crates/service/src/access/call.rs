@@ -8,8 +8,8 @@ use keyward_api::actions::Handler;
 use keyward_api::{ActionRequest, Request};
 use keyward_audit::Actor;
 use keyward_authority::Issuer;
-use keyward_model::{EntityKind, PrincipalArn, SERVICE_ARN_PREFIX, Timestamp};
-use keyward_state::{AccessKey, SessionKind, State};
+use keyward_model::{AccountId, EntityKind, PrincipalArn, SERVICE_ARN_PREFIX, Timestamp};
+use keyward_state::{AccessKey, Session, SessionKind, State};
 
 use super::authorize::Decisions;
 use crate::audit::Trace;
@@ -30,10 +30,24 @@ pub struct Caller {
     pub issuer: Issuer,
     /// The quotas that the caller's calls count against.
     pub(crate) plan: PlanSlot,
+    /// The account whose share of the calls in flight the caller uses.
+    pub(crate) payer: AccountId,
     /// The caller in audit records.
     pub(crate) actor: Actor,
     /// When this node last recorded a use of the access key, in seconds of Region time.
     pub(crate) use_recorded: AtomicI64,
+}
+
+/// Returns the account that pays for a principal's work. For a session, that is the account that
+/// began it, or for which a service acts. So a guest cannot use up the budgets of a role's account.
+pub(crate) fn payer(principal: &PrincipalArn, session: Option<&Session>) -> AccountId {
+    match session {
+        Some(Session { kind: SessionKind::Service { source_account, .. }, .. }) => {
+            source_account.parse().unwrap_or(principal.account())
+        }
+        Some(session) => session.source.arn.account(),
+        None => principal.account(),
+    }
 }
 
 impl Caller {
@@ -47,6 +61,7 @@ impl Caller {
     ) -> Self {
         let actor = Actor::new(&principal, &serial);
         Self {
+            payer: principal.account(),
             principal,
             serial,
             not_after,
@@ -71,6 +86,7 @@ impl Caller {
     pub fn of_access_key(principal: PrincipalArn, id: &str) -> Self {
         let actor = Actor::of_access_key(&principal, id);
         Self {
+            payer: principal.account(),
             principal,
             serial: id.as_bytes().to_vec(),
             not_after: Timestamp(i64::MAX),
@@ -93,6 +109,7 @@ impl Caller {
             _ => None,
         };
         Self {
+            payer: payer(&key.principal, Some(session)),
             actor: Actor::of_session(
                 &key.principal,
                 &key.id,
@@ -101,6 +118,18 @@ impl Caller {
                 service,
             ),
             ..caller
+        }
+    }
+
+    /// Returns the same caller for another thread, without what this one has cached.
+    pub(crate) fn duplicate(&self) -> Self {
+        Self {
+            principal: self.principal.clone(),
+            serial: self.serial.clone(),
+            actor: self.actor.clone(),
+            plan: PlanSlot::default(),
+            use_recorded: AtomicI64::new(0),
+            ..*self
         }
     }
 

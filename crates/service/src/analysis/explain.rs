@@ -5,7 +5,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use keyward_env::Env;
-use keyward_model::{AccountId, ErrorCode, KmsError};
+use keyward_model::{AccountId, KmsError};
+use keyward_state::RegionVersion;
 use serde_json::{Value as Json, json};
 
 use super::Analyses;
@@ -14,6 +15,7 @@ use crate::errors::internal_error;
 use crate::identities::context::ActionContext;
 use crate::messages::{AppRequest, AppResponse};
 use crate::resolve::account_in;
+use crate::searches::{Searcher, took_too_long};
 
 impl<E: Env> Analyses<E> {
     pub(crate) async fn explain_request(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
@@ -22,16 +24,24 @@ impl<E: Env> Analyses<E> {
                 .unwrap_or_default(),
         );
         let left = self.host.remaining(ctx.deadline);
+        let searcher = Searcher::of(&ctx.requester);
+        let to_peer = move |request_id, timeout| match searcher {
+            _ if ctx.state.version() < RegionVersion::GUARDS => {
+                AppRequest::FindRecord { request_id, timeout }
+            }
+            Searcher::Account(id) => AppRequest::FindRecordFor { request_id, timeout, account: Some(id) },
+            _ => AppRequest::FindRecordFor { request_id, timeout, account: None },
+        };
         let search = |member: keyward_raft::Member| async move {
             let (request_id, timeout) = (id.clone(), left / 2);
             let found = match member.node == self.host.node.id() {
-                true => self.find_own_record(request_id, timeout).await.ok(),
+                true => self.find_own_record(searcher, request_id, timeout).await.ok(),
                 false => match self
                     .host
                     .call_peer(
                         member.node,
                         &member.address,
-                        &AppRequest::FindRecord { request_id, timeout },
+                        &to_peer(request_id, timeout),
                         left * 3 / 4,
                     )
                     .await
@@ -64,6 +74,7 @@ impl<E: Env> Analyses<E> {
     /// Searches this node's audit trail for the record of a call.
     pub(crate) async fn find_own_record(
         &self,
+        searcher: Searcher,
         request_id: String,
         timeout: Duration,
     ) -> Result<Option<String>, KmsError> {
@@ -71,13 +82,10 @@ impl<E: Env> Analyses<E> {
         let env = self.host.env().clone();
         let deadline = env.boot_now() + timeout;
         self.searches
-            .search(deadline, move || {
+            .search(searcher, deadline, move || {
                 let goes_on = || env.boot_now() < deadline;
                 match trail.find_request(&request_id, &goes_on) {
-                    Ok(None) if !goes_on() => Err(KmsError::new(
-                        ErrorCode::DependencyTimeoutException,
-                        "the search took too long",
-                    )),
+                    Ok(None) if !goes_on() => Err(took_too_long()),
                     found => found
                         .map_err(|error| internal_error("failed to read the audit trail", &error)),
                 }

@@ -13,7 +13,7 @@ use keyward_model::{
 };
 use keyward_policy::{
     ConditionKey, Context, Explanation, Finding, GrantConstraint, GrantOperations, GrantUse,
-    PolicyKind, PrincipalName, Request, Side, Value, could,
+    PolicyKind, PrincipalName, Request, Side, Value,
 };
 use keyward_state::{BREAK_GLASS_ROLE, Document, Entity, Key, State};
 use serde_json::{Value as Json, json};
@@ -22,11 +22,13 @@ use super::Analyses;
 use super::explain::remedy_of;
 use crate::access::authenticate::Identity;
 use crate::access::authorize::conditions::{Assumptions, NO_CONTEXT};
+use crate::access::authorize::spellings::could;
 use crate::access::authorize::{AllowAll, Check, Requester, principals};
 use crate::identities::approvals::{IDENTITY_CHANGES, is_named};
 use crate::identities::context::ActionContext;
 use crate::resolve;
 use crate::resolve::KeyResolver;
+use crate::searches::{Searcher, took_too_long};
 
 /// A page ends after this time, or with this many results.
 const PAGE_MAX: (Duration, usize) = (Duration::from_secs(1), 200);
@@ -41,7 +43,10 @@ pub(crate) struct Analysis {
     request: ActionRequest,
     account: AccountId,
     is_operator: bool,
-    has_time: Box<dyn Fn() -> bool + Send>,
+    /// Returns the boot time.
+    clock: Box<dyn Fn() -> Duration + Send>,
+    page_end: Duration,
+    deadline: Duration,
 }
 
 impl<E: Env> Analyses<E> {
@@ -51,7 +56,6 @@ impl<E: Env> Analyses<E> {
         respond: fn(&Analysis) -> Result<Json, KmsError>,
     ) -> Result<Json, KmsError> {
         let env = self.host.env().clone();
-        let end = env.boot_now() + PAGE_MAX.0;
         let analysis = Analysis {
             state: Arc::clone(ctx.state),
             region: ctx.requester.region.clone(),
@@ -62,9 +66,14 @@ impl<E: Env> Analyses<E> {
             },
             account: ctx.account,
             is_operator: ctx.requester.identity.is_operator(),
-            has_time: Box::new(move || env.boot_now() < end),
+            page_end: env.boot_now() + PAGE_MAX.0,
+            deadline: ctx.deadline,
+            clock: Box::new(move || env.boot_now()),
         };
-        self.searches.search(ctx.deadline, move || respond(&analysis)).await
+        self.searches.search(Searcher::of(&ctx.requester), ctx.deadline, move || {
+            let response = respond(&analysis)?;
+            if analysis.is_late() { Err(took_too_long()) } else { Ok(response) }
+        }).await
     }
 }
 
@@ -76,6 +85,10 @@ impl Context for UnknownPrincipal<'_> {
         if self.is_known(key) {
             self.0.values(key, visit);
         }
+    }
+
+    fn lookup_steps(&self, key: &ConditionKey) -> usize {
+        self.0.lookup_steps(key)
     }
 
     fn is_known(&self, key: &ConditionKey) -> bool {
@@ -118,6 +131,20 @@ fn lint_document(document: &Document, resource: &str) -> Vec<Json> {
 }
 
 impl Analysis {
+    /// Returns whether the page can take a further result.
+    fn has_time(&self) -> bool {
+        (self.clock)() < self.page_end.min(self.deadline)
+    }
+
+    /// Returns whether the deadline has passed. Loops then end early, and their result is discarded.
+    fn is_late(&self) -> bool {
+        (self.clock)() >= self.deadline
+    }
+
+    fn until_late<T>(&self, items: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+        items.into_iter().take_while(|_| !self.is_late())
+    }
+
     fn sees(&self, account: AccountId) -> bool {
         self.is_operator || account == self.account
     }
@@ -139,8 +166,7 @@ impl Analysis {
 
     /// Returns the enabled principals whose ARN begins with `prefix`.
     fn requesters(&self, prefix: String) -> Vec<Requester<'_>> {
-        self.state
-            .entities_below(prefix)
+        self.until_late(self.state.entities_below(prefix))
             .filter_map(|entity| self.requester(entity, None))
             .collect()
     }
@@ -372,7 +398,7 @@ impl Analysis {
         }));
         let all = self.requesters(String::new());
         let sessions =
-            named.iter().filter(|arn| arn.starts_with("arn:aws:sts:")).filter_map(|arn| {
+            self.until_late(&named).filter(|arn| arn.starts_with("arn:aws:sts:")).filter_map(|arn| {
                 self.requester(
                     principals::find(&self.state, &PrincipalName::parse_aws(arn)?, &[])?.first()?,
                     Some(arn),
@@ -382,7 +408,7 @@ impl Analysis {
         let first = resolve::marker::<usize>('w', self.request.get("Marker"))?.unwrap_or(0);
         let (mut found, mut marker) = (BTreeMap::new(), None);
         for (index, requester) in all.iter().copied().chain(sessions).enumerate().skip(first) {
-            if index > first && (found.len() >= PAGE_MAX.1 || !(self.has_time)()) {
+            if index > first && (found.len() >= PAGE_MAX.1 || !self.has_time()) {
                 marker = Some(resolve::marker_of('w', &index.to_string()));
                 break;
             }
@@ -398,7 +424,9 @@ impl Analysis {
                 .entity
                 .filter(|role| role.trust.is_some() && self.sees(role.account));
             let assumers = role.iter().flat_map(|role| {
-                all.iter()
+                self.until_late(&all)
+                    // A session has the limits of its source's link.
+                    .filter(|one| Check { requester: one, ..check }.link_denial().is_none())
                     .filter_map(|one| self.could(&one.role_check("sts:AssumeRole", role), false))
             });
             let assumers: BTreeSet<_> = assumers.map(|(arn, _)| arn).collect();
@@ -496,7 +524,7 @@ impl Analysis {
                 .chain(entity.trust.as_ref().map(|trust| &trust.document));
             (
                 entity.arn.clone(),
-                documents.flat_map(|document| lint_document(document, &entity.arn)).collect(),
+                self.until_late(documents).flat_map(|document| lint_document(document, &entity.arn)).collect(),
             )
         });
         let next_key = |after| self.state.list_keys(self.account, after, 1).items.pop();
@@ -506,7 +534,7 @@ impl Analysis {
         let mut warnings = Vec::new();
         for (name, found) in of_entities.chain(of_keys) {
             warnings.extend(found);
-            if warnings.len() >= PAGE_MAX.1 || !(self.has_time)() {
+            if warnings.len() >= PAGE_MAX.1 || !self.has_time() {
                 return Ok(json!({"Warnings": warnings, "Marker": resolve::marker_of('l', &name)}));
             }
         }
@@ -520,12 +548,12 @@ impl Analysis {
         let arn = &key_arn(&self.region, key.account, key.id);
         let can = |one: &Requester<'_>, action| {
             let check = one.key_check(action, key, arn, GrantUse::Context(&NO_CONTEXT));
-            check.link_denial().is_none() && could(&check.request()).allowed
+            !self.is_late() && check.link_denial().is_none() && could(&check.request()).allowed
         };
         let mut warnings = lint_document(&self.state.key_policy(key).document, arn);
         let [put_policy, delete] = [Operation::PutKeyPolicy, Operation::ScheduleKeyDeletion]
             .map(|one| (one, one.action()));
-        if !people.iter().any(|one| can(one, put_policy)) {
+        if !self.until_late(people).any(|one| can(one, put_policy)) {
             warnings.push(warning(
                 "no-administrator",
                 arn,
@@ -541,7 +569,7 @@ impl Analysis {
         let uses: Vec<_> = kms_actions()
             .filter(|(operation, _)| operation.usage() == Some(key.key_type.usage))
             .collect();
-        let both = people.iter().filter(|one| {
+        let both = self.until_late(people).filter(|one| {
             (can(one, put_policy) || can(one, delete))
                 && uses.iter().any(|action| can(one, *action))
         });
@@ -555,7 +583,7 @@ impl Analysis {
         let is_unused = self.state.key_use(&key.id).is_none_or(|used| is_old(used.at));
         let homes: Vec<_> = self.state.homes().collect();
         let (mut orphaned, mut unused) = (Vec::new(), Vec::new());
-        for grant in self.state.grants_of(key.id, None) {
+        for grant in self.until_late(self.state.grants_of(key.id, None)) {
             let terms = &grant.terms;
             let grantees = PrincipalName::parse_aws(&terms.grantee)
                 .and_then(|name| principals::find(&self.state, &name, &homes));

@@ -15,6 +15,7 @@ use super::Analyses;
 use crate::identities::context::ActionContext;
 use crate::resolve;
 use crate::resolve::KeyResolver;
+use crate::searches::Searcher;
 
 /// How long a report waits for the newest calls of the nodes. A change takes up to 2.5 s after a
 /// node has failed.
@@ -39,13 +40,16 @@ impl<E: Env> Analyses<E> {
             after: resolve::marker('u', request.get("Marker"))?.unwrap_or_default(),
             ..this_month
         };
+        let searcher = Searcher::of(&ctx.requester);
+        let turn = self.searches.turn_of(searcher, ctx.deadline).await?;
         let missing = self
             .usage
             .flush_usage_of_all_nodes(FLUSH_TIMEOUT.min(self.host.remaining(ctx.deadline) / 2))
             .await;
+        drop(turn);
         // Waits until this node has applied the flushed calls.
         self.host.admit(ctx.deadline).await?;
-        let report = self.usage.usage_report(query, self.host.remaining(ctx.deadline)).await?;
+        let report = self.usage.report_for(searcher, query, ctx.deadline).await?;
         let last = report.rows.last().filter(|_| report.is_truncated);
         let mut response = json!(report);
         for (index, row) in report.rows.iter().enumerate() {

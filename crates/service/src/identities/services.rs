@@ -3,13 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use keyward_api::ActionRequest;
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 use keyward_policy::{ConditionKey, PolicyKind, PrincipalName};
-use keyward_sigv4::SigningKey;
 use keyward_state::{BoundPolicy, Command, Document, Session, SessionKind};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
@@ -18,9 +16,10 @@ use time::macros::format_description;
 
 use super::Identities;
 use super::context::{ActionContext, ActionNotes};
+use crate::access::ancestry::ancestors;
 use crate::access::authenticate::{Identity, authenticate};
 use crate::access::authorize::conditions::Assumptions;
-use crate::access::authorize::{Check, Requester, principals};
+use crate::access::authorize::{Requester, principals};
 use crate::access::call::Caller;
 use crate::audit::Trace;
 use crate::digest::sha256;
@@ -36,12 +35,6 @@ const PRESIGNED_SECONDS_MAX: i64 = 7 * 86_400;
 const OWN_SERVICES: [&str; 4] = ["kms", "iam", "sts", "keyward"];
 /// The number of compiled resource policies that a node keeps.
 const CACHED_POLICIES_MAX: usize = 1024;
-/// A request takes a further token for this much time that its decisions need.
-const TOKEN_MICROSECONDS: u64 = 20;
-/// The most time that one decision counts for. The process may have been paused.
-const CHARGED_TIME_MAX: Duration = Duration::from_millis(200);
-/// After a decision that took this long, a request lets other tasks run for as long.
-const SLOW_DECISION: Duration = Duration::from_millis(1);
 /// Stands in for a missing resource policy. It matches no request.
 const NO_POLICY: &str =
     r#"{"Statement":{"Effect":"Deny","Principal":"*","NotAction":"*","Resource":"*"}}"#;
@@ -178,8 +171,18 @@ impl<E: Env> Identities<E> {
         let request = ctx.request;
         let (id, token) = (request.text("AccessKeyId"), request.get("SessionToken"));
         let key = self.find_access_key(id, token.map(str::as_bytes)).await?;
-        Ok(current_scope(request, short_name(ctx.service()), self.host.now()).and_then(|scope| {
-            let key = key.ok_or_else(|| {
+        let scope = current_scope(request, short_name(ctx.service()), self.host.now());
+        let signing_key = match (&scope, &key) {
+            (Ok(scope), Some(key)) => match self.signing_key_of_service(ctx.state, key, scope).await {
+                Err(error) if error.code == ErrorCode::InvalidSignatureException => {
+                    return Ok(Err(Rejection("InvalidSignature", error)));
+                }
+                found => Some(found?),
+            },
+            _ => None,
+        };
+        Ok(scope.and_then(|_| {
+            let (key, signing_key) = key.zip(signing_key).ok_or_else(|| {
                 let message = "AccessKeyId or SessionToken is invalid.";
                 Rejection(
                     "InvalidAccessKey",
@@ -188,8 +191,7 @@ impl<E: Env> Identities<E> {
             })?;
             let matches =
                 hex::FromHex::from_hex(request.text("Signature")).is_ok_and(|signature| {
-                    SigningKey::derive(&key.secret, scope)
-                        .verify(request.text("StringToSign").as_bytes(), &signature)
+                    signing_key.verify(request.text("StringToSign").as_bytes(), &signature)
                 });
             if !matches {
                 let message = "Signature does not match StringToSign.".to_owned();
@@ -238,42 +240,20 @@ impl<E: Env> Identities<E> {
                 return Ok(response);
             }
         };
-        let (env, payer) = (self.host.env(), identity.source().arn);
-        let pay = |tokens| self.action_limits.service_requests.take(&payer, tokens, env.boot_now());
         let recorded_bytes: usize =
             request.list("Resources").chain(request.list("Context")).map(str::len).sum();
-        pay(1 + recorded_bytes as u64 / 256)?;
+        let (payer, tokens) = (identity.source().arn, 1 + recorded_bytes as u64 / 256);
+        self.action_limits.service_requests.take(&payer, tokens, self.host.boot_now())?;
         let signer = Requester { identity, client: None, ..ctx.requester };
         let document =
             self.resource_policies.compile(request.get("ResourcePolicy").unwrap_or(NO_POLICY))?;
-        let (policy, parameters) = (&ctx.bind_to(&identity, document), &ctx.stated_context()?);
-        let account = request.text("ResourceAccount").parse().unwrap_or(signer.account());
+        let inputs = (ctx.bind_to(&identity, document), ctx.stated_context()?);
         let (mut denials, mut last_denial) = (Vec::new(), None);
-        for resource in request.list("Resources") {
-            let (action, began) = (request.text("ActionName"), env.boot_now());
-            let decision = match identity.is_operator() {
-                true => {
-                    Err(signer.denied(action, resource, "because operators cannot call services"))
-                }
-                false => Check {
-                    account,
-                    policy: Some(policy),
-                    parameters,
-                    ..signer.identity_check(action, resource)
-                }
-                .enforce(&notes.decisions),
-            };
-            // The signer can choose both a costly policy and long names.
-            let spent = env.boot_now().saturating_sub(began).min(CHARGED_TIME_MAX);
-            pay(spent.as_micros() as u64 / TOKEN_MICROSECONDS)?;
-            if spent > SLOW_DECISION {
-                env.sleep(spent).await;
-                pay(0)?;
-            }
-            if let Err(error) = decision.map_err(|error| trace.add_id_to_denial(error)) {
-                denials.push(json!({"Resource": resource, "Message": error.message}));
-                last_denial = Some(error);
-            }
+        let decided = self.decide_resources(signer, request, inputs, &notes.decisions);
+        for (resource, error) in decided.await? {
+            let error = trace.add_id_to_denial(error);
+            denials.push(json!({"Resource": resource, "Message": error.message}));
+            last_denial = Some(error);
         }
         *notes.signed_request.lock() = (Some(caller), last_denial);
         let account = signer.account().to_string();
@@ -287,7 +267,7 @@ impl<E: Env> Identities<E> {
         &self,
         ctx: &ActionContext<'_>,
     ) -> Result<Json, KmsError> {
-        let (_, signer) = self.signer(ctx).await?.map_err(|Rejection(_, error)| error)?;
+        let (caller, signer) = self.signer(ctx).await?.map_err(|Rejection(_, error)| error)?;
         self.action_limits.calls.take(&signer.source().arn, 1, self.host.boot_now())?;
         let via = match short_name(ctx.service()) {
             name if name.ends_with(".amazonaws.com") => {
@@ -314,6 +294,15 @@ impl<E: Env> Identities<E> {
             },
             None => new,
         };
+        let session = Session { ancestors: ancestors(ctx.state, &signer, &caller), ..session };
+        if ctx.requester.identity.entity.is_some_and(|service| service.service_scope.is_none())
+            && self.unrestricted_service_log.allow(self.host.boot_now() / 3600).is_some()
+        {
+            tracing::warn!(
+                service = ctx.service(),
+                "an unrestricted service acts for callers: run `keyward service restrict`"
+            );
+        }
         self.issue_session(ctx, session, Command::CreateSession).await
     }
 

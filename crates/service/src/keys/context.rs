@@ -7,7 +7,7 @@ use keyward_api::Operation;
 use keyward_model::{KeyArn, KmsError, Region};
 use keyward_state::{Key, State};
 
-use crate::access::authorize::Requester;
+use crate::access::authorize::{Decisions, Requester};
 use crate::access::call::CallRequest;
 use crate::errors::internal_error;
 use crate::resolve::KeyResolver;
@@ -18,7 +18,9 @@ pub(crate) struct CallContext<'a> {
     pub(crate) state: &'a State,
     pub(crate) region: &'a Region,
     pub(crate) requester: Requester<'a>,
-    pub(crate) request: &'a CallRequest,
+    pub(crate) request: &'a Arc<CallRequest>,
+    /// Receives the reasons for the authorization.
+    pub(crate) decisions: &'a Decisions,
     pub(crate) operation: Operation,
     pub(crate) deadline: Duration,
     pub(crate) key: Option<PermittedKey>,

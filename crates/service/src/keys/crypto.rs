@@ -118,9 +118,20 @@ impl<E: Env> Keys<E> {
         })
     }
 
+    /// Runs one operation with a key of this spec. If it is slow, it waits for the caller's turn.
+    pub(crate) fn compute<T: Send + 'static>(
+        &self,
+        ctx: &CallContext<'_>,
+        spec: KeySpec,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + Send {
+        self.compute.run(self.host.env(), ctx.requester.payer(), spec, work)
+    }
+
     /// Generates the material of an asymmetric or HMAC key.
-    pub(crate) async fn generate(&self, spec: KeySpec) -> Result<PlainMaterial, KmsError> {
-        self.compute.generate(self.host.env(), spec).await.map_err(|e| hsm_error(&e))
+    pub(crate) async fn generate(&self, ctx: &CallContext<'_>, spec: KeySpec) -> Result<PlainMaterial, KmsError> {
+        let material = self.compute.generate(self.host.env(), ctx.requester.payer(), spec).await;
+        material.map_err(|e| hsm_error(&e))
     }
 
     async fn current_key(
@@ -143,7 +154,7 @@ impl<E: Env> Keys<E> {
             let backing_key = self.current_key(ctx, key.permitted).await?;
             let (hsm, algorithm) = (Arc::clone(&self.host.hsm), key.algorithm);
             let work = move || hsm.operations(&backing_key).map(|key| operation(key, algorithm));
-            let result = self.compute.run(self.host.env(), key.spec(), work).await;
+            let result = self.compute(ctx, key.spec(), work).await;
             result.map_err(|e| hsm_error(&e))?.map_err(|e| key.error(e))
         })
     }

@@ -42,12 +42,12 @@ impl<E: Env> Keys<E> {
             resolve::supported("WrappingKeySpec", &request.wrapping_key_spec, KeySpec::named)?;
         check_wrapping(key.key_type.spec, algorithm, wrapping_spec)?;
         let domain_key = self.host.active_domain_key(ctx.state).await?;
-        let wrapping_key = self.generate(wrapping_spec).await?;
+        let wrapping_key = self.generate(ctx, wrapping_spec).await?;
         let valid_to = self.host.node.region_now().plus_days(IMPORT_TOKEN_DAYS);
         let (hsm, id) = (Arc::clone(&self.host.hsm), key.id);
         let create =
             move || hsm.import_parameters(domain_key, id, wrapping_key, algorithm, valid_to);
-        let parameters = self.compute.run(self.host.env(), wrapping_spec, create).await;
+        let parameters = self.compute(ctx, wrapping_spec, create).await;
         let parameters = parameters.map_err(|e| hsm_error(&e))?;
         Ok(GetParametersForImportResponse {
             key_id: arn.as_str().to_owned(),
@@ -100,7 +100,7 @@ impl<E: Env> Keys<E> {
         let (wrapped, now) = (request.encrypted_key_material.clone(), self.host.node.region_now());
         let unwrap = move || hsm.unwrap_import(domain_key, id, spec, &token, &wrapped, now);
         // Every wrapping key is an RSA key.
-        let unwrapped = self.compute.run(self.host.env(), KeySpec::Rsa4096, unwrap).await;
+        let unwrapped = self.compute(ctx, KeySpec::Rsa4096, unwrap).await;
         unwrapped.map_err(|error| import_error(&error, spec))
     }
 

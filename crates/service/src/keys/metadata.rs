@@ -42,18 +42,11 @@ impl<E: Env> Keys<E> {
             _ => KeyId::from_random(bytes),
         };
         let account = ctx.requester.account();
-        let policy = request
-            .policy
-            .as_deref()
-            .map(|text| {
-                ctx.new_key_policy(
-                    text,
-                    request.bypass_policy_lockout_safety_check,
-                    (ctx.region, key),
-                    &tags,
-                )
-            })
-            .transpose()?;
+        let bypass = request.bypass_policy_lockout_safety_check;
+        let policy = match &request.policy {
+            Some(text) => Some(self.new_key_policy(ctx, text, bypass, (ctx.region, key), &tags).await?),
+            None => None,
+        };
         let command = match key_type.origin {
             Origin::External => {
                 Command::CreateExternalKey { key, account, description, tags, key_type, policy }
@@ -61,7 +54,7 @@ impl<E: Env> Keys<E> {
             Origin::Generated => {
                 let sealed = match key_type.spec {
                     KeySpec::SymmetricDefault => self.host.hsm.generate_backing_key(domain_key, key),
-                    spec => self.host.hsm.seal_material(domain_key, key, &self.generate(spec).await?),
+                    spec => self.host.hsm.seal_material(domain_key, key, &self.generate(ctx, spec).await?),
                 };
                 let (material, token) = sealed.map_err(|e| hsm_error(&e))?;
                 Command::CreateKey {

@@ -27,18 +27,11 @@ impl<E: Env> Keys<E> {
         let tags = resolve::tags(&request.tags)?;
         let to = region_name(&request.replica_region)?;
         let permitted = ctx.key()?;
-        let policy = request
-            .policy
-            .as_deref()
-            .map(|text| {
-                ctx.new_key_policy(
-                    text,
-                    request.bypass_policy_lockout_safety_check,
-                    (&to, permitted.key.id),
-                    &tags,
-                )
-            })
-            .transpose()?;
+        let bypass = request.bypass_policy_lockout_safety_check;
+        let policy = match &request.policy {
+            Some(text) => Some(self.new_key_policy(ctx, text, bypass, (&to, permitted.key.id), &tags).await?),
+            None => None,
+        };
         let replica_policy = request.policy.clone().unwrap_or_else(|| {
             default_key_policy(permitted.key.account).document.text().to_owned()
         });

@@ -3,18 +3,44 @@
 use std::sync::Arc;
 
 use keyward_api::{KeyName, Operation, Request, RetireGrantRequest};
+use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, alias_arn, key_arn};
-use keyward_policy::{Denial, GrantOperations, GrantSet, GrantTerms, GrantUse, evaluate};
+use keyward_policy::{Denial, GrantOperations, GrantSet, GrantTerms, GrantUse};
 use keyward_state::Key;
 
+use super::Keys;
 use super::context::{CallContext, PermittedKey};
 use super::crypto::encryption::{has_symmetric_ciphertext, parse_blob};
 use super::grants;
 use crate::access::authorize::conditions::{KmsParameters, NO_CONTEXT};
 use crate::access::authorize::principals::EMPTY_POLICY;
-use crate::access::authorize::{Check, Requester};
+use crate::access::authorize::{Check, Refusal, Requester};
 use crate::resolve;
 use crate::resolve::region_name;
+
+impl<E: Env> Keys<E> {
+    /// Repeats [`CallContext::authorize`] off the async threads, after it was too costly for them.
+    pub(crate) async fn authorize_again(&self, ctx: &mut CallContext<'_>) -> Result<(), KmsError> {
+        let (request, operation, deadline) = (Arc::clone(ctx.request), ctx.operation, ctx.deadline);
+        let (env, costly) = (self.host.env(), &self.host.costly_decisions);
+        let again = ctx.requester.decide_again(env, costly, ctx.decisions, move |_, requester, decisions| {
+            let mut ctx = CallContext {
+                state: requester.state,
+                region: requester.region,
+                requester,
+                request: &request,
+                decisions,
+                operation,
+                deadline,
+                key: None,
+                ciphertext_key: None,
+            };
+            ctx.authorize().map(|()| (ctx.key, ctx.ciphertext_key))
+        });
+        (ctx.key, ctx.ciphertext_key) = again.await?;
+        Ok(())
+    }
+}
 
 impl CallContext<'_> {
     /// Checks every permission that the request needs, and stores the keys that it may use.
@@ -59,7 +85,7 @@ impl CallContext<'_> {
 
     /// Checks an action that identity policies decide alone.
     fn permit(&self, action: &str, resource: &str) -> Result<(), KmsError> {
-        self.requester.identity_check(action, resource).enforce(&self.request.decisions)
+        self.requester.identity_check(action, resource).enforce(self.decisions)
     }
 
     fn permit_alias(&self, name: &str) -> Result<(), KmsError> {
@@ -79,9 +105,9 @@ impl CallContext<'_> {
         let parameters = &KmsParameters::of(self.request);
         let check =
             Check { key: primary, parameters, ..requester.identity_check("kms:CreateKey", "*") };
-        check.enforce(&self.request.decisions)?;
+        check.enforce(self.decisions)?;
         if has_tags {
-            Check { action: "kms:TagResource", ..check }.enforce(&self.request.decisions)?;
+            Check { action: "kms:TagResource", ..check }.enforce(self.decisions)?;
         }
         Ok(())
     }
@@ -108,7 +134,7 @@ impl CallContext<'_> {
         key_name: &str,
         is_source: bool,
     ) -> Result<PermittedKey, KmsError> {
-        let (request, decisions): (&Request, _) = (self.request, &self.request.decisions);
+        let (request, decisions): (&Request, _) = (self.request, self.decisions);
         let permitted = PermittedKey { key: Arc::clone(key), arn: self.resolver().arn(key) };
         if self.requester.identity.is_break_glass()
             && self.requester.narrow_links().next().is_none()
@@ -222,10 +248,13 @@ impl CallContext<'_> {
             grant_use,
         );
         check.grants = Some((&retirers, grant_use));
-        if !matches!(evaluate(&check.request()), Err(Denial::Explicit(_))) {
+        if !matches!(
+            check.decide(self.decisions)?,
+            Err(Refusal::Denied(Denial::Explicit(_)) | Refusal::TwoSpellings(_))
+        ) {
             check.policy = Some(&EMPTY_POLICY);
         }
-        check.enforce(&self.request.decisions)?;
+        check.enforce(self.decisions)?;
         Ok(PermittedKey { key: Arc::clone(key), arn })
     }
 }

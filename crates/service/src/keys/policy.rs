@@ -9,56 +9,74 @@ use keyward_api::{
 };
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, Region, key_arn};
-use keyward_policy::{PolicyKind, evaluate};
+use keyward_policy::PolicyKind;
 use keyward_state::{BoundPolicy, Command, Document};
 
 use super::Keys;
 use super::context::CallContext;
 use crate::access::authorize::conditions::KmsParameters;
-use crate::access::authorize::{Check, Requester, principals};
+use crate::access::authorize::{Check, Decisions, Requester, principals};
+use crate::access::call::CallRequest;
 
 /// The name of a key's only policy.
 const POLICY_NAME: &str = "default";
 
-impl CallContext<'_> {
+/// Fails unless the caller could replace this policy of a key with these tags.
+fn check_lockout(
+    requester: &Requester<'_>,
+    request: &CallRequest,
+    (key, tags): (KeyId, &BTreeMap<String, String>),
+    policy: &BoundPolicy,
+    decisions: &Decisions,
+) -> Result<(), KmsError> {
+    let arn = key_arn(requester.region, requester.account(), key);
+    let check = Check {
+        policy: Some(policy),
+        key: requester.state.key(&key).map(|key| &**key),
+        tags: Some(tags),
+        parameters: &KmsParameters::of(request),
+        ..requester.identity_check("kms:PutKeyPolicy", &arn)
+    };
+    check.decide(decisions)?.map_err(|_| {
+        KmsError::malformed_policy(
+            "The new key policy will not allow you to update the key policy in the future.",
+        )
+    })
+}
+
+impl<E: Env> Keys<E> {
     /// Validates the policy for a key with these tags. Unless `bypass_lockout_check` is true, the
     /// policy must let the caller replace it.
-    pub(crate) fn new_key_policy(
+    pub(crate) async fn new_key_policy(
         &self,
+        ctx: &CallContext<'_>,
         text: &str,
         bypass_lockout_check: bool,
         (region, key): (&Region, KeyId),
         tags: &BTreeMap<String, String>,
     ) -> Result<Arc<BoundPolicy>, KmsError> {
-        let requester = Requester { region, ..self.requester };
+        let requester = Requester { region, ..ctx.requester };
         let home = requester.identity.home;
-        let homes = [home, self.state.peer_region(region).map_or(home, |peer| peer.region_id)];
-        let policy = principals::bind(
-            self.state,
-            Document::parse(PolicyKind::Key, "key policy", text)?,
-            &homes,
-        )?;
-        let arn = key_arn(region, requester.account(), key);
-        let check = Check {
-            policy: Some(&policy),
-            key: self.state.key(&key).map(|key| &**key),
-            tags: Some(tags),
-            parameters: &KmsParameters::of(self.request),
-            ..requester.identity_check("kms:PutKeyPolicy", &arn)
-        };
-        if !bypass_lockout_check
-            && !requester.identity.is_break_glass()
-            && evaluate(&check.request()).is_err()
-        {
-            return Err(KmsError::malformed_policy(
-                "The new key policy will not allow you to update the key policy in the future.",
-            ));
+        let homes = [home, ctx.state.peer_region(region).map_or(home, |peer| peer.region_id)];
+        let document = Document::parse(PolicyKind::Key, "key policy", text)?;
+        let policy = Arc::new(principals::bind(ctx.state, document, &homes)?);
+        if bypass_lockout_check || requester.identity.is_break_glass() {
+            return Ok(policy);
         }
-        Ok(Arc::new(policy))
+        // The audit record shows only why the call itself was allowed.
+        let decisions = &Decisions::default();
+        let inline = check_lockout(&requester, ctx.request, (key, tags), &policy, decisions);
+        if !decisions.are_too_costly() {
+            return inline.map(|()| policy);
+        }
+        let (request, tags) = (Arc::clone(ctx.request), tags.clone());
+        let (env, costly) = (self.host.env(), &self.host.costly_decisions);
+        let again = requester.decide_again(env, costly, decisions, move |_, requester, decisions| {
+            check_lockout(&requester, &request, (key, &tags), &policy, decisions).map(|()| policy)
+        });
+        again.await
     }
-}
 
-impl<E: Env> Keys<E> {
     pub(crate) async fn put_key_policy(
         &self,
         ctx: &CallContext<'_>,
@@ -70,12 +88,13 @@ impl<E: Env> Keys<E> {
             ));
         }
         let key = &ctx.key()?.key;
-        let policy = ctx.new_key_policy(
+        let policy = self.new_key_policy(
+            ctx,
             &request.policy,
             request.bypass_policy_lockout_safety_check,
             (ctx.region, key.id),
             &key.tags,
-        )?;
+        ).await?;
         self.host.change(ctx.deadline, Command::PutKeyPolicy { key: key.id, policy }).await?;
         Ok(PutKeyPolicyResponse {})
     }

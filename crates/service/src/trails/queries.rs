@@ -126,7 +126,7 @@ impl<E: Env> Trails<E> {
         let (env, broken) = (self.host.env().clone(), self.is_chain_broken());
         let began = env.boot_now();
         self.searches
-            .search(began + timeout, move || {
+            .search(crate::searches::Searcher::Operator, began + timeout, move || {
                 let goes_on = || env.boot_now() < began + READ_TIME;
                 let response = match request {
                     TrailRequest::Query(filter) => {

@@ -145,7 +145,11 @@ mod tests {
         };
         let mut found = (0, 0);
         let read = store.read_snapshot(&mut |rows| {
-            let report = state.usage_report(rows, query.clone())?;
+            let report = state.usage_report(rows, query.clone(), &|| true)?;
+            if report.total.calls > 0 {
+                let late = state.usage_report(rows, query.clone(), &|| false);
+                assert_eq!(late.unwrap_err().kind(), std::io::ErrorKind::TimedOut);
+            }
             found = (report.total.calls, report.calls_without_details);
             Ok(())
         });

@@ -1,12 +1,11 @@
 //! The values of condition keys. Each is looked up only if a policy tests it.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use keyward_api::{ActionRequest, Request, Value as Member};
 use keyward_model::limits::{PENDING_WINDOW_DAYS_DEFAULT, ROTATION_PERIOD_DAYS_DEFAULT};
 use keyward_model::{EntityKind, KeyType, SERVICE_ARN_PREFIX};
-use keyward_policy::{ConditionKey, ConditionKey as C, Context, Value, eq_ignore_case};
+use keyward_policy::{ConditionKey, ConditionKey as C, Context, Value, eq_ignore_case, search_steps};
 use keyward_state::{Entity, SessionKind};
 
 use super::Check;
@@ -29,6 +28,14 @@ fn named<T: AsRef<str>>(pairs: impl IntoIterator<Item = (T, T)>, name: &str, vis
             .map(|(_, value)| value),
         visit,
     );
+}
+
+/// Like [`named`], for the tags of a key or a principal. Spellings with the same value count as one
+/// tag, because they are not ambiguous.
+fn stored_tag(tags: &BTreeMap<String, String>, name: &str, visit: Visit<'_>) {
+    let mut values = tags.iter().filter(|(key, _)| eq_ignore_case(key, name)).map(|(_, value)| value);
+    let first = values.next();
+    texts(first.into_iter().chain(values.filter(|value| Some(*value) != first)), visit);
 }
 
 /// Visits a property of a key. `is_primary` is `None` for a single-Region key.
@@ -71,7 +78,7 @@ impl Context for Check<'_> {
                 let tags = session
                     .map(|session| &session.tags)
                     .filter(|tags| tags.keys().any(|key| eq_ignore_case(key, name)));
-                named(tags.unwrap_or(&entity.tags), name, visit);
+                stored_tag(tags.unwrap_or(&entity.tags), name, visit);
             }
             (C::UserId, _) => visit(Value::Text(identity.user_id())),
             (C::UserName, _) if entity.kind == EntityKind::User => {
@@ -125,7 +132,7 @@ impl Context for Check<'_> {
                 .for_each(|ip| visit(Value::Ip(ip.to_canonical()))),
 
             (C::ResourceAccount, _) => visit(Value::Account(self.account)),
-            (C::ResourceTag(name), _) => named(self.tags.into_iter().flatten(), name, visit),
+            (C::ResourceTag(name), _) => stored_tag(self.tags.unwrap_or(&NO_CONTEXT), name, visit),
             (C::ResourceAliases, _) => {
                 texts(
                     self.key
@@ -147,6 +154,23 @@ impl Context for Check<'_> {
                 );
             }
         }
+    }
+
+    fn lookup_steps(&self, key: &C) -> usize {
+        let identity = &self.requester.identity;
+        let own = match key {
+            C::PrincipalTag(name) => {
+                let of_session = identity.session().map_or(0, |session| session.tags.len());
+                search_steps(of_session + identity.entity.map_or(0, |one| one.tags.len()), name)
+            }
+            C::ResourceTag(name) => search_steps(self.tags.map_or(0, BTreeMap::len), name),
+            _ => 0,
+        };
+        own + self.parameters.lookup_steps(key)
+    }
+
+    fn has_two_spellings(&self, key: &C) -> bool {
+        self.parameters.has_two_spellings(key)
     }
 
     fn is_known(&self, key: &C) -> bool {
@@ -173,26 +197,6 @@ impl Context for Check<'_> {
             | C::MultiRegionKeyType
             | C::Other(_) => true,
             _ => false,
-        }
-    }
-}
-
-/// Detects a tested tag or encryption context name that a request has twice, such as `env` and `ENV`.
-/// One value could satisfy the condition, while the caller is after the other one.
-pub(crate) struct AmbiguityDetector<'a> {
-    pub(crate) context: &'a dyn Context,
-    pub(crate) found: Cell<bool>,
-}
-
-impl Context for AmbiguityDetector<'_> {
-    fn values(&self, key: &C, visit: Visit<'_>) {
-        let mut count = 0;
-        self.context.values(key, &mut |value| {
-            count += 1;
-            visit(value);
-        });
-        if count > 1 && matches!(key, C::EncryptionContext(_) | C::RequestTag(_)) {
-            self.found.set(true);
         }
     }
 }
@@ -248,6 +252,14 @@ impl<'a> KmsParameters<'a> {
 }
 
 impl Context for KmsParameters<'_> {
+    fn lookup_steps(&self, key: &C) -> usize {
+        match key {
+            C::EncryptionContext(name) => search_steps(self.encryption_context().len(), name),
+            C::RequestTag(name) => search_steps(self.tags().size_hint().0, name),
+            _ => 0,
+        }
+    }
+
     fn values(&self, key: &C, visit: Visit<'_>) {
         let symmetric = Value::Text("SYMMETRIC_DEFAULT");
         // Most keys are a member of the request. As in AWS, an absent one has its default.
@@ -335,6 +347,14 @@ pub(crate) struct ActionParameters<'a> {
 }
 
 impl Context for ActionParameters<'_> {
+    fn lookup_steps(&self, key: &C) -> usize {
+        match key {
+            C::RequestTag(name) => search_steps(self.tags.len(), name),
+            C::TagKeys | C::TransitiveTagKeys => search_steps(self.request.parameters.len(), ""),
+            _ => 0,
+        }
+    }
+
     fn values(&self, key: &C, visit: Visit<'_>) {
         let Self { request, target, tags } = *self;
         match key {
@@ -357,10 +377,24 @@ impl Context for ActionParameters<'_> {
     }
 }
 
-/// The condition keys that a simulation sets.
+/// The condition keys that a simulation sets, or that a service states.
 pub(crate) struct Assumptions<'a>(pub(crate) Vec<(ConditionKey, &'a str)>);
 
 impl Context for Assumptions<'_> {
+    fn lookup_steps(&self, key: &C) -> usize {
+        match key {
+            C::Other(name) => search_steps(self.0.len(), name),
+            _ => search_steps(self.0.len(), ""),
+        }
+    }
+
+    /// A service can state a list, by repeating a key in the same spelling.
+    fn has_two_spellings(&self, wanted: &C) -> bool {
+        let mut same = self.0.iter().map(|(key, _)| key).filter(|key| key.is_same(wanted));
+        let first = same.next();
+        NoParameters.has_two_spellings(wanted) || same.any(|key| Some(key) != first)
+    }
+
     fn values(&self, wanted: &C, visit: &mut dyn FnMut(Value<'_>)) {
         for (key, value) in &self.0 {
             match (key, wanted) {

@@ -61,7 +61,7 @@ impl<E: Env> Keys<E> {
         let spec = resolve::supported("KeyPairSpec", &request.key_pair_spec, KeySpec::named)?;
         let cipher = Cipher::new(ctx.key()?, None, &request.encryption_context)?;
         reject_dry_run(request.dry_run)?;
-        let (public_key, private_key) = Box::pin(self.new_key_pair(spec)).await?;
+        let (public_key, private_key) = Box::pin(self.new_key_pair(ctx, spec)).await?;
         Ok(GenerateDataKeyPairResponse {
             private_key_ciphertext_blob: self
                 .encrypt_with(ctx, &cipher, private_key.expose())
@@ -82,7 +82,7 @@ impl<E: Env> Keys<E> {
         let spec = resolve::supported("KeyPairSpec", &request.key_pair_spec, KeySpec::named)?;
         let cipher = Cipher::new(ctx.key()?, None, &request.encryption_context)?;
         reject_dry_run(request.dry_run)?;
-        let (public_key, private_key) = Box::pin(self.new_key_pair(spec)).await?;
+        let (public_key, private_key) = Box::pin(self.new_key_pair(ctx, spec)).await?;
         Ok(GenerateDataKeyPairWithoutPlaintextResponse {
             private_key_ciphertext_blob: self
                 .encrypt_with(ctx, &cipher, private_key.expose())
@@ -114,9 +114,9 @@ impl<E: Env> Keys<E> {
     }
 
     /// Returns a new public key and its private key.
-    async fn new_key_pair(&self, spec: KeySpec) -> Result<(Vec<u8>, SecretVec), KmsError> {
-        let material = self.generate(spec).await?;
-        let pair = self.compute.run(self.host.env(), spec, move || material.into_data_key_pair());
+    async fn new_key_pair(&self, ctx: &CallContext<'_>, spec: KeySpec) -> Result<(Vec<u8>, SecretVec), KmsError> {
+        let material = self.generate(ctx, spec).await?;
+        let pair = self.compute(ctx, spec, move || material.into_data_key_pair());
         pair.await.map_err(|e| hsm_error(&e))
     }
 }

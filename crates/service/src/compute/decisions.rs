@@ -1,0 +1,144 @@
+//! The budgets and queues of decisions that are too costly for an async thread.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_env::Env;
+use keyward_model::{AccountId, ErrorCode, KmsError};
+use parking_lot::Mutex;
+
+use super::queues::Pool;
+
+/// The rate at which a budget refills: 100 million steps a second.
+const NANOSECONDS_PER_STEP: u64 = 10;
+/// A full budget has the steps of this time.
+const BURST: Duration = Duration::from_secs(2);
+/// How long a call waits for its budget. The wait also slows down callers that retry at once.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+/// The most calls that wait for one budget.
+const CALLS_OF_BUDGET_MAX: usize = 256;
+/// The most calls that wait for all budgets of an account.
+const CALLS_OF_ACCOUNT_MAX: usize = 2 * CALLS_OF_BUDGET_MAX;
+
+/// Whose budget a decision uses. Each of the two accounts can make a decision costly. So each pair
+/// has a budget, and neither account can use up what the other needs for anything else.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Parties {
+    pub(crate) caller: AccountId,
+    /// The account that owns the resource.
+    pub(crate) owner: AccountId,
+}
+
+/// When a budget is full again, in boot time. The calls queue for its lock.
+type FullAt = Arc<tokio::sync::Mutex<Duration>>;
+
+/// The costly decisions of one node.
+pub(crate) struct CostlyDecisions {
+    budgets: Mutex<BTreeMap<AccountId, BTreeMap<AccountId, FullAt>>>,
+    pool: Pool,
+}
+
+impl Default for CostlyDecisions {
+    fn default() -> Self {
+        Self { budgets: Mutex::default(), pool: Pool::one_at_a_time() }
+    }
+}
+
+impl CostlyDecisions {
+    /// Runs `work` on a blocking thread, and charges the steps that it returns.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        env: &impl Env,
+        parties: Parties,
+        work: impl FnOnce() -> (T, usize) + Send + 'static,
+    ) -> Result<T, KmsError> {
+        let budget = self.join_queue(parties, env.boot_now()).ok_or_else(|| refusal(parties))?;
+        let wait_for_steps = async {
+            let full_at = budget.lock_owned().await;
+            let wait = full_at.saturating_sub(env.boot_now() + BURST);
+            if !wait.is_zero() {
+                env.sleep(wait).await;
+            }
+            full_at
+        };
+        let mut full_at =
+            env.timeout(WAIT_MAX, wait_for_steps).await.ok_or_else(|| refusal(parties))?;
+        let turns = self.pool.enter(parties.caller).await;
+        metrics::counter!("keyward_costly_decisions_total", "outcome" => "decided").increment(1);
+        let began = env.boot_now();
+        // The thread charges the steps, so a caller that gives up pays too.
+        let work = move || {
+            let _turns = turns;
+            let (result, steps) = work();
+            *full_at = began.max(*full_at) + Duration::from_nanos(steps as u64 * NANOSECONDS_PER_STEP);
+            result
+        };
+        Ok(env.blocking(work).await)
+    }
+
+    /// Returns the budget, unless too many calls wait. A call counts while it holds the result.
+    fn join_queue(&self, Parties { caller, owner }: Parties, now: Duration) -> Option<FullAt> {
+        let calls = |budget: &FullAt| Arc::strong_count(budget) - 1;
+        let mut budgets = self.budgets.lock();
+        if !budgets.get(&caller).is_some_and(|all| all.contains_key(&owner)) {
+            budgets.retain(|_, all| {
+                all.retain(|_, one| calls(one) > 0 || one.try_lock().is_ok_and(|at| *at > now));
+                !all.is_empty()
+            });
+        }
+        let all = budgets.entry(caller).or_default();
+        let has_room = all.values().map(calls).sum::<usize>() < CALLS_OF_ACCOUNT_MAX;
+        let budget = all.entry(owner).or_default();
+        (has_room && calls(budget) < CALLS_OF_BUDGET_MAX).then(|| Arc::clone(budget))
+    }
+}
+
+fn refusal(Parties { caller, .. }: Parties) -> KmsError {
+    metrics::counter!("keyward_costly_decisions_total", "outcome" => "refused").increment(1);
+    KmsError::new(
+        ErrorCode::ThrottlingException,
+        format!(
+            "account {caller} has used up its budget for costly policy decisions on this node: \
+             try again later, or use fewer conditions and wildcards in the policies"
+        ),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use keyward_env::RealEnv;
+
+    use super::*;
+
+    fn parties(caller: &str, owner: &str) -> Parties {
+        let [caller, owner] = [caller, owner].map(|digit| digit.repeat(12).parse().unwrap());
+        Parties { caller, owner }
+    }
+
+    #[tokio::test]
+    async fn a_spent_budget_refuses_only_its_own_pair_of_accounts() {
+        let decisions = CostlyDecisions::default();
+        let run = |parties, steps| decisions.run(&RealEnv, parties, move || ((), steps));
+        let an_hour = 3600 * 100_000_000;
+        run(parties("1", "2"), an_hour).await.unwrap();
+        for others in [parties("1", "1"), parties("2", "2"), parties("2", "1"), parties("3", "2")] {
+            run(others, 1).await.unwrap();
+        }
+        let refused = run(parties("1", "2"), 1).await.unwrap_err();
+        assert_eq!(refused.code, ErrorCode::ThrottlingException);
+    }
+
+    #[test]
+    fn the_queues_are_bounded() {
+        let decisions = CostlyDecisions::default();
+        let join = |caller, owner| decisions.join_queue(parties(caller, owner), Duration::ZERO);
+        let fill = |owner| Vec::from_iter((0..1000).map_while(|_| join("1", owner)));
+        let waiting = ["1", "2", "3"].map(fill);
+        assert_eq!(waiting.each_ref().map(Vec::len), [CALLS_OF_BUDGET_MAX, CALLS_OF_BUDGET_MAX, 0]);
+        assert!(join("2", "1").is_some());
+        drop(waiting);
+        assert!(join("1", "4").is_some());
+        assert_eq!(decisions.budgets.lock().values().flatten().count(), 1, "full budgets are removed");
+    }
+}
