@@ -136,7 +136,9 @@ def lose_a_region(regions):
     env = regions.env[OTHER_REGION]
     s3 = boto3.client("s3", OTHER_REGION, endpoint_url=env["AWS_ENDPOINT_URL_S3"])
     key = create_bucket(s3, boto3.client("kms", OTHER_REGION), "reports-copy")
-    copied = s3.copy_object(CopySource=f"reports/{NAME}", Bucket="reports-copy", Key=NAME)
+    # Over a narrow link, a signature is valid in one Region, so the client makes the copy.
+    report = boto3.client("s3").get_object(Bucket="reports", Key=NAME)["Body"].read()
+    copied = s3.put_object(Bucket="reports-copy", Key=NAME, Body=report)
     check(copied["SSEKMSKeyId"] == key, "the copy has the key of its bucket")
     step(f"copied the report to {OTHER_REGION}; S3 encrypted it with a key of that Region")
     detail(key)
@@ -150,7 +152,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("keyward", help="the binary; keyward-s3 must be next to it")
     binary, began = parser.parse_args().keyward, time.monotonic()
-    options = ["--s3", "--bucket-key-seconds", str(BUCKET_KEY_SECONDS)]
+    options = ["--trust-keys", "all", "--s3", "--bucket-key-seconds", str(BUCKET_KEY_SECONDS)]
     step(f"keyward dev up --regions {REGION},{OTHER_REGION} {' '.join(options)}")
     ignore_aws_configuration()
     with Regions(binary, *options) as regions:

@@ -136,8 +136,9 @@ def test_a_role_of_the_other_region_lends_nobody_more_than_the_link_names(region
     theirs = foreign.other.role(trust(root()))
     foreign.other.AttachRolePolicy(RoleName=name_of(theirs), PolicyArn=BUILT_IN + "AdministratorAccess")
     request = dict(RoleArn=dev.role(trust(root()), allow("*")), RoleSessionName="session")
-    wait_until(lambda: dev.can("AssumeRole", RoleArn=theirs, RoleSessionName="session"))
-    session = dev.assume(theirs)
+    local = administrator(regions, dev, REGION)
+    wait_until(lambda: local.can("AssumeRole", RoleArn=theirs, RoleSessionName="session"))
+    session = local.assume(theirs)
     wait_until(lambda: session.can_encrypt(key))
     assert session.can("AssumeRole", **request)
 

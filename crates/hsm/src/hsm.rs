@@ -839,7 +839,7 @@ impl Hsm {
     }
 
     /// Opens the result of another Region's [`Hsm::export_secret`], and seals the secret under an
-    /// open domain key of this Region. The secret has at most [`SLOT_BYTES`].
+    /// open domain key of this Region. The secret's length must be in the range `bytes`.
     ///
     /// # Errors
     /// [`HsmError::TransferDecryptionFailed`], [`HsmError::TransferKey`], and as
@@ -849,14 +849,14 @@ impl Hsm {
         own: &SealedToken,
         from: &[u8],
         message: &[u8],
-        label: &str,
+        (label, bytes): (&str, std::ops::RangeInclusive<usize>),
         info: &[u8],
         domain: DomainKeyId,
     ) -> Result<SealedToken, HsmError> {
         let own = self.open_secret(own, transfer::KEY_LABEL)?;
         let info = transfer::secret_info(label, info);
         let secret = transfer::open(own.expose(), from, &info, message)?;
-        if secret.len() > SLOT_BYTES {
+        if !bytes.contains(&secret.len()) {
             return Err(HsmError::TransferDecryptionFailed);
         }
         self.seal_secret(domain, label, &secret)

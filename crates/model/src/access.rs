@@ -52,8 +52,8 @@ pub enum PeerAction {
     /// Fetches key material, sealed to the sender's Region. The key must be replicated to that
     /// Region.
     FetchKeyMaterial,
-    /// Fetches the secrets of access keys, sealed to the sender's Region. The access keys must
-    /// belong to this Region, and must not be local.
+    /// Fetches the secrets of access keys, or over a narrow link their signing keys, sealed to the
+    /// sender's Region. The access keys must belong to this Region, and must not be local.
     FetchAccessKeySecrets,
     /// Forwards a client's signed request. Only the signature identifies the caller.
     ForwardRequest,

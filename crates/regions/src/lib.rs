@@ -15,6 +15,7 @@
 //!
 //! # Files
 //! * `pull.rs` pulls the feeds of other Regions, and `link.rs` has the state of each link.
+//! * `pull/secrets.rs` fetches the secrets of access keys, and keeps signing keys topped up.
 //! * `forward.rs` forwards signed requests.
 //! * `messages.rs` has all messages between Regions, and `exchange.rs` finds the version of a link.
 //! * `crates/state` builds the feed (`state/feed.rs`) and merges pulled changes (`apply/merge.rs`).
@@ -34,5 +35,6 @@ pub use messages::{
     SealedSecret, decode, encode,
 };
 pub use pull::{
-    LocalRegion, MATERIALS_PER_REQUEST, PAGE_CHANGES_MAX, RegionTransport, pull, serve_pull,
+    LocalRegion, MATERIALS_PER_REQUEST, PAGE_CHANGES_MAX, RegionTransport,
+    SIGNING_KEYS_PER_REQUEST, pull, serve_pull,
 };

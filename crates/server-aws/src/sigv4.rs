@@ -60,7 +60,7 @@ pub(crate) struct SignedRequest<'a> {
     /// The id of the access key.
     pub(crate) access_key_id: &'a str,
     /// The whole credential scope: `DATE/REGION/SERVICE/aws4_request`.
-    scope: &'a str,
+    pub(crate) scope: &'a str,
     /// The four parts of the credential scope.
     scope_parts: [&'a str; 4],
     authorization: Authorization<'a>,
@@ -137,11 +137,6 @@ impl<'a> SignedRequest<'a> {
     /// Returns the session token of temporary credentials.
     pub(crate) fn session_token(&self) -> Option<&'a [u8]> {
         self.head.headers.get(X_AMZ_SECURITY_TOKEN).map(http::HeaderValue::as_bytes)
-    }
-
-    /// Derives the key that verifies this request from the secret of its access key.
-    pub(crate) fn signing_key(&self, secret: &[u8]) -> SigningKey {
-        SigningKey::derive(secret, self.scope)
     }
 
     /// Returns whether a signing key is for the credential scope of this request.
@@ -243,7 +238,7 @@ mod tests {
         let signature = {
             let request = SignedRequest::parse(&head).expect("a signature");
             let text = request.string_to_sign(&sha256_digits(BODY));
-            request.signing_key(SECRET).sign(&text)
+            SigningKey::derive(SECRET, request.scope).sign(&text)
         };
         authorize(&mut head, scope, signed_headers, &signature);
         head
@@ -251,7 +246,7 @@ mod tests {
 
     fn verify(head: &Parts, body: &[u8]) -> Result<(), KmsError> {
         let request = SignedRequest::parse(head)?;
-        request.verify(&request.signing_key(SECRET), body)
+        request.verify(&SigningKey::derive(SECRET, request.scope), body)
     }
 
     /// Does all checks, and returns the error.

@@ -122,7 +122,7 @@ async fn an_open_connection_rejects_a_disabled_access_key_and_a_disabled_princip
     // Only the cache and this test have the secret. The locked memory for secrets is limited, so
     // open connections must not hold it.
     let key = kms.identities.find_access_key(&server.id, None).await.unwrap().unwrap();
-    assert_eq!(Arc::strong_count(&key.secret), 2);
+    assert_eq!(Arc::strong_count(key.secret.as_ref().unwrap()), 2);
 
     kms.operate("SetAccessKeyStatus", operator, TIMEOUT, |call| {
         kms.identities.set_access_key_status(call, server.id.clone(), "Inactive")

@@ -27,6 +27,18 @@ impl SigningKey {
         Self { scope: scope.to_owned(), key }
     }
 
+    /// Creates the key from the bytes that [`Self::expose`] returned.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8; 32], scope: &str) -> Self {
+        Self { scope: scope.to_owned(), key: Zeroizing::new(*bytes) }
+    }
+
+    /// Returns the bytes of the key. The caller must wipe any copy of them.
+    #[must_use]
+    pub fn expose(&self) -> &[u8; 32] {
+        &self.key
+    }
+
     /// Returns a signature in hexadecimal digits.
     #[must_use]
     pub fn sign(&self, string_to_sign: &[u8]) -> String {

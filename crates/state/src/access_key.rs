@@ -1,13 +1,13 @@
 //! The replication state of access keys, and the views of them that Regions send to each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keyward_model::{PrincipalArn, Region, Timestamp};
 use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
 
-use crate::access::Session;
+use crate::access::{Session, SessionKind};
 use crate::multi_region::HistoryId;
 use crate::rows::{AccessKey, DisableCount, is_disabled};
 
@@ -24,6 +24,10 @@ pub struct AccessKeyReplication {
     /// Whether a Region deleted the access key. The row then stays as a tombstone, without the
     /// secret.
     pub deleted: bool,
+    /// The Regions that may have got signing keys for their own names. A Region stays here when its
+    /// link ends, because it keeps them.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub signers: BTreeSet<Region>,
 }
 
 impl AccessKeyReplication {
@@ -56,6 +60,9 @@ pub struct AccessKeyUpdate {
     pub view: AccessKeyView,
     /// The secret, sealed for this Region. Present only if the access key is new here.
     pub secret: Option<SealedToken>,
+    /// See [`AccessKey::signing_scopes`].
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub signing_scopes: Option<crate::SigningScopes>,
 }
 
 impl AccessKey {
@@ -63,6 +70,12 @@ impl AccessKey {
     #[must_use]
     pub fn is_expired(&self, now: Timestamp) -> bool {
         self.session.as_ref().is_some_and(|session| session.expires <= now)
+    }
+
+    /// Returns whether this is the session that break-glass has opened.
+    #[must_use]
+    pub fn is_break_glass(&self) -> bool {
+        self.session.as_ref().is_some_and(|session| session.kind == SessionKind::BreakGlass)
     }
 
     /// Returns the access key as other Regions receive it. `None` for a local access key.

@@ -425,7 +425,7 @@ pub struct AccessKey {
     pub id: String,
     /// The principal that the key belongs to.
     pub principal: PrincipalArn,
-    /// The secret, sealed.
+    /// The secret, sealed. With `signing_scopes`, the signing keys for these scopes instead.
     pub secret: SealedToken,
     /// When the key was created.
     pub created: Timestamp,
@@ -446,9 +446,18 @@ pub struct AccessKey {
     /// The session, if the access key is temporary. Its id then begins with `ASIA`.
     #[serde(with = "crate::codec::Since::<3>")]
     pub session: Option<Arc<Session>>,
+    /// Set if the home Region has sent signing keys, and not the secret.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub signing_scopes: Option<crate::SigningScopes>,
     /// Who obtained the access key or the session. Other Regions do not receive this.
     #[serde(with = "crate::codec::Since::<5>")]
     pub obtained_by: Holders,
+    /// The break-glass session from which the access key derives, and with which it ends.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub ends_with: Option<String>,
+    /// How often a local access key was disabled. Its sessions end each time.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub local_disablings: u64,
 }
 
 /// The certificate that a node has registered.

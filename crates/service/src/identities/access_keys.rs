@@ -2,7 +2,7 @@
 //!
 //! To verify a signature, a node needs the secret of the access key. So the Region stores the
 //! secret, sealed under a domain key. A node opens it for the first request, and then keeps it in
-//! locked memory.
+//! locked memory. Over a narrow link, a Region has signing keys instead (`signing_keys.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use arc_swap::ArcSwap;
 use keyward_env::{Entropy, Env};
 use keyward_hsm::ReadableSecret;
 use keyward_model::limits::PAGE_PRINCIPALS;
-use keyward_model::{KmsError, Timestamp};
+use keyward_model::{KmsError, Region, Timestamp};
 use keyward_state::{AccessKey, Command, SealedToken, State};
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
@@ -61,8 +61,10 @@ pub enum AccessKeyScope {
 #[derive(Clone)]
 pub struct AccessKeyUse {
     /// The secret. Let go of it after the verification: only a limited number of secrets can be
-    /// open.
-    pub secret: Arc<SecretKey>,
+    /// open. `None` if this Region has only signing keys.
+    pub secret: Option<Arc<SecretKey>>,
+    /// The Region that created the access key, if that is another one.
+    pub home: Option<Region>,
     /// The caller, for calls whose signature is valid. All calls with the access key share it, so
     /// that the quotas that apply to them are looked up only once.
     pub caller: Arc<Caller>,
@@ -207,9 +209,11 @@ impl<E: Env> Identities<E> {
         let damaged = || internal_error("the secret of an access key is damaged", &key.id);
         let domain_key = key.secret.domain_key_id().ok_or_else(damaged)?;
         self.host.open_domain_key(state, domain_key).await?;
-        let secret = self.host.hsm.open_lasting_secret(&key.secret, SECRET_LABEL);
+        let open = || self.host.hsm.open_lasting_secret(&key.secret, SECRET_LABEL).map(Arc::new);
+        let secret = key.signing_scopes.is_none().then(open).transpose();
         let open = AccessKeyUse {
-            secret: Arc::new(secret.map_err(|e| hsm_error(&e))?),
+            secret: secret.map_err(|e| hsm_error(&e))?,
+            home: state.foreign_replication(key).map(|of| of.home.clone()),
             caller: Arc::new(Caller::of_stored_key(key)),
         };
         self.access_keys.insert(key, &open);
@@ -260,7 +264,7 @@ impl<E: Env> Identities<E> {
         let (id, secret, sealed) = self.generate_access_key(&state, "AKIA").await?;
         let replicated = scope == AccessKeyScope::LinkedRegions;
         let command =
-            Command::CreateAccessKey { id: id.clone(), principal, secret: sealed, replicated, obtained_by: crate::access::holders::holders_of(&state, &call.caller) };
+            Command::CreateAccessKey { ends_with: None, id: id.clone(), principal, secret: sealed, replicated, obtained_by: crate::access::holders::holders_of(&state, &call.caller) };
         self.host.change(call.deadline, command).await?;
         Ok((id, secret))
     }

@@ -1,64 +1,106 @@
-//! Transfers the secrets of access keys from the HSM of their home Region to that of a linked
-//! Region.
+//! Transfers the secrets of access keys, or their signing keys, from the HSM of their home Region to
+//! that of a linked Region.
+
+use std::collections::BTreeSet;
 
 use keyward_env::Env;
+use keyward_hsm::{HsmError, SLOT_BYTES};
 use keyward_model::{KmsError, PrincipalArn};
-use keyward_regions::{MATERIALS_PER_REQUEST, SealedSecret};
-use keyward_state::{AccessKeyView, PeerRegion, SealedToken, State};
+use keyward_regions::{MATERIALS_PER_REQUEST, SIGNING_KEYS_PER_REQUEST, SealedSecret};
+use keyward_state::{
+    AccessKey, AccessKeyView, Frozen, PeerRegion, SIGNING_SERVICES_MAX, SealedToken, SigningScopes,
+    State,
+};
 
 use super::RegionLinks;
 use crate::errors::{hsm_error, internal_error, not_initialized};
 use crate::identities::access_keys::SECRET_LABEL;
+use crate::identities::signing_keys::{self, SIGNING_KEYS_LABEL, has_signing_keys};
 
 /// Returns the context that a sealed secret is bound to: the ids of both Regions, the access key
-/// and its principal.
-fn context(source: [u8; 16], target: [u8; 16], id: &str, principal: &PrincipalArn) -> Vec<u8> {
-    [&source[..], &target, id.as_bytes(), b"\0", principal.as_str().as_bytes()].concat()
+/// and its principal. Signing keys are bound to their scopes too.
+fn context(
+    (source, target): ([u8; 16], [u8; 16]),
+    id: &str,
+    principal: &PrincipalArn,
+    scopes: Option<&SigningScopes>,
+) -> Vec<u8> {
+    let scopes = scopes.map_or_else(Frozen::default, |scopes| {
+        let days = Frozen::default().number(scopes.first_day.into()).number(scopes.last_day.into());
+        days.each(&scopes.services, |bytes, service| bytes.text(service))
+    });
+    let (scopes, principal) = (scopes.into_bytes(), principal.as_str().as_bytes());
+    [&scopes[..], &source, &target, id.as_bytes(), b"\0", principal].concat()
 }
 
 impl<E: Env> RegionLinks<E> {
-    /// Seals the secrets of access keys to a linked Region. Omits access keys that are local,
-    /// deleted, or of other Regions.
+    /// Seals the secrets of access keys to a linked Region, or with `services`, the signing keys for
+    /// its name. Omits access keys that are local, deleted, or of other Regions. A Region with a
+    /// narrow link gets no secret.
     pub(super) async fn export_secrets(
         &self,
         state: &State,
         peer: &PeerRegion,
         ids: &[String],
+        services: Option<&BTreeSet<String>>,
     ) -> Result<Vec<SealedSecret>, KmsError> {
-        if ids.len() > MATERIALS_PER_REQUEST {
+        let max = if services.is_some() { SIGNING_KEYS_PER_REQUEST } else { MATERIALS_PER_REQUEST };
+        if ids.len() > max {
             return Err(KmsError::validation(format!(
-                "{} secrets were requested: at most {MATERIALS_PER_REQUEST} are allowed",
+                "{} secrets were requested: at most {max} are allowed",
                 ids.len()
+            )));
+        }
+        if let Some(services) = services
+            && !((1..=SIGNING_SERVICES_MAX).contains(&services.len())
+                && services.iter().all(|service| has_signing_keys(service)))
+        {
+            return Err(KmsError::validation(format!(
+                "request signing keys for 1 to {SIGNING_SERVICES_MAX} valid services other than iam"
             )));
         }
         let own_id = state.region.as_ref().ok_or_else(not_initialized)?.region_id;
         let own = self.own_region_key(state).await?;
+        let may_get = |key: &AccessKey| {
+            let replication = key.replication.as_ref().filter(|of| of.home_id == own_id);
+            replication.is_some_and(|of| match services {
+                Some(_) => of.signers.contains(&peer.region),
+                None => peer.trust.is_none(),
+            })
+        };
         let mut sealed = Vec::with_capacity(ids.len());
         for id in ids {
-            let Some(key) = state.access_key(id) else { continue };
-            if key.replication.as_ref().is_none_or(|replication| replication.home_id != own_id) {
-                continue;
-            }
+            let Some(key) = state.access_key(id).filter(|key| may_get(key)) else { continue };
             let damaged = || internal_error("the secret of an access key is damaged", id);
-            self.host
-                .open_domain_key(state, key.secret.domain_key_id().ok_or_else(damaged)?)
-                .await?;
-            let context = context(own_id, peer.region_id, id, &key.principal);
-            let message = self
-                .host
-                .hsm
-                .export_secret(&own, &peer.public_key, &key.secret, SECRET_LABEL, &context)
-                .map_err(|e| hsm_error(&e))?;
-            sealed.push(SealedSecret { id: id.clone(), message });
+            let domain = key.secret.domain_key_id().ok_or_else(damaged)?;
+            self.host.open_domain_key(state, domain).await?;
+            let signing_scopes =
+                services.map(|services| state.signing_scopes(key, services.clone(), self.host.now()));
+            let scopes = signing_scopes.as_ref();
+            let context = context((own_id, peer.region_id), id, &key.principal, scopes);
+            let hsm = &self.host.hsm;
+            let export = || -> Result<Vec<u8>, HsmError> {
+                let to = &peer.public_key;
+                let Some(scopes) = scopes else {
+                    return hsm.export_secret(&own, to, &key.secret, SECRET_LABEL, &context);
+                };
+                let secret = hsm.open_secret(&key.secret, SECRET_LABEL)?;
+                let keys = signing_keys::derive(secret.expose(), peer.region.as_str(), scopes);
+                let keys = hsm.seal_secret(domain, SIGNING_KEYS_LABEL, &keys)?;
+                hsm.export_secret(&own, to, &keys, SIGNING_KEYS_LABEL, &context)
+            };
+            let message = export().map_err(|e| hsm_error(&e))?;
+            sealed.push(SealedSecret { id: id.clone(), message, signing_scopes });
         }
         if !sealed.is_empty() {
             let ids: Vec<String> = sealed.iter().map(|secret| secret.id.clone()).collect();
-            self.host.audit.access_keys_exported(self.host.env(), &peer.region, &ids).await?;
+            let event = if services.is_some() { "ExportSigningKeys" } else { "ExportAccessKeys" };
+            self.host.audit.access_keys_exported(self.host.env(), event, &peer.region, &ids).await?;
         }
         Ok(sealed)
     }
 
-    /// Opens a secret that `peer` has sealed, and seals it under this Region's domain key.
+    /// Opens what `peer` has sealed, and seals it under this Region's domain key.
     pub(super) async fn import_access_key_secret(
         &self,
         peer: &PeerRegion,
@@ -69,10 +111,15 @@ impl<E: Env> RegionLinks<E> {
         let own_id = state.region.as_ref().ok_or_else(not_initialized)?.region_id;
         let own = self.own_region_key(&state).await?;
         let domain = self.host.active_domain_key(&state).await?;
-        let context = context(peer.region_id, own_id, &view.id, &view.principal);
+        let scopes = sealed.signing_scopes.as_ref();
+        let context = context((peer.region_id, own_id), &view.id, &view.principal, scopes);
+        let expected = match scopes.map(signing_keys::size) {
+            Some(bytes) => (SIGNING_KEYS_LABEL, bytes..=bytes),
+            None => (SECRET_LABEL, 1..=SLOT_BYTES),
+        };
         self.host
             .hsm
-            .import_secret(&own, &peer.public_key, &sealed.message, SECRET_LABEL, &context, domain)
+            .import_secret(&own, &peer.public_key, &sealed.message, expected, &context, domain)
             .map_err(|e| hsm_error(&e))
     }
 }

@@ -34,9 +34,10 @@ async fn an_access_key_works_until_it_is_disabled_or_deleted() {
 
     let pipeline = Pipeline::new(Arc::clone(&kms));
     let key = find(&id).await.unwrap();
-    assert!(key.caller.principal.as_str() == USER && **key.secret == *secret.as_bytes());
+    let opened = key.secret.clone().unwrap();
+    assert!(key.caller.principal.as_str() == USER && **opened == *secret.as_bytes());
     let again = find(&id).await.unwrap();
-    assert!(Arc::ptr_eq(&again.secret, &key.secret), "the secret was opened twice");
+    assert!(Arc::ptr_eq(&again.secret.unwrap(), &opened), "the secret was opened twice");
     let create_key =
         || Call::new(Arc::clone(&key.caller), CreateKeyRequest::default().into(), TIMEOUT);
     pipeline.handle(create_key()).await.unwrap();

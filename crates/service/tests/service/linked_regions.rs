@@ -8,7 +8,10 @@ use keyward_audit::{Filter, RealFiles};
 use keyward_authority::Issuer;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError};
+use keyward_model::Timestamp;
 use keyward_raft::BoxFuture;
+use keyward_service::{AccessKeyScope, SigningKey, parse_link_trust};
+use keyward_state::{SecretRenewal, SigningScopes, day_of};
 use keyward_regions::{
     LocalRegion, PullRequest, RegionRequest, RegionResponse, RegionTransport, decode, encode, pull,
     serve_pull,
@@ -17,6 +20,7 @@ use keyward_service::{Call, Kms, Pipeline};
 use keyward_state::{Command, Cursor, ImportOptions, PeerRegion};
 
 use crate::access_keys::user;
+use crate::common::USER;
 use crate::common::{OPERATOR, TIMEOUT, caller, named_region_of_one};
 
 const PRIMARY: &str = "eu-west-1";
@@ -235,4 +239,99 @@ async fn a_rejected_material_does_not_stop_later_changes() {
     assert!(state.key(&rejected).is_none());
     // The cursor stays before the rejected key, so the next pull retries that key.
     assert_eq!(state.peer_region(&PRIMARY.parse().unwrap()).unwrap().cursor, Cursor::default());
+}
+
+/// Narrows the link of the primary Region, and creates an access key there. Returns its id and secret.
+async fn access_key_behind_a_narrow_link(kms: &Arc<Kms<RealEnv>>) -> (String, String) {
+    let operator = caller(OPERATOR, Issuer::Own);
+    let trust = parse_link_trust(&["111122223333".to_owned()], "replicated").unwrap();
+    kms.operate("TrustRegion", &operator, TIMEOUT, |call| {
+        kms.links.trust_region(call, REPLICA, Some(trust))
+    })
+    .await
+    .unwrap();
+    let created = kms.operate("CreateAccessKey", &operator, TIMEOUT, |call| {
+        kms.identities.create_access_key(call, USER, AccessKeyScope::LinkedRegions)
+    });
+    let (id, secret) = created.await.unwrap();
+    (id, secret.to_string())
+}
+
+#[tokio::test]
+async fn a_region_with_a_narrow_link_gets_no_secret_and_no_signing_key_for_iam() {
+    let regions = LinkedRegions::start().await;
+    let (id, _) = access_key_behind_a_narrow_link(&regions.primary).await;
+    let secrets = regions.send(&RegionRequest::AccessKeySecrets(vec![id.clone()])).await;
+    assert_eq!(secrets.unwrap(), RegionResponse::AccessKeySecrets(Vec::new()));
+
+    let request = |count, services: &[&str]| RegionRequest::SigningKeys {
+        ids: vec![id.clone(); count],
+        services: services.iter().map(ToString::to_string).collect(),
+    };
+    let response = regions.send(&request(1, &["kms"])).await.unwrap();
+    let RegionResponse::AccessKeySecrets(sealed) = response else { panic!("{response:?}") };
+    assert!(sealed[0].signing_scopes.is_some());
+    for invalid in [request(1, &["kms", "iam"]), request(1, &["a/b"]), request(1, &[]), request(17, &["kms"])] {
+        let response = regions.send(&invalid).await.unwrap();
+        assert!(matches!(response, RegionResponse::Rejected(_)), "{invalid:?}");
+    }
+}
+
+#[tokio::test]
+async fn signing_keys_reach_30_days_ahead_and_are_topped_up() {
+    let regions = Arc::new(LinkedRegions::start().await);
+    let today = day_of(Timestamp(RealEnv.wall_now_ms()));
+    let (id, secret) = access_key_behind_a_narrow_link(&regions.primary).await;
+    let replica = &regions.replica;
+    let start_pulling = || {
+        let transport: Arc<dyn RegionTransport> =
+            Arc::new(RejectingTransport(Arc::clone(&regions), KeyId::from_parts(true, [0; 16])));
+        let links = Arc::clone(&replica.links);
+        RealEnv.spawn(async move {
+            loop {
+                pull(Arc::clone(&links), Arc::clone(&transport), PRIMARY.parse().unwrap()).await;
+                RealEnv.sleep(Duration::from_millis(10)).await;
+            }
+        });
+    };
+    let topped_up = || {
+        let row = replica.node().state().access_key(&id).cloned()?;
+        row.signing_scopes.as_ref()?.has_day(today + 30).then_some(row)
+    };
+    start_pulling();
+    let row = eventually(topped_up).await.expect("the access key was not replicated");
+
+    // As after a month without contact. A new puller stands for the next day's pass.
+    let old = row.signing_scopes.clone().map(|scopes| SigningScopes {
+        first_day: today - 29,
+        last_day: today + 1,
+        ..scopes
+    });
+    let renewal = SecretRenewal { id: id.clone(), secret: row.secret.clone(), signing_scopes: old };
+    let command = Command::RenewSecrets { from: PRIMARY.parse().unwrap(), renewals: vec![renewal] };
+    LocalRegion::change(&*replica.links, command).await.unwrap();
+    start_pulling();
+    let renewed = eventually(topped_up).await.expect("the signing keys were not topped up");
+    assert_ne!(renewed.secret, row.secret);
+
+    let key = replica.identities.find_access_key(&id, None).await.unwrap().unwrap();
+    assert!(key.secret.is_none());
+    for (days, region, service, is_known) in [
+        (0, REPLICA, "kms", true),
+        (30, REPLICA, "sts", true),
+        // Midnight may have passed during the test.
+        (32, REPLICA, "kms", false),
+        (0, PRIMARY, "kms", false),
+        (0, REPLICA, "iam", false),
+    ] {
+        let date = keyward_sigv4::basic_date(i64::from(today + days) * 86_400);
+        let scope = format!("{date:.8}/{region}/{service}/aws4_request");
+        let found = replica.identities.signing_key(&key, &scope).await;
+        let expected = SigningKey::derive(secret.as_bytes(), &scope).sign(b"text");
+        assert_eq!(
+            found.map(|key| key.sign(b"text")).map_err(|error| error.code),
+            is_known.then_some(expected).ok_or(ErrorCode::InvalidSignatureException),
+            "{scope}"
+        );
+    }
 }

@@ -74,15 +74,23 @@ impl Tx<'_> {
             Some(trust) => Some(self.narrowed(known.map(|known| &**known), trust)),
             None => known.and_then(|known| known.trust.clone()),
         };
-        self.put_peer_region(peer);
+        self.put_link(peer);
         DONE
     }
 
     pub(super) fn trust_region(&mut self, region: &Region, trust: Option<&LinkTrust>) -> Outcome {
         let known = PeerRegion::clone(self.linked_region(region)?);
         let trust = trust.map(|trust| self.narrowed(Some(&known), trust));
-        self.put_peer_region(PeerRegion { trust, ..known });
+        self.put_link(PeerRegion { trust, ..known });
         DONE
+    }
+
+    /// Stores a link that an operator has added or changed.
+    fn put_link(&mut self, peer: PeerRegion) {
+        if peer.trust.is_some() {
+            self.add_signer(&peer.region);
+        }
+        self.put_peer_region(peer);
     }
 
     /// Returns `trust` as the link `known` stores it.

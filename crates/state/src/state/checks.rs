@@ -251,6 +251,10 @@ impl State {
             let message = format!("{from} replicates an access key with an invalid id");
             return Err(KmsError::validation(message));
         }
+        if view.replication.signers.len() > crate::signing_keys::SIGNERS_MAX {
+            let message = format!("{from} replicates an access key with too many Regions");
+            return Err(KmsError::validation(message));
+        }
         let (home, home_id) = (&view.replication.home, &view.replication.home_id);
         self.check_home(from, home, home_id)?;
         if let Some(session) = &view.session {

@@ -24,6 +24,7 @@ impl TestRegion {
         });
         let update = |view| AccessKeyUpdate {
             secret: self.state.needs_secret(from_id, &view).then(sealed_token),
+            signing_scopes: None,
             view,
         };
         views.map(update).collect()
@@ -31,7 +32,7 @@ impl TestRegion {
 }
 
 fn create(id: &str, replicated: bool) -> Command {
-    Command::CreateAccessKey {
+    Command::CreateAccessKey { ends_with: None,
         obtained_by: keyward_state::Holders::default(),
         id: id.to_owned(),
         principal: arn(1),
@@ -75,7 +76,7 @@ fn merge(test: &mut MultiRegionTest, (from, to): (usize, usize), view: &AccessKe
         keys: Vec::new(),
         principals: Vec::new(),
         authorities: Vec::new(),
-        access_keys: vec![AccessKeyUpdate { view: view.clone(), secret }],
+        access_keys: vec![AccessKeyUpdate { view: view.clone(), secret, signing_scopes: None }],
         entities: Vec::new(),
     })
 }
