@@ -1,4 +1,5 @@
 """The commands of docs/access.md."""
+import base64
 import hashlib
 import itertools
 import json
@@ -319,11 +320,12 @@ def test_bad_shares_do_not_open_break_glass(dev):
     assert "1 of 2" in dev.fails(f"{opening} new/share-1 new/share-1", status=USAGE)
     assert "different seals" in dev.fails(f"{opening} new/share-1 old/share-2", status=FAILED)
     assert "AccessDenied" in dev.fails(f"{opening} old/share-1 old/share-2")
-    prefix, digits = files[1].read_text().rsplit("-", 1)
-    share = bytearray.fromhex(digits)
+    crockford, base32 = "0123456789ABCDEFGHJKMNPQRSTVWXYZ", "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
+    share = bytearray(base64.b32decode(files[1].read_text().translate(str.maketrans(crockford, base32, "-\n"))))
     share[20] ^= 1
-    for checksum, error in [(share[42:], "share-2 is damaged"), (hashlib.sha256(share[:42]).digest()[:8], "altered")]:
-        files[1].write_text(f"{prefix}-{(share[:42] + checksum).hex()}")
+    valid = hashlib.sha256(b"keyward share checksum v1" + share[:52]).digest()[:8]
+    for checksum, error in [(share[52:], "share-2 is damaged"), (valid, "altered")]:
+        files[1].write_text(base64.b32encode(share[:52] + checksum).decode().translate(str.maketrans(base32, crockford)))
         assert error in dev.fails(f"{opening} new/share-1 new/share-2", status=FAILED)
     assert column(dev("break-glass status")["Accounts"], "Status") == ["Sealed"]
 
@@ -454,6 +456,7 @@ class TestTwoPersonRule:
         second("approval approve", dev.asks(seal, "2"))
         assert "--threshold 2" in dev.fails(seal, "3", status=USAGE)
         dev(seal, "2")
+        assert "has seen all shares" in dev.fails("break-glass open shares/share-3 shares/share-1 --reason test")
         session = second("break-glass open shares/share-3 shares/share-1 --reason test")
         dev.asks(f"key policy put {key} -", stdin=key_policy())
         dev.aws("kms", session).put_key_policy(KeyId=key, Policy=key_policy())
@@ -463,6 +466,20 @@ class TestTwoPersonRule:
         dev("break-glass close")
         second("approval approve", dev.asks(f"access-key create {role}"))
         assert "break-glass open" in dev.fails(f"access-key create {role}", status=None)
+
+    def test_keepers_are_separate_people(self, dev, second):
+        puppet, create = dev.person("puppet"), f"principal create {IAM}:user/puppet --kind user --out puppet"
+        second("approval approve", dev.asks(create))
+        dev(create)
+        seal = f"break-glass seal --threshold 2 --keeper {puppet.arn} --keeper {IAM}:user/operator"
+        assert "separate people" in dev.fails(seal, status=None)
+        second("approval approve", dev.asks(seal, "--keeper", second.arn))
+        dev(seal, "--keeper", second.arn)
+        opening = f"break-glass open --reason test --account {ACCOUNT}"
+        for keeper in [dev, puppet, dev]:
+            assert "SessionToken" not in keeper(opening)
+        assert second(opening)["SessionToken"]
+        dev("break-glass close")
 
     def test_removing_a_node(self, dev, second):
         second("approval approve", dev.asks("cluster remove 3"))

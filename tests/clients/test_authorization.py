@@ -343,7 +343,9 @@ class TestConditionKeys:
             "aws:PrincipalTag/kept": "role", "aws:PrincipalTag/replaced": ("StringEquals", "session", "role"),
             "aws:MultiFactorAuthPresent": False})
 
-    def test_forwarded_access(self, dev, service, shared_user):
+    def test_forwarded_access(self, dev, regions, shared_user):
+        service = dev.service()
+        regions.keyward("service", "restrict", service.name, "--unrestricted")
         assert_in_key_policy(dev, shared_user.through(service), {
             "kms:ViaService": service.name, "aws:ViaAWSService": True, "aws:CalledVia": [service.name],
             "aws:CalledViaFirst": service.name, "aws:CalledViaLast": service.name, "aws:PrincipalArn": shared_user.arn,

@@ -28,8 +28,11 @@ def dev(regions):
 
 
 @pytest.fixture(scope="module")
-def s3(dev):
-    return dev.service("s3.amazonaws.com")
+def s3(dev, regions):
+    """Unrestricted, so that only the key policy protects the key."""
+    service = dev.service("s3.amazonaws.com")
+    regions.keyward("service", "restrict", service.name, "--unrestricted")
+    return service
 
 
 @pytest.fixture

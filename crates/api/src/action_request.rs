@@ -50,7 +50,7 @@ const fn one_of(name: &'static str, values: &'static [&'static str]) -> Paramete
     parameter
 }
 
-static PARAMETERS: [Parameter; 34] = [
+static PARAMETERS: [Parameter; 35] = [
     text("Account SourceAccount ResourceAccount", 12, 12, "[0-9]+"),
     text("UserName RoleName", 1, 64, NAME),
     text("GroupName PolicyName ApprovalId Operations.member.N", 1, 128, NAME),
@@ -59,12 +59,12 @@ static PARAMETERS: [Parameter; 34] = [
     text("Path", 1, 160, "/|/[A-Za-z0-9_+=,.@/-]+/"),
     text("PathPrefix Marker ActionName Principal KeyId ResourceArn", 1, 2048, PRINTABLE),
     text("PolicyArn PermissionsBoundary RoleArn PolicyArns.member.N.arn", 20, 2048, PRINTABLE),
-    text("SourceArn Approvers.member.N", 10, 2048, r"arn:[\u0020-\u007E]+"),
+    text("SourceArn Approvers.member.N Keepers.member.N", 10, 2048, r"arn:[\u0020-\u007E]+"),
     text("Policy PolicyDocument AssumeRolePolicyDocument", 1, 131_072, LATIN_1),
     text("Description StringToSign", 0, 1000, LATIN_1),
     text("Tags.member.N.Key TagKeys.member.N TransitiveTagKeys.member.N", 1, 128, TAG),
     text("Tags.member.N.Value", 0, 256, TAG),
-    text("Context.member.N.Key Reason", 1, 1000, ONE_LINE),
+    text("Context.member.N.Key ContextName Reason", 1, 1000, ONE_LINE),
     text("Context.member.N.Value", 0, 2048, ANY),
     text("VersionId", 2, 10, "v[1-9][0-9]*"),
     text("ExternalId", 2, 1224, "[A-Za-z0-9_+=,.@:/-]+"),
@@ -77,11 +77,12 @@ static PARAMETERS: [Parameter; 34] = [
     unrecorded(text("AccessKeyId", 1, 128, NAME)),
     // The first can contain a session token. The second would be in the record of every request.
     unrecorded(text("CanonicalRequest ResourcePolicy", 1, 20_480, ANY)),
+    number("Threshold", 2, 16),
     number("MaxItems", 1, 1000),
     number("MaxSessionDuration", 3600, 43_200),
     number("DurationSeconds", 900, 129_600),
     number("ValidSeconds", 60, 7 * 86_400),
-    one_of("SetAsDefault OnlyAttached", &["true", "false"]),
+    one_of("SetAsDefault OnlyAttached Unrestricted", &["true", "false"]),
     one_of("Status", &["Active", "Inactive"]),
     one_of("Scope", &["All", "AWS", "Local"]),
     one_of("EntityFilter", &["User", "Role", "Group", "LocalManagedPolicy", "AWSManagedPolicy"]),

@@ -45,6 +45,8 @@ pub enum Handler {
     OpenBreakGlass,
     CloseBreakGlass,
     ListBreakGlass,
+    SetServiceScope,
+    ListServiceScopes,
 }
 
 /// The part of an entity that an action reads.
@@ -127,6 +129,7 @@ impl Action {
                 | H::LintPolicies
                 | H::ListApprovals
                 | H::ListBreakGlass
+                | H::ListServiceScopes
         )
     }
 }
@@ -273,8 +276,12 @@ pub static ACTIONS: &[Action] = &[
     action("keyward:ListApprovals", H::ListApprovals, "", "Marker"),
     action("keyward:ApproveRequest", H::ApproveRequest, "ApprovalId", "HolderKeySha256"),
     action("keyward:DenyRequest", H::DenyRequest, "ApprovalId", ""),
-    action("keyward:SealBreakGlass", H::SealBreakGlass, "SecretSha256", "DurationSeconds"),
-    action("keyward:OpenBreakGlass", H::OpenBreakGlass, "Secret Reason", ""),
+    action("keyward:SealBreakGlass", H::SealBreakGlass,
+        "", "Keepers Threshold SecretSha256 DurationSeconds"),
+    action("keyward:OpenBreakGlass", H::OpenBreakGlass, "Reason", "Secret"),
     action("keyward:CloseBreakGlass", H::CloseBreakGlass, "", ""),
     action("keyward:ListBreakGlass", H::ListBreakGlass, "", ""),
+    action("keyward:SetServiceScope", H::SetServiceScope,
+        "Principal", "Operations ContextName Unrestricted"),
+    action("keyward:ListServiceScopes", H::ListServiceScopes, "", "Marker"),
 ];

@@ -39,7 +39,7 @@ pub enum AccessCommand {
     /// Manage IAM policies, simulate calls, and find mistakes in policies
     #[command(after_help = CALLER_HELP)]
     Policy(InAccount<policies::PolicyCommand>),
-    /// Register services, which use keys for their callers (operators only)
+    /// Register and restrict services, which use keys for their callers (operators only)
     #[command(subcommand)]
     Service(services::ServiceCommand),
     /// Show what decided a past call, and one change that would alter the result
@@ -87,7 +87,10 @@ impl AccessCommand {
             Self::Group(args) => args.command.run(&actions(args.account)?).await,
             Self::Role(args) => args.command.run(connect, args.account).await,
             Self::Policy(args) => args.command.run(&actions(args.account)?).await,
-            Self::Service(command) => command.run(&connect.operator()?, connect.output).await,
+            Self::Service(command) => {
+                let (client, format) = (connect.operator()?, connect.output);
+                command.run(&Actions { client, account: None, format }).await
+            }
             Self::Explain { request_id } => explain::explain(&actions(None)?, &request_id).await,
             Self::Approval(command) => command.run(&actions(None)?).await,
             Self::BreakGlass(args) => args.command.run(connect, args.account).await,
@@ -204,7 +207,10 @@ impl Actions {
     /// Begins a session, and prints its credentials.
     async fn begin_session(&self, request: Request, if_lost: &str) -> Result<(), Failure> {
         check_secret_output()?;
-        let session = self.call(request).await?;
+        self.print_session(&self.call(request).await?, if_lost)
+    }
+
+    fn print_session(&self, session: &Value, if_lost: &str) -> Result<(), Failure> {
         let arn = session.pointer("/AssumedRoleUser/Arn").unwrap_or(&session["Arn"]);
         let mut shown = vec![("Arn", arn.clone())];
         shown.extend(fields(

@@ -171,6 +171,14 @@ bugs! {
     /// A renewal can have any lifetime, and stays valid when its source is revoked.
     RenewalOutlivesSource "renewal-outlives-source"
 
+    // Derived access.
+    /// A session is checked against the ends of its chain only, and not against its credentials.
+    ChainCheckedAtEndsOnly "chain-checked-at-ends-only"
+    /// An access key that break-glass has created stays valid after break-glass has ended.
+    BreakGlassKeyOutlivesClose "break-glass-key-outlives-close"
+    /// One person opens break-glass: with the shares that they sealed, or as several keepers.
+    SealerOpensAlone "sealer-opens-alone"
+
     // Streams.
     /// The response to a delayed call goes to another call of the same stream.
     StreamMixesResponses "stream-mixes-responses"

@@ -1,14 +1,21 @@
 //! The rows that decide who may do what (`docs/access.md`), with their indexes and queries.
 
+mod ancestor;
 mod approval;
+mod break_glass;
 mod built_in;
 mod document;
 mod entity;
 mod grant;
+mod service_scope;
 mod session;
 
+pub use ancestor::{Ancestor, Credential};
 pub use approval::{
-    Approval, ApprovalRule, ApprovalStatus, ApproverProof, BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening,
+    Approval, ApprovalRule, ApprovalStatus, ApproverProof,
+};
+pub use break_glass::{
+    BREAK_GLASS_ROLE, BreakGlass, BreakGlassChange, BreakGlassOpening, Consent, Keepers, Openers,
 };
 pub use built_in::{BUILT_IN_PREFIX, built_in_policies};
 pub(crate) use built_in::{kinds_of_policies, policies_of_kinds};
@@ -18,6 +25,8 @@ pub use entity::{Entity, EntityChange, PolicyVersion};
 pub(crate) use grant::Grants;
 pub use grant::{Grant, GrantId};
 pub use session::{NewSession, PrincipalRef, Session, SessionKind};
+pub use service_scope::ServiceScope;
+pub use session::EXPIRED_SESSION_KEPT_MS;
 pub(crate) use session::{SESSION_BYTES_MAX, Sessions};
 
 /// The id of the Region that created a row: its home Region.

@@ -1,32 +1,84 @@
-//! `keyward service`: registers service principals.
+//! `keyward service`: registers service principals, and limits their sessions.
 
-use clap::Subcommand;
-use keyward_client::{Client, Retry};
+use clap::{Args, Subcommand};
+use keyward_client::Retry;
 use keyward_console::Failure;
-use keyward_console::output::{Format, check_secret_output, print_list};
-use keyward_model::{PrincipalArn, SERVICE_ARN_PREFIX};
+use keyward_console::output::{check_secret_output, errln, print_list};
+use keyward_model::{ErrorCode, PrincipalArn, SERVICE_ARN_PREFIX};
 use keyward_proto::v1;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::{Actions, Request, items};
 use crate::{access_keys, principals};
 
 /// The commands of `keyward service`.
 #[derive(Subcommand)]
 pub enum ServiceCommand {
     /// Register a service, and print its first access key. The secret is shown only once
-    #[command(after_help = r#"Example:
-  keyward service register backup.example
+    #[command(after_help = r#"Examples:
+  keyward service register backup.example --context-name backup:vault
+  keyward service register s3.amazonaws.com --operation GenerateDataKey,Decrypt --context-name aws:s3:arn
 
 A key policy names it as {"Service": "backup.example"}. `keyward access-key` and `keyward principal disable` take its ARN.
 
-Under the two-person rule, this command needs two approvals: repeat it after each."#)]
+Under the two-person rule, this command needs two approvals, and a third with options: repeat it after each."#)]
     Register {
         /// DNS name of the service
         #[arg(value_name = "NAME", value_parser = parse_service)]
         arn: String,
+        #[command(flatten)]
+        scope: Scope,
     },
-    /// List the services
+    /// Replace the limits of a service's sessions, also of those that have begun
+    #[command(after_help = "Example:
+  keyward service restrict s3.amazonaws.com --operation GenerateDataKey,Decrypt --context-name aws:s3:arn")]
+    Restrict {
+        /// DNS name of the service
+        #[arg(value_name = "NAME", value_parser = parse_service)]
+        arn: String,
+        #[command(flatten)]
+        scope: Scope,
+    },
+    /// List the services, and the limits of their sessions
     List,
+}
+
+/// What the sessions of a service may do.
+#[derive(Args, Default, PartialEq)]
+pub struct Scope {
+    /// KMS operations that its sessions may call, separated by commas. None may change anything
+    /// [default: those that use keys, DescribeKey and GetPublicKey]
+    #[arg(long = "operation", value_name = "OPERATION", value_delimiter = ',')]
+    operations: Vec<String>,
+    /// Name that the encryption context must have whenever a session uses a key
+    #[arg(long, value_name = "NAME")]
+    context_name: Option<String>,
+    /// No limits. A session can then create grants and change policies, which outlive it
+    #[arg(long, conflicts_with_all = ["operations", "context_name"])]
+    unrestricted: bool,
+}
+
+impl Scope {
+    fn request(&self, arn: &str) -> Request {
+        Request::new("SetServiceScope")
+            .with("Principal", arn)
+            .list("Operations", &self.operations)
+            .optional("ContextName", self.context_name.as_ref())
+            .optional("Unrestricted", self.unrestricted.then_some(true))
+    }
+
+    /// Returns whether an item of ListServiceScopes has these limits.
+    fn is_in_force(&self, listed: &Value) -> bool {
+        let mut operations = self.operations.clone();
+        operations.sort();
+        operations.dedup();
+        listed["Unrestricted"] == self.unrestricted
+            && listed["ContextName"] == json!(self.context_name)
+            && match operations.is_empty() {
+                true => listed["HasDefaultOperations"] == !self.unrestricted,
+                false => listed["Operations"] == json!(operations),
+            }
+    }
 }
 
 fn parse_service(name: &str) -> Result<String, &'static str> {
@@ -37,40 +89,103 @@ fn parse_service(name: &str) -> Result<String, &'static str> {
 }
 
 impl ServiceCommand {
-    pub(super) async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
-        let known = principals::all_principals(client).await?;
-        let Self::Register { arn } = self else {
-            let row = |principal: &v1::Principal| {
-                let name = principal.arn.strip_prefix(SERVICE_ARN_PREFIX)?;
-                let state = if principal.disabled { "disabled" } else { "enabled" };
-                Some(vec![
-                    json!(name),
-                    json!(principal.arn),
-                    json!(state),
-                    json!(principal.home_region),
-                ])
-            };
-            let rows: Vec<_> = known.iter().filter_map(row).collect();
-            print_list(format, "Services", &["Name", "Arn", "State", "HomeRegion"], &rows);
-            return Ok(());
+    pub(super) async fn run(self, actions: &Actions) -> Result<(), Failure> {
+        let arn = match self {
+            Self::List => return list(actions).await,
+            Self::Register { arn, scope } => register(actions, &arn, &scope).await.map(|()| arn)?,
+            Self::Restrict { arn, scope } => {
+                actions.change(scope.request(&arn), "changed, on every node of this Region").await?;
+                arn
+            }
         };
-        check_secret_output()?;
-        // An earlier run may have created the principal. Trying that again would need an approval.
-        if known.iter().all(|principal| principal.arn != arn) {
-            let request = v1::CreatePrincipalRequest {
-                arn: arn.clone(),
-                kinds: vec!["service".to_owned()],
-                ..Default::default()
-            };
-            client
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.create_principal(r).await
-                })
-                .await?;
-        } else if !access_keys::all_access_keys(client, Some(arn.clone())).await?.is_empty() {
-            return Err(Failure::new("the service is already registered")
-                .next(format!("for another access key: keyward access-key create {arn}")));
+        // The command has succeeded, and must not fail for a warning.
+        if let Ok(scopes) = scopes(actions).await {
+            warn(&arn, scope_of(&scopes, &arn));
         }
-        access_keys::create(client, format, arn, false).await
+        Ok(())
     }
+}
+
+/// Returns the limits of this Region's services, and then of the linked Regions' services.
+async fn scopes(actions: &Actions) -> Result<Value, Failure> {
+    match actions.list(Request::new("ListServiceScopes"), "Services").await {
+        // An earlier release has neither the action nor limits.
+        Err(error) if error.code() == Some(ErrorCode::ValidationException.name()) => Ok(Value::Null),
+        result => result,
+    }
+}
+
+fn scope_of<'a>(scopes: &'a Value, arn: &str) -> &'a Value {
+    items(scopes).iter().find(|scope| scope["Arn"] == arn).unwrap_or(&Value::Null)
+}
+
+fn warn(arn: &str, scope: &Value) {
+    let name = arn.trim_start_matches(SERVICE_ARN_PREFIX);
+    let risk = match (&scope["Operations"], &scope["ContextName"]) {
+        (Value::Null, _) => "can do all that its callers may do in KMS, and create lasting grants",
+        (_, Value::Null) => "can use its callers' keys on data that is not its own",
+        _ => return,
+    };
+    let options = match name {
+        "s3.amazonaws.com" => "--operation GenerateDataKey,Decrypt --context-name aws:s3:arn",
+        _ => "--context-name NAME",
+    };
+    errln!("warning: {name} {risk}. In its home Region, run: keyward service restrict {name} {options}");
+}
+
+async fn list(actions: &Actions) -> Result<(), Failure> {
+    let (known, scopes) = (principals::all_principals(&actions.client).await?, scopes(actions).await?);
+    let mut rows = Vec::new();
+    for principal in &known {
+        let Some(name) = principal.arn.strip_prefix(SERVICE_ARN_PREFIX) else { continue };
+        let is_its = |scope: &&Value| {
+            scope["Arn"] == principal.arn && scope["HomeRegion"] == json!(principal.home_region)
+        };
+        let scope = items(&scopes).iter().find(is_its).unwrap_or(&Value::Null);
+        let operations = match &scope["Operations"] {
+            Value::Null => "all".to_owned(),
+            _ if scope["HasDefaultOperations"] == true => "default".to_owned(),
+            names => items(names).iter().map(super::text).collect::<Vec<_>>().join(","),
+        };
+        rows.push(vec![
+            json!(name),
+            json!(principal.arn),
+            json!(if principal.disabled { "disabled" } else { "enabled" }),
+            json!(principal.home_region),
+            json!(operations),
+            scope["ContextName"].clone(),
+        ]);
+        if !principal.disabled {
+            warn(&principal.arn, scope);
+        }
+    }
+    let columns = ["Name", "Arn", "State", "HomeRegion", "Operations", "ContextName"];
+    print_list(actions.format, "Services", &columns, &rows);
+    Ok(())
+}
+
+/// Takes the steps that an earlier run has not taken. Repeating one would need another approval.
+async fn register(actions: &Actions, arn: &str, scope: &Scope) -> Result<(), Failure> {
+    let client = &actions.client;
+    check_secret_output()?;
+    if principals::all_principals(client).await?.iter().all(|principal| principal.arn != arn) {
+        let request = v1::CreatePrincipalRequest {
+            arn: arn.to_owned(),
+            kinds: vec!["service".to_owned()],
+            ..Default::default()
+        };
+        client
+            .operator(Retry::IfUnsent, request, |mut c, r| async move { c.create_principal(r).await })
+            .await?;
+    } else if !access_keys::all_access_keys(client, Some(arn.to_owned())).await?.is_empty() {
+        return Err(Failure::new("the service is already registered").next(format!(
+            "for another access key: keyward access-key create {arn}; for other limits: keyward \
+             service restrict"
+        )));
+    }
+    // The limits come first, so that the access key never has more.
+    if *scope != Scope::default() && !scope.is_in_force(scope_of(&scopes(actions).await?, arn)) {
+        actions.call(scope.request(arn)).await?;
+    }
+    access_keys::create(client, actions.format, arn.to_owned(), false).await
 }

@@ -7,6 +7,7 @@ mod params;
 mod passphrase;
 mod pkcs11;
 mod shamir;
+mod shares;
 
 use std::fmt;
 use std::future::Future;
@@ -25,8 +26,9 @@ pub use self::pkcs11::{
     PKCS11_TIMEOUT_DEFAULT, PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root,
     TokenName,
 };
-pub(crate) use self::shamir::SHARE_CHARS;
-pub use self::shamir::{SHARES_MAX, ShamirRoot, ShareProgress, ShareText, Shares};
+pub use self::shamir::{ShamirRoot, ShareProgress};
+pub(crate) use self::shares::SHARE_CHARS;
+pub use self::shares::{SHARES_MAX, Share, ShareText, Shares, Sharing};
 use crate::arena::{Arena, Secret};
 use crate::error::RootError;
 

@@ -1,18 +1,4 @@
-//! A root key that no single person has: Shamir's secret sharing (A. Shamir, "How to Share a
-//! Secret", 1979), byte by byte over GF(256), with the `vsss-rs` crate.
-//!
-//! A share is 60 bytes, written as 96 characters of Crockford's base32 in 24 groups of four. The
-//! case of letters, blanks and hyphens do not matter, and `I`, `L` and `O` are read as 1, 1 and 0.
-//!
-//! | offset | bytes | what |
-//! |---|---|---|
-//! | 0 | 1 | version, 1 |
-//! | 1 | 16 | the digits of the root's id |
-//! | 17 | 1 | how many shares open the root |
-//! | 18 | 1 | how many shares the root has |
-//! | 19 | 1 | number of this share, from 1 |
-//! | 20 | 32 | value of this share |
-//! | 52 | 8 | checksum: the beginning of SHA-256 over a label and all of the above |
+//! A root key that no single person has, because it is split into [shares](super::shares).
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -20,37 +6,20 @@ use std::sync::Arc;
 
 use keyward_env::Entropy;
 use parking_lot::RwLock;
-use vsss_rs::Gf256;
-use zeroize::{Zeroize, Zeroizing};
 
 use super::core::{RootCore, root_arena, root_id};
 use super::file::write_new;
 use super::params::{CHECK_BYTES, digits, number, values};
 use super::passphrase::read_text;
+use super::shares::{Share, Shares, Sharing, check_counts};
 use super::{RootFuture, RootId, RootKind, RootProvider};
 use crate::arena::{Arena, Secret};
 use crate::error::RootError;
 use crate::kdf::counter_hmac_sha256;
 use crate::provider::{AES_256_KEY_BYTES, CryptoProvider, RingProvider, scrub_stack};
-use crate::reseal::Rng;
 use crate::secret_vec::SecretVec;
 
-/// Maximum number of shares of a root.
-pub const SHARES_MAX: u8 = 16;
-const NEEDED_MIN: u8 = 2;
-
-const VERSION: u8 = 1;
-const COUNTS_AT: usize = 17;
-const VALUE_AT: usize = 20;
-const CHECKSUM_AT: usize = VALUE_AT + AES_256_KEY_BYTES;
-const SHARE_BYTES: usize = 60;
-/// Number of characters in a share's text, without separators.
-pub(crate) const SHARE_CHARS: usize = SHARE_BYTES * 8 / 5;
-const GROUP_CHARS: usize = 4;
-const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
-
 const CHECK_LABEL: &[u8] = b"keyward shamir check v1";
-const CHECKSUM_LABEL: &[u8] = b"keyward share checksum v1";
 
 const FORMAT_VERSION: u32 = 1;
 const PREAMBLE: &str = "\
@@ -113,14 +82,6 @@ impl ShareFile {
     }
 }
 
-fn check_counts(needed: u8, shares: u8) -> Result<(), RootError> {
-    if NEEDED_MIN <= needed && needed <= shares && shares <= SHARES_MAX {
-        Ok(())
-    } else {
-        Err(RootError::ShareCounts { needed, shares })
-    }
-}
-
 /// Returns the value that distinguishes the right key from a wrong one. It is the output of a PRF,
 /// so it reveals nothing about the key.
 fn check_value(root_key: &Secret) -> [u8; CHECK_BYTES] {
@@ -155,7 +116,7 @@ pub struct ShamirRoot {
 
 enum SealState {
     /// The shares that were submitted so far. All have valid checksums and different numbers.
-    Sealed(Vec<Secret>),
+    Sealed(Vec<Share>),
     Open(RootCore),
 }
 
@@ -181,12 +142,13 @@ impl ShamirRoot {
         let root_key = arena.random(&*entropy, AES_256_KEY_BYTES)?;
         let digest = digest_of(&root_key)?;
         let file = ShareFile { digest, needed, shares, check: check_value(&root_key) };
-        let split_shares = split(&file, &root_key, &*entropy, &arena)?;
+        let sharing = Sharing(Arc::clone(&arena));
+        let split_shares = sharing.split(digest, root_key.expose(), (needed, shares), &*entropy)?;
         write_new(path, file.to_text().as_bytes())?;
         let core =
             RootCore::new(RootKind::Shamir, &root_key, Arc::clone(&arena), Arc::clone(&entropy))?;
         let root = Self::with_state(path, file, arena, entropy, SealState::Open(core));
-        Ok((root, Shares(split_shares)))
+        Ok((root, split_shares))
     }
 
     /// Reads the file of a root. The root is sealed.
@@ -223,12 +185,12 @@ impl ShamirRoot {
     /// [`RootError::SharesInvalid`] means that enough shares were submitted, but that they do not
     /// produce this root's key. Then all shares are discarded.
     pub fn submit_share(&self, text: &SecretVec) -> Result<ShareProgress, RootError> {
-        let share = decode(text.expose(), &self.arena)?;
+        let share = Sharing(Arc::clone(&self.arena)).parse(text.expose())?;
         self.check_share(&share)?;
         let mut state = self.state.write();
         let SealState::Sealed(given) = &mut *state else { return Ok(self.progress_of(&state)) };
-        let index = index_of(&share);
-        if given.iter().any(|known| index_of(known) == index) {
+        let index = share.number();
+        if given.iter().any(|known| known.number() == index) {
             return Err(RootError::ShareDuplicate { index });
         }
         given.push(share);
@@ -240,43 +202,21 @@ impl ShamirRoot {
         Ok(self.progress_of(&state))
     }
 
-    /// Checks everything in a share apart from its value: whether the share is intact and belongs
-    /// to this root.
-    fn check_share(&self, share: &Secret) -> Result<(), RootError> {
-        let bytes = share.expose();
-        let (expected, found) = (checksum(bytes), &bytes[CHECKSUM_AT..]);
-        if bytes[0] != VERSION || !RingProvider.equal(&expected, found) {
-            return Err(RootError::ShareDamaged);
-        }
-        if bytes[1..COUNTS_AT] != self.file.digest {
-            let mut digest = [0; 16];
-            digest.copy_from_slice(&bytes[1..COUNTS_AT]);
-            let found = RootId::new(RootKind::Shamir, digest);
+    /// Checks that a share belongs to this root.
+    fn check_share(&self, share: &Share) -> Result<(), RootError> {
+        if share.id() != self.file.digest {
+            let found = RootId::new(RootKind::Shamir, share.id());
             return Err(RootError::ShareOfOtherRoot { expected: self.id.clone(), found });
         }
-        let counts = [bytes[COUNTS_AT], bytes[COUNTS_AT + 1]];
-        if counts != [self.file.needed, self.file.shares]
-            || !(1..=self.file.shares).contains(&index_of(share))
-        {
+        if share.counts() != (self.file.needed, self.file.shares) {
             return Err(RootError::ShareDamaged);
         }
         Ok(())
     }
 
-    fn combine(&self, given: &[Secret]) -> Result<RootCore, RootError> {
+    fn combine(&self, given: &[Share]) -> Result<RootCore, RootError> {
         let invalid = || RootError::SharesInvalid(self.id.clone());
-        let root_key = {
-            let mut parts = Zeroizing::new(Vec::with_capacity(given.len()));
-            for share in given {
-                let mut part = Vec::with_capacity(1 + AES_256_KEY_BYTES);
-                part.push(index_of(share));
-                part.extend_from_slice(&share.expose()[VALUE_AT..CHECKSUM_AT]);
-                parts.push(part);
-            }
-            let combined = Gf256::combine_bytes(&*parts).map(Zeroizing::new);
-            scrub_stack();
-            self.arena.copy_in(&combined.map_err(|_| invalid())?)?
-        };
+        let root_key = self.arena.copy_in(Sharing::combine(given).ok_or_else(invalid)?.expose())?;
         let matches = RingProvider.equal(&check_value(&root_key), &self.file.check);
         if !matches || root_id(RootKind::Shamir, &root_key)? != self.id {
             return Err(invalid());
@@ -368,172 +308,10 @@ fn digest_of(root_key: &Secret) -> Result<[u8; 16], RootError> {
     digits("root", text).map_err(|_| RootError::Id)
 }
 
-fn split(
-    file: &ShareFile,
-    root_key: &Secret,
-    entropy: &dyn Entropy,
-    arena: &Arc<Arena>,
-) -> Result<Vec<Secret>, RootError> {
-    let (needed, shares) = (usize::from(file.needed), usize::from(file.shares));
-    let parts = Gf256::split_bytes(needed, shares, root_key.expose(), Rng(entropy));
-    scrub_stack();
-    let parts = Zeroizing::new(parts.map_err(|_| RootError::Crypto("secret sharing"))?);
-    let mut split_shares = Vec::with_capacity(shares);
-    for (number, part) in (1..=file.shares).zip(parts.iter()) {
-        let [index, value @ ..] = part.as_slice() else { break };
-        if *index != number || value.len() != AES_256_KEY_BYTES {
-            break;
-        }
-        let mut share = arena.zeroed(SHARE_BYTES)?;
-        let bytes = share.expose_mut();
-        bytes[0] = VERSION;
-        bytes[1..COUNTS_AT].copy_from_slice(&file.digest);
-        bytes[COUNTS_AT..VALUE_AT].copy_from_slice(&[file.needed, file.shares, number]);
-        bytes[VALUE_AT..CHECKSUM_AT].copy_from_slice(value);
-        let sum = checksum(bytes);
-        bytes[CHECKSUM_AT..].copy_from_slice(&sum);
-        split_shares.push(share);
-    }
-    if split_shares.len() == shares {
-        Ok(split_shares)
-    } else {
-        Err(RootError::Crypto("secret sharing"))
-    }
-}
-
-fn index_of(share: &Secret) -> u8 {
-    share.expose()[VALUE_AT - 1]
-}
-
-fn checksum(share: &[u8]) -> [u8; SHARE_BYTES - CHECKSUM_AT] {
-    let digest = RingProvider.sha256(&[CHECKSUM_LABEL, &share[..CHECKSUM_AT]]);
-    scrub_stack();
-    let mut sum = [0; SHARE_BYTES - CHECKSUM_AT];
-    sum.copy_from_slice(&digest[..SHARE_BYTES - CHECKSUM_AT]);
-    sum
-}
-
-/// The shares of a new root. Each stays in locked memory until it is taken. Shares that nobody
-/// takes are wiped on drop.
-pub struct Shares(Vec<Secret>);
-
-impl Shares {
-    /// Takes the share with this number. Numbers start at 1. Returns `None` if the share was
-    /// already taken.
-    pub fn take_share(&mut self, number: u8) -> Option<ShareText> {
-        let position = self.0.iter().position(|share| index_of(share) == number)?;
-        Some(encode(&self.0.remove(position)))
-    }
-
-    /// Returns whether the share with this number was not taken yet.
-    #[must_use]
-    pub fn contains(&self, number: u8) -> bool {
-        self.0.iter().any(|share| index_of(share) == number)
-    }
-}
-
-impl Iterator for Shares {
-    type Item = ShareText;
-
-    fn next(&mut self) -> Option<ShareText> {
-        let number = index_of(self.0.first()?);
-        self.take_share(number)
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.0.len(), Some(self.0.len()))
-    }
-}
-
-/// The text of one share, which is wiped on drop. It cannot be printed by accident, cloned or
-/// serialized.
-pub struct ShareText {
-    index: u8,
-    text: SecretVec,
-}
-
-impl ShareText {
-    /// Returns the number of the share, which starts at 1 and is not secret.
-    #[must_use]
-    pub fn index(&self) -> u8 {
-        self.index
-    }
-
-    /// Returns the text: 24 groups of four characters, separated by hyphens. The caller must wipe
-    /// any copy of it.
-    #[must_use]
-    pub fn expose(&self) -> &SecretVec {
-        &self.text
-    }
-}
-
-/// Encodes a share in Crockford's base32. The alphabet is not used as a lookup table, so that the
-/// access pattern does not leak the share through the CPU cache.
-fn encode(share: &Secret) -> ShareText {
-    let mut text = Vec::with_capacity(SHARE_CHARS + SHARE_CHARS / GROUP_CHARS);
-    // Five bytes are eight characters of five bits each.
-    for (chunk, [a, b, c, d, e]) in share.expose().as_chunks::<5>().0.iter().enumerate() {
-        let mut bits = u64::from_be_bytes([0, 0, 0, *a, *b, *c, *d, *e]);
-        for index in 0..8 {
-            if (chunk * 8 + index) % GROUP_CHARS == 0 && !text.is_empty() {
-                text.push(b'-');
-            }
-            text.push(character(((bits >> (35 - 5 * index)) & 31) as u8));
-        }
-        bits.zeroize();
-    }
-    ShareText { index: index_of(share), text: SecretVec::new(text) }
-}
-
-fn character(value: u8) -> u8 {
-    let mut found = 0;
-    for (number, symbol) in (0u8..).zip(ALPHABET) {
-        found |=
-            symbol & (subtle::ConstantTimeEq::ct_eq(&number, &value).unwrap_u8().wrapping_neg());
-    }
-    found
-}
-
-fn decode(text: &[u8], arena: &Arc<Arena>) -> Result<Secret, RootError> {
-    let mut share = arena.zeroed(SHARE_BYTES)?;
-    let (mut bits, mut pending_bits, mut bytes_written) = (0u32, 0, 0);
-    for byte in text.iter().filter(|byte| !matches!(byte, b'-' | b' ' | b'\t' | b'\r' | b'\n')) {
-        let value = value_of(*byte).ok_or(RootError::ShareFormat)?;
-        bits = (bits << 5 | u32::from(value)) & 0xfff;
-        pending_bits += 5;
-        if pending_bits >= 8 {
-            pending_bits -= 8;
-            let target = share.expose_mut().get_mut(bytes_written).ok_or(RootError::ShareFormat)?;
-            *target = (bits >> pending_bits) as u8;
-            bytes_written += 1;
-        }
-    }
-    bits.zeroize();
-    if bytes_written == SHARE_BYTES && pending_bits == 0 {
-        Ok(share)
-    } else {
-        Err(RootError::ShareFormat)
-    }
-}
-
-fn value_of(byte: u8) -> Option<u8> {
-    let symbol = match byte.to_ascii_uppercase() {
-        b'I' | b'L' => b'1',
-        b'O' => b'0',
-        symbol => symbol,
-    };
-    let (mut found, mut known) = (0, 0);
-    for (number, candidate) in (0u8..).zip(ALPHABET) {
-        let same = subtle::ConstantTimeEq::ct_eq(candidate, &symbol).unwrap_u8();
-        found |= number & same.wrapping_neg();
-        known |= same;
-    }
-    (known == 1).then_some(found)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::root::shares::{ALPHABET, CHECKSUM_AT, VALUE_AT, checksum, decode, encode};
     use crate::testing::{SeededEntropy, block_on, small_arena};
 
     struct ShamirFixture {

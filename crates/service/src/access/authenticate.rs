@@ -9,6 +9,7 @@ use keyward_state::{
     AccessKey, Entity, Fingerprint, HomeId, Principal, PrincipalRef, Session, SessionKind, State,
 };
 
+use super::ancestry;
 use super::call::Caller;
 
 /// An authenticated caller.
@@ -86,7 +87,7 @@ impl<'a> Identity<'a> {
     }
 }
 
-fn reject(message: String) -> KmsError {
+pub(super) fn reject(message: String) -> KmsError {
     KmsError::new(ErrorCode::UnrecognizedClientException, message)
 }
 
@@ -137,7 +138,7 @@ fn check_link_names(state: &State, home: &HomeId, arn: &PrincipalArn) -> Result<
     }
 }
 
-fn enabled_identity<'a>(
+pub(super) fn enabled_identity<'a>(
     state: &'a State,
     home: HomeId,
     arn: &PrincipalArn,
@@ -180,38 +181,17 @@ fn authenticate_access_key<'a>(
     now: Timestamp,
 ) -> Result<Identity<'a>, KmsError> {
     let arn = &caller.principal;
-    let active_key = |id: Option<&str>| {
-        let key = id
-            .and_then(|id| state.access_key(id))
-            .filter(|key| key.active && key.principal == *arn);
-        key.ok_or_else(|| reject(format!("this access key of {arn} is disabled or deleted")))
-    };
-    let key = active_key(caller.access_key_id())?;
+    let key = caller.access_key_id().and_then(|id| state.access_key(id));
+    let key = key
+        .filter(|key| key.active && key.principal == *arn)
+        .ok_or_else(|| reject(format!("this access key of {arn} is disabled or deleted")))?;
     let identity =
         Identity { access_key: Some(key), ..enabled_identity(state, state.home_of(key), arn)? };
-    let Some(session) = &key.session else { return Ok(identity) };
-    check_link_names(state, &session.source.home, arn)?;
-    if key.is_expired(Timestamp(now.0 + state.clock_offset_ms)) {
-        return Err(KmsError::new(
-            ErrorCode::ExpiredTokenException,
-            "The security token included in the request is expired",
-        ));
+    if let Some(session) = &key.session {
+        check_link_names(state, &session.source.home, arn)?;
     }
-    let check = |of: &PrincipalRef| match enabled_identity(state, of.home, &of.arn)? {
-        known if known.principal.created == of.created => Ok(()),
-        _ => Err(reject(format!("the session has ended, because {} was deleted", of.arn))),
-    };
-    check(&session.principal)?;
-    check(&session.source)?;
-    let is_active = |id: &String| state.access_key(id).is_some_and(|first| first.active);
-    if state.disablings(session) > session.disablings || !session.first.iter().all(is_active) {
-        return Err(reject(format!("this session of {arn} was revoked")));
-    }
-    if let SessionKind::Forwarded { service, access_key, .. } = &session.kind {
-        check(service)?;
-        active_key(Some(access_key))?;
-    }
-    Ok(Identity { session_arn: session.arn.as_deref(), ..identity })
+    ancestry::check(state, key, Timestamp(now.0 + state.clock_offset_ms))?;
+    Ok(Identity { session_arn: identity.session().and_then(|of| of.arn.as_deref()), ..identity })
 }
 
 /// Returns the Region whose principal an outside authority's certificate identifies. That Region
@@ -291,7 +271,7 @@ mod tests {
         let (principal, secret) = (app.clone(), SealedToken::from_bytes(Vec::new()));
         run(
             &mut state,
-            Command::CreateAccessKey { id: id.to_owned(), principal, secret, replicated: true, obtained_by: keyward_state::Holders::default() },
+            Command::CreateAccessKey { ends_with: None, id: id.to_owned(), principal, secret, replicated: true, obtained_by: keyward_state::Holders::default() },
         );
 
         let is_accepted = |state: &State, arn: &PrincipalArn, id: &str| {

@@ -1,27 +1,91 @@
-//! Break-glass: a sealed identity that a quorum of people can open in an emergency. The client
-//! splits and combines the secret, and the Region stores only its hash.
+//! Break-glass: a sealed identity that a quorum of people can open in an emergency. They are named
+//! keepers, or have shares of a secret. The client splits and combines that secret, and the Region
+//! stores only its hash.
 
 use std::time::Duration;
 
 use keyward_env::Env;
-use keyward_model::{AccountId, EntityKind, KmsError};
-use keyward_state::{BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening, Command, SessionKind, State};
+use keyward_env::sabotage::{Bug, on};
+use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError};
+use keyward_state::{
+    BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening, Command, Keepers, Openers, RegionVersion,
+    SessionKind, State,
+};
 use serde_json::{Value as Json, json};
 use subtle::ConstantTimeEq;
 
 use super::Identities;
+use super::break_glass_changes::shown_changes;
 use super::context::{ActionContext, date};
+use super::keepers;
 use super::sessions::HOUR_SECONDS;
+use crate::access::holders::holders_of;
 use crate::digest::sha256;
 use crate::errors::internal_error;
 
 const ALARM_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<'a> ActionContext<'a> {
-    /// Returns the seal that the secret in the request opens, and its account.
-    pub(crate) fn seal_of_secret(&self) -> Option<(&'a AccountId, &'a BreakGlass)> {
-        let hash = sha256(self.request.text("Secret").as_bytes());
-        self.state.break_glass.iter().find(|(_, seal)| seal.secret_hash.ct_eq(&hash).into())
+    /// Returns the seal that the caller asks to open, and its account: the one of the secret in the
+    /// request, or else the one that the caller is a keeper of.
+    fn seal_to_open(&self) -> Option<(&'a AccountId, &'a BreakGlass)> {
+        let seals = &self.state.break_glass;
+        let Some(secret) = self.request.get("Secret") else {
+            return seals.get_key_value(&self.account).filter(|_| self.is_keeper());
+        };
+        let hash = sha256(secret.as_bytes());
+        let mut with_shares = seals.iter().filter(|(_, seal)| seal.keepers().is_none());
+        with_shares.find(|(_, seal)| seal.secret_hash.ct_eq(&hash).into())
+    }
+
+    /// Returns why the caller may not call OpenBreakGlass.
+    pub(crate) fn why_not_open_break_glass(&self) -> Option<&'static str> {
+        match self.seal_to_open().map(|(_, seal)| &seal.openers) {
+            None if self.request.get("Secret").is_some() => {
+                Some("the shares are invalid or were replaced")
+            }
+            None => Some("it is not a keeper of the account's seal, or has no certificate"),
+            Some(Openers::Shares { sealers })
+                if self.state.approval_rule.is_some()
+                    && !sealers.is_empty()
+                    // Nobody knows here who holds the credentials of another Region.
+                    && (sealers.common(&holders_of(self.state, self.caller)).is_some()
+                        || !self.requester.identity.is_local(self.state))
+                    && !on(Bug::SealerOpensAlone) =>
+            {
+                Some(
+                    "the operator who sealed it has seen all shares, and could hold this credential: \
+                     let another person open it, or seal with --keeper",
+                )
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// Returns who may open the seal in a request of SealBreakGlass, and the hash of its secret.
+    pub(crate) fn new_seal(&self) -> Result<(Openers, Option<[u8; 32]>), KmsError> {
+        let has_keepers =
+            self.request.list("Keepers").next().or(self.request.get("Threshold")).is_some();
+        let hash = match (self.request.get("SecretSha256"), has_keepers) {
+            (None, true) => return Ok((Openers::Keepers(self.new_keepers()?), None)),
+            (Some(hash), false) => hash,
+            _ => {
+                return Err(KmsError::validation("Send either Keepers and Threshold, or SecretSha256."));
+            }
+        };
+        let hash =
+            hex::FromHex::from_hex(hash).map_err(|e| internal_error("a hash is invalid", &e))?;
+        let mut others = self.state.break_glass.iter().filter(|(account, _)| **account != self.account);
+        if others.any(|(_, seal)| seal.secret_hash == hash) {
+            return Err(KmsError::validation(
+                "these shares belong to another account: seal with new ones",
+            ));
+        }
+        let openers = match self.state.version() >= RegionVersion::GUARDS {
+            true => Openers::Shares { sealers: holders_of(self.state, self.caller) },
+            false => Openers::default(),
+        };
+        Ok((openers, Some(hash)))
     }
 
     fn opening(&self) -> Option<&'a BreakGlassOpening> {
@@ -39,12 +103,23 @@ impl<'a> ActionContext<'a> {
         let show = |(account, seal): (&AccountId, &BreakGlass)| {
             let opening = seal.opening.as_ref();
             let is_open = seal.open(self.state, self.requester.now).is_some();
+            let principals = seal.keepers().iter().flat_map(|one| &one.principals).map(|one| &one.arn).collect::<Vec<_>>();
+            let waiting = seal.keepers().filter(|_| opening.is_none());
+            let consents = waiting
+                .into_iter()
+                .flat_map(|one| keepers::consents(self.state, one, self.requester.now));
             json!({
                 "Account": account.to_string(),
                 "Status": opening.map_or("Sealed", |_| if is_open { "Open" } else { "Used" }),
                 "OpenedBy": opening.map(|opening| &opening.by),
                 "Reason": opening.map(|opening| &opening.reason),
                 "Expiration": opening.map(|opening| date(opening.expires)),
+                "Keepers": principals,
+                "Threshold": seal.keepers().map(|one| one.threshold),
+                "Consents": consents.map(|one| &one.keeper.principal.arn).collect::<Vec<_>>(),
+                "HasEnoughKeepers": waiting.map(|one| keepers::can_open(self.state, one)),
+                "Changes": opening.map_or(json!([]), shown_changes),
+                "UnlistedChanges": opening.map_or(0, |opening| opening.unlisted_changes),
             })
         };
         json!({"Accounts": self.state.break_glass.iter().map(show).collect::<Json>()})
@@ -53,35 +128,60 @@ impl<'a> ActionContext<'a> {
 
 impl<E: Env> Identities<E> {
     pub(crate) async fn seal_break_glass(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
-        let secret_hash = hex::FromHex::from_hex(ctx.request.text("SecretSha256"))
-            .map_err(|e| internal_error("a hash is invalid", &e))?;
-        if ctx
-            .state
-            .break_glass
-            .iter()
-            .any(|(account, seal)| *account != ctx.account && seal.secret_hash == secret_hash)
-        {
-            return Err(KmsError::validation(
-                "these shares belong to another account: seal with new ones",
+        let (openers, hash) = ctx.new_seal()?;
+        let secret_hash = hash.unwrap_or_else(|| {
+            let mut id = [0; 32];
+            self.host.entropy.fill(&mut id);
+            id
+        });
+        let seconds = ctx.request.number("DurationSeconds").unwrap_or(HOUR_SECONDS);
+        let command = Command::SealBreakGlass { account: ctx.account, secret_hash, seconds, openers };
+        self.host.change(ctx.deadline, command).await.map(|_| json!({}))
+    }
+
+    /// Records the caller's consent, and returns the response, unless the caller completes a quorum.
+    async fn wait_for_keepers(
+        &self,
+        ctx: &ActionContext<'_>,
+        seal: &BreakGlass,
+        keepers: &Keepers,
+    ) -> Result<Option<Json>, KmsError> {
+        if seal.opening.is_some() {
+            return Err(KmsError::new(
+                ErrorCode::KMSInvalidStateException,
+                "this seal was already opened: an operator must seal break-glass again",
             ));
         }
-        let seconds = ctx.request.number("DurationSeconds").unwrap_or(HOUR_SECONDS);
-        self.host
-            .change(
-                ctx.deadline,
-                Command::SealBreakGlass { account: ctx.account, secret_hash, seconds },
-            )
-            .await?;
-        Ok(json!({}))
+        let own = ctx.consent();
+        let mut consents: Vec<_> = keepers::consents(ctx.state, keepers, ctx.requester.now).collect();
+        consents.retain(|one| one.keeper.principal != own.keeper.principal);
+        consents.push(&own);
+        let holders: Vec<_> = consents.iter().map(|one| &one.holders).collect();
+        if keepers::is_quorum(ctx.state, keepers, &holders) {
+            return Ok(None);
+        }
+        let response = json!({
+            "Consents": consents.iter().map(|one| &one.keeper.principal.arn).collect::<Vec<_>>(),
+            "Threshold": keepers.threshold,
+            "ConsentExpiration": consents.iter().map(|one| one.keeper.ends).min().and_then(date),
+        });
+        let (account, secret_hash, consent) = (ctx.account, seal.secret_hash, Box::new(own));
+        let command = Command::ConsentToBreakGlass { account, secret_hash, consent };
+        self.host.change(ctx.deadline, command).await.map(|_| Some(response))
     }
 
     pub(crate) async fn open_break_glass(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
-        let found = ctx.seal_of_secret().and_then(|(account, seal)| {
+        let found = ctx.seal_to_open().and_then(|(account, seal)| {
             let arn = EntityKind::Role.arn(*account, &format!("/{BREAK_GLASS_ROLE}"));
             Some((seal, ctx.state.entity(&ctx.state.region_id(), &arn)?))
         });
         let (seal, role) =
             found.ok_or_else(|| internal_error("a role is missing", &BREAK_GLASS_ROLE))?;
+        if let Some(keepers) = seal.keepers()
+            && let Some(waiting) = self.wait_for_keepers(ctx, seal, keepers).await?
+        {
+            return Ok(waiting);
+        }
         let source = ctx.requester.identity.source().arn;
         let name = source.as_str().rsplit('/').next().unwrap_or_default();
         let session = ctx.role_session(SessionKind::BreakGlass, role, name, seal.seconds)?;
@@ -108,7 +208,15 @@ impl<E: Env> Identities<E> {
         self.host
             .change(ctx.deadline, Command::DeleteAccessKey { id: opening.access_key.clone() })
             .await?;
-        Ok(json!({}))
+        // Changes may have been listed since this call began, and none can follow now.
+        let state = self.host.state_after_change(ctx.deadline).await?;
+        let latest = state.break_glass.get(&ctx.account).and_then(|seal| seal.opening.as_ref());
+        let opening = latest.filter(|one| one.access_key == opening.access_key).unwrap_or(opening);
+        Ok(json!({
+            "Account": ctx.account.to_string(),
+            "Changes": shown_changes(opening),
+            "UnlistedChanges": opening.unlisted_changes,
+        }))
     }
 
     /// Updates the metric, and logs an error each minute while break-glass is open. `last` is the

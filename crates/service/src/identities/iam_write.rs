@@ -3,6 +3,7 @@
 
 use keyward_api::actions::Write;
 use keyward_env::Env;
+use keyward_env::sabotage::{Bug, on};
 use keyward_model::{EntityKind, KmsError};
 use keyward_policy::PolicyKind;
 use keyward_state::{
@@ -13,6 +14,7 @@ use serde_json::{Value as Json, json};
 use super::Identities;
 use super::context::{ActionContext, date};
 use super::iam_read::version;
+use crate::access::ancestry::break_glass_of;
 use crate::access::authorize::principals::bind;
 use crate::resolve::principal_arn;
 
@@ -179,11 +181,17 @@ impl<E: Env> Identities<E> {
     ) -> Result<Json, KmsError> {
         ctx.check_changeable(user)?;
         let (id, secret, sealed) = self.generate_access_key(ctx.state, "AKIA").await?;
+        let ends_with = break_glass_of(ctx.state, &ctx.requester.identity).filter(|_| {
+            ctx.state.version() >= keyward_state::RegionVersion::GUARDS
+                && !on(Bug::BreakGlassKeyOutlivesClose)
+        });
         let command = Command::CreateAccessKey {
+            ends_with: ends_with.cloned(),
             id: id.clone(),
             principal: principal_arn(&user.arn)?,
             secret: sealed,
-            replicated: true,
+            // Other Regions would not learn that break-glass has ended.
+            replicated: ends_with.is_none(),
             obtained_by: crate::access::holders::holders_of(ctx.state, ctx.caller),
         };
         self.host.change(ctx.deadline, command).await?;

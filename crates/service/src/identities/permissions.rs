@@ -57,7 +57,7 @@ impl ActionContext<'_> {
                 enforce(requester.role_check(action.permission, role), Some("sts:TagSession"))
             }
             (H::OpenBreakGlass, _) => {
-                require(self.seal_of_secret().is_some(), "the shares are invalid or were replaced")
+                self.why_not_open_break_glass().map_or(Ok(()), |reason| require(false, reason))
             }
             (H::ApproveRequest | H::DenyRequest, _) => require(
                 self.may_decide(self.approval()?),
@@ -65,10 +65,11 @@ impl ActionContext<'_> {
             ),
             _ if identity.is_operator() => Ok(()),
             (H::CloseBreakGlass, _) => require(
-                self.has_opened_break_glass(),
-                "it has not opened break-glass, and is not an operator",
+                self.has_opened_break_glass() || self.is_keeper(),
+                "it has not opened break-glass, and is neither a keeper nor an operator",
             ),
-            (H::SetApprovalRule | H::SealBreakGlass | H::ListBreakGlass, _) => {
+            (H::SetApprovalRule | H::SealBreakGlass | H::ListBreakGlass, _)
+            | (H::SetServiceScope | H::ListServiceScopes, _) => {
                 require(false, "the caller is not an operator")
             }
             _ if self.account != requester.account() => {

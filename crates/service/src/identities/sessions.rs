@@ -8,18 +8,22 @@ use keyward_env::Env;
 use keyward_model::limits::SESSION_POLICY_CHARS_MAX;
 use keyward_model::{EntityKind, KmsError, Timestamp};
 use keyward_policy::{PolicyKind, eq_ignore_case};
+use keyward_state::RegionVersion;
 use keyward_state::{BUILT_IN_PREFIX, Command, Document, Entity, NewSession, Session, SessionKind};
 use serde_json::{Value as Json, json};
 
 use super::Identities;
 use super::access_keys::new_session_token;
 use super::context::{ActionContext, date};
+use crate::access::ancestry::ancestors;
 use crate::access::authenticate::Identity;
 use crate::digest::sha256;
 
 pub(crate) const HOUR_SECONDS: u32 = 3600;
 /// Maximum number of managed session policies (AWS: 10).
 const SESSION_POLICIES_MAX: usize = 10;
+/// Maximum number of sessions in a chain. Each call of a session checks all earlier ones.
+const CHAIN_MAX: usize = 16;
 
 impl<'a> ActionContext<'a> {
     pub(crate) fn caller_identity(&self) -> Json {
@@ -58,6 +62,7 @@ impl<'a> ActionContext<'a> {
             policy_arns: BTreeSet::new(),
             tags: BTreeMap::new(),
             transitive_tags: BTreeSet::new(),
+            ancestors: Vec::new(),
         }
     }
 
@@ -136,13 +141,25 @@ impl<'a> ActionContext<'a> {
 }
 
 impl<E: Env> Identities<E> {
-    /// Stores a session with `command`, and returns a response with its credentials.
+    /// Stores a session with `command`, and returns a response with its credentials. The session
+    /// derives from the caller's credential too.
     pub(crate) async fn issue_session(
         &self,
         ctx: &ActionContext<'_>,
-        session: Session,
+        mut session: Session,
         command: impl FnOnce(NewSession) -> Command,
     ) -> Result<Json, KmsError> {
+        session.ancestors.extend(ancestors(ctx.state, &ctx.requester.identity, ctx.caller));
+        if ctx.state.version() < RegionVersion::GUARDS {
+            session.ancestors.clear();
+        }
+        if session.kind == SessionKind::Role && session.ancestors.len() > CHAIN_MAX {
+            return Err(KmsError::limit_exceeded(format!(
+                "a chain can have at most {CHAIN_MAX} sessions: assume the role with an earlier one"
+            )));
+        }
+        let ends = session.ancestors.iter().map(|one| one.ends);
+        session.expires = ends.fold(session.expires, Timestamp::min);
         let (id, secret, sealed) = self.generate_access_key(ctx.state, "ASIA").await?;
         let token = new_session_token(&*self.host.entropy);
         let is_in_aws = matches!(session.kind, SessionKind::User | SessionKind::Role);

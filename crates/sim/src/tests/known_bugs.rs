@@ -57,6 +57,10 @@ const fn regions(bug: Bug, violation: &'static str) -> Case {
     Case { regions: true, ..case(bug, violation) }
 }
 
+const fn derived(bug: Bug, violation: &'static str) -> Case {
+    Case { faults: Some(Duration::from_secs(6)), ..regions(bug, violation) }
+}
+
 const fn access(bug: Bug, violation: &'static str) -> Case {
     Case { access: true, faults: Some(Duration::from_secs(2)), ..case(bug, violation) }
 }
@@ -143,6 +147,8 @@ const FOUND: &[Case] = &[
     staged(Bug::UncommittedRemovalCounts, Scene::UncommittedRemoval, "A REMOVED NODE SERVES"),
     staged(Bug::UnverifiedDiskCounts, Scene::StaleDisk, "A STALE DISK IS ACCEPTED"),
     staged(Bug::SharesRaisedFirst, Scene::UnreachableHolder, "MORE THAN THE QUOTA"),
+    derived(Bug::ChainCheckedAtEndsOnly, "DERIVED ACCESS OUTLIVES ITS SOURCE (MiddleRole)"),
+    derived(Bug::RenewalOutlivesSource, "DERIVED ACCESS OUTLIVES ITS SOURCE (FirstCertificate)"),
     regions(Bug::DeletionNotReported, "REGIONS DIFFER"),
     regions(Bug::PageSkips, "REGIONS DIFFER"),
     regions(Bug::EarlyAcknowledgement, "A MATERIAL ENCRYPTS TOO EARLY"),
@@ -165,9 +171,10 @@ const FOUND: &[Case] = &[
 
 /// Bugs that violate no promise of Keyward, and the reason.
 const NOT_FOUND: &[(Bug, &str)] = &[
+    (Bug::BreakGlassKeyOutlivesClose, "simulated callers do not use break-glass"),
+    (Bug::SealerOpensAlone, "simulated callers do not use break-glass"),
     (Bug::ApprovalIgnoresPublicKey, "no simulated Region has the two-person rule"),
     (Bug::ObtainedCredentialIsAnotherPerson, "no simulated Region has the two-person rule"),
-    (Bug::RenewalOutlivesSource, "no seed is recorded: the service's tests cover renewals"),
     (Bug::NoLeaseRecheck, "the delayed call started before the change was acknowledged"),
     (
         Bug::PingForgotten,

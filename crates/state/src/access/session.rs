@@ -10,12 +10,15 @@ use keyward_sealed::SealedToken;
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
-use super::{Document, Entity, HomeId};
+use super::{Ancestor, Document, Entity, HomeId};
 use crate::rows::AccessKey;
 use crate::state::State;
 
 /// Maximum size of a stored session with its policy and tags, in bytes.
 pub(crate) const SESSION_BYTES_MAX: usize = 8 * 1024;
+/// How long an expired session is kept: its caller learns why it is rejected, and sessions that it
+/// has begun can last that much longer.
+pub const EXPIRED_SESSION_KEPT_MS: i64 = 3_600_000;
 
 /// Refers to one principal, and not to another one with the same ARN.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +62,9 @@ pub struct Session {
     pub tags: BTreeMap<String, String>,
     /// The keys of the tags that sessions of further roles inherit.
     pub transitive_tags: BTreeSet<String>,
+    /// The credentials from which the session derives, oldest first. It ends with each of them.
+    #[serde(with = "crate::codec::Since::<5>")]
+    pub ancestors: Vec<Ancestor>,
 }
 
 impl State {

@@ -88,6 +88,7 @@ impl Entity {
                 found(self.boundary.take().is_some(), "permissions boundary".to_owned())?
             }
             EntityChange::SetBoundary(policy) => self.boundary = policy,
+            EntityChange::SetServiceScope(scope) => self.service_scope = scope,
             EntityChange::SetTrust(policy) => self.trust = Some(policy),
             EntityChange::JoinGroup(group) => drop(self.groups.insert(group)),
             EntityChange::LeaveGroup(group) => {
@@ -293,7 +294,9 @@ impl Tx<'_> {
     /// Merges an entity that its home Region has sent.
     pub(super) fn merge_entity(&mut self, entity: &Entity) {
         let known = self.state.entity_row(&entity.home, &entity.arn);
-        if known.is_none_or(|known| known.feed_index == 0 || known.changed_at < entity.changed_at) {
+        // A link of an earlier version omits the limits of a service.
+        let order = |one: &Entity| (one.changed_at, one.service_scope.is_some());
+        if known.is_none_or(|known| known.feed_index == 0 || order(known) < order(entity)) {
             self.put_entity(entity.clone());
         }
     }

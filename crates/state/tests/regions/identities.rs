@@ -59,6 +59,7 @@ impl TestRegion {
             policy_arns: [].into(),
             tags: [].into(),
             transitive_tags: [].into(),
+            ancestors: Vec::new(),
         });
         let id = format!("ASIA{}", letter.repeat(16));
         self.run(Command::CreateSession(NewSession {
@@ -229,7 +230,7 @@ fn an_approval_ends_when_its_approver_is_disabled() {
     };
     for command in [
         Command::CreatePrincipal { arn: arn(9), kinds, certificate: None },
-        Command::SealBreakGlass { account: arn(1).account(), secret_hash: [1; 32], seconds: 900 },
+        Command::SealBreakGlass { account: arn(1).account(), secret_hash: [1; 32], seconds: 900, openers: keyward_state::Openers::default() },
         Command::SetApprovalRule(Some(rule)),
         call("a"),
         Command::DecideApproval { id: "a".to_owned(), by: arn(9), approved: true, proof: keyward_state::ApproverProof::default() },
@@ -279,4 +280,30 @@ fn one_account_cannot_use_up_the_storage_of_the_others() {
     };
     assert_eq!((0..200).take_while(|number| create("111122223333", *number)).count(), 168);
     assert!(create("444455556666", 0));
+}
+
+#[test]
+fn only_new_services_are_restricted_and_a_link_catches_up_with_their_limits() {
+    let (mut home, mut other) = (TestRegion::new(0), TestRegion::new(1));
+    let register = |home: &mut TestRegion, name: &str| {
+        let arn = format!("{}{name}", keyward_model::SERVICE_ARN_PREFIX);
+        let kinds = PrincipalKinds::default();
+        let create = Command::CreatePrincipal { arn: arn.parse().unwrap(), kinds, certificate: None };
+        home.run(create).expect("created");
+        arn
+    };
+    let old = register(&mut home, "old.example");
+    let version = keyward_state::RegionVersion::GUARDS;
+    home.run(Command::FinalizeUpgrade { version, nodes: [1].into() }).expect("finalized");
+    let new = register(&mut home, "new.example");
+    let service = |of: &TestRegion, arn| Entity::clone(of.state.entity(&HOME, arn).expect("known"));
+    let whole = service(&home, &new);
+    assert!(service(&home, &old).service_scope.is_none() && whole.service_scope.is_some());
+
+    // A link of an earlier version omits the limits.
+    let partial = Entity { service_scope: None, ..whole.clone() };
+    for sent in [&partial, &whole, &partial] {
+        other.merge_entity(0, sent.clone()).expect("merged");
+    }
+    assert_eq!(service(&other, &new), whole);
 }

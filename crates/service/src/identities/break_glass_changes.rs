@@ -1,0 +1,102 @@
+//! The list of what break-glass has changed.
+
+use std::time::Duration;
+
+use keyward_api::actions::Handler;
+use keyward_api::{Request, Value as Member};
+use keyward_env::Env;
+use keyward_model::{KeyArn, KmsError};
+use keyward_state::{BreakGlassChange, BreakGlassOpening, Command, RegionVersion};
+use serde_json::{Value as Json, json};
+
+use super::Identities;
+use super::context::{ActionContext, date};
+use crate::access::ancestry::break_glass_of;
+use crate::access::authorize::Requester;
+
+/// The parameters that tell a reviewer where to look.
+const DETAILS: [&str; 9] = [
+    "accessKeyId",
+    "aliasName",
+    "grantId",
+    "granteePrincipal",
+    "policyArn",
+    "policyName",
+    "replicaRegion",
+    "status",
+    "userName",
+];
+
+pub(super) fn shown_changes(opening: &BreakGlassOpening) -> Json {
+    let show = |change: &BreakGlassChange| {
+        json!({
+            "Time": date(change.time),
+            "Caller": change.caller,
+            "Operation": change.operation,
+            "Resource": change.resource,
+            "Details": change.details,
+        })
+    };
+    opening.changes.iter().map(show).collect()
+}
+
+impl<E: Env> Identities<E> {
+    /// Lists an action that changes IAM, if its caller derives from break-glass.
+    pub(crate) async fn list_changing_action(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<(), KmsError> {
+        if !matches!(ctx.request.action.handler, Handler::Write(..)) {
+            return Ok(());
+        }
+        let (name, parameters) = (ctx.request.action.name(), ctx.request.public_parameters());
+        let details = parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        self.list_change(&ctx.requester, name, &ctx.resource(), details.collect(), ctx.deadline).await
+    }
+
+    /// Lists an operation that changes something, if its caller derives from break-glass.
+    pub(crate) async fn list_changing_operation(
+        &self,
+        requester: &Requester<'_>,
+        request: &Request,
+        key: Option<&KeyArn>,
+        deadline: Duration,
+    ) -> Result<(), KmsError> {
+        if matches!(request.member("dryRun"), Some(Member::Flag(true))) {
+            return Ok(());
+        }
+        let details = DETAILS.into_iter().filter_map(|name| match request.member(name)? {
+            Member::Text(text) => Some((name, text)),
+            _ => None,
+        });
+        let (name, resource) = (request.operation().name(), key.map_or("*", KeyArn::as_str));
+        self.list_change(requester, name, resource, details.collect(), deadline).await
+    }
+
+    /// The entry precedes the change, so that no change is missing from the list.
+    async fn list_change(
+        &self,
+        requester: &Requester<'_>,
+        operation: &str,
+        resource: &str,
+        parameters: Vec<(&str, &str)>,
+        deadline: Duration,
+    ) -> Result<(), KmsError> {
+        let Requester { state, identity, now, .. } = requester;
+        let session = break_glass_of(state, identity);
+        let Some(session) = session.filter(|_| state.version() >= RegionVersion::GUARDS) else {
+            return Ok(());
+        };
+        let details = parameters.iter().filter(|(name, _)| DETAILS.contains(name));
+        let details: Vec<_> = details.map(|(name, value)| format!("{name}={value:.256}")).collect();
+        let change = BreakGlassChange {
+            time: *now,
+            caller: identity.arn().to_owned(),
+            operation: operation.to_owned(),
+            resource: format!("{resource:.512}"),
+            details: details.join(" "),
+        };
+        let command = Command::RecordBreakGlassChange { session: session.clone(), change };
+        self.host.change(deadline, command).await.map(drop)
+    }
+}
