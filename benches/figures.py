@@ -80,7 +80,7 @@ BENCHMARKS = [
         "Noisy neighbour",
         "One principal sends 100 times its quota. The others' p99, compared with no such load (99 % interval).",
     ),
-    region("costly", "A costly policy", "One account calls the most costly key policy from 64 callers, on three nodes."),
+    region("costly", "A costly policy", "64 callers of one account run the most costly key policy, on three nodes."),
     region("recording", "Audit trail", "A node with a trail, compared with one without."),
     Benchmark("audit", "Audit records", "The trail without a server.", example("keyward-audit", "record_cost")),
     Benchmark("hsm", "Cryptography", "The software HSM without a server.", example("keyward-hsm", "call_cost")),

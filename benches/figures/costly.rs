@@ -47,7 +47,7 @@ async fn create_costly_key(client: &Client) -> String {
                "Resource": "*", "Condition": condition})
     };
     let search = format!("*{}b*", "a?".repeat(127));
-    let names = vec![format!("alias/{stem}bbb").to_uppercase(); 58];
+    let names = vec![format!("alias/{stem}bbb").to_uppercase(); 62];
     let policy = json!({"Version": "2012-10-17", "Statement": [
         allow("kms:Encrypt", json!({"ForAnyValue:StringLike": {"kms:ResourceAliases": search}})),
         allow("kms:Encrypt", json!({"ForAnyValue:StringEqualsIgnoreCase": {"kms:ResourceAliases": names}})),

@@ -5,7 +5,6 @@ import os
 import subprocess
 
 import pytest
-
 from parity.access import OTHER_ACCOUNT, Caller, allow, deny, iam_tags, key_policy, new_name, policy, root, trust
 from parity.client import error_name, tags
 from parity.table import Evidence
@@ -167,9 +166,9 @@ class TestTwoSpellings:
 
     def test_a_second_name_does_not_satisfy_a_grant(self, dev):
         user, key = dev.user(), dev.key()
-        dev.grant(key, user.arn, "Encrypt", Constraints=dict(EncryptionContextSubset=dict(dept="shop")))
-        assert user.can_encrypt(key, EncryptionContext=dict(DEPT="shop"))
-        assert not user.can_encrypt(key, EncryptionContext=dict(dept="hr", DEPT="shop"))
+        dev.grant(key, user.arn, "Encrypt", Constraints={"EncryptionContextSubset": {"dept": "shop"}})
+        assert user.can_encrypt(key, EncryptionContext={"DEPT": "shop"})
+        assert not user.can_encrypt(key, EncryptionContext={"dept": "hr", "DEPT": "shop"})
 
     def test_a_second_key_of_a_service_does_not_satisfy_a_condition(self, dev):
         user = dev.user(allow("mail:Send", StringEquals={"mail:Label/env": "dev"}))
