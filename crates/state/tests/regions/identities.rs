@@ -294,7 +294,9 @@ fn only_new_services_are_restricted_and_a_link_catches_up_with_their_limits() {
     };
     let old = register(&mut home, "old.example");
     let version = keyward_state::RegionVersion::GUARDS;
-    home.run(Command::FinalizeUpgrade { version, nodes: [1].into() }).expect("finalized");
+    for region in [&mut home, &mut other] {
+        region.run(Command::FinalizeUpgrade { version, nodes: [1].into() }).expect("finalized");
+    }
     let new = register(&mut home, "new.example");
     let service = |of: &TestRegion, arn| Entity::clone(of.state.entity(&HOME, arn).expect("known"));
     let whole = service(&home, &new);
