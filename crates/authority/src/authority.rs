@@ -13,7 +13,7 @@ use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
-use crate::succession::{name_of, name_prefix};
+use crate::succession::{has_path_limit, name_of, new_name};
 use crate::{Subject, subject_of};
 
 /// Lifetime of a Region's certificate, in days. It is renewed long before it expires.
@@ -113,20 +113,20 @@ fn distinguished_name(name: &str) -> DistinguishedName {
     subject
 }
 
-fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, AuthorityError> {
+pub(crate) fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, AuthorityError> {
     let unread = |_| AuthorityError::Internal(rcgen::Error::CouldNotParseCertificate);
     X509Certificate::from_der(certificate).map(|(_, parsed)| parsed).map_err(unread)
 }
 
 fn authority_params(
     name: &str,
-    path_length: u8,
+    path_limit: Option<u8>,
     entropy: &dyn Entropy,
     now: Timestamp,
 ) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = distinguished_name(name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_length));
+    params.is_ca = IsCa::Ca(path_limit.map_or(BasicConstraints::Unconstrained, BasicConstraints::Constrained));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.serial_number = Some(SerialNumber::from_slice(&random_serial(entropy)));
     params.not_before = date(Timestamp(now.0 - CERTIFICATE_BACKDATED_MS));
@@ -141,31 +141,48 @@ impl Authority {
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Self, AuthorityError> {
-        // The number distinguishes Regions of the same name.
-        let mut number = [0; 4];
-        entropy.fill(&mut number);
-        Self::with_name(&(name_prefix(region) + &hex::encode(number)), entropy, now)
+        Self::with_name(&new_name(region, entropy), None, entropy, now)
     }
 
-    /// Creates an authority with a new private key, and the name of the authority `former` (DER).
-    /// [`crate::succession_chain`] says why the name stays.
-    pub fn generate_successor(
-        former: &[u8],
+    /// Like [`Self::generate`], but the authority allows only one intermediate authority, as those
+    /// of earlier releases do.
+    pub fn generate_with_path_limit(
+        region: &str,
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Self, AuthorityError> {
-        Self::with_name(name_of(&parse(former)?), entropy, now)
+        Self::with_name(&new_name(region, entropy), Some(1), entropy, now)
+    }
+
+    /// Creates the authority that replaces `former` (DER). `is_first` says that `former` is the
+    /// Region's original authority.
+    ///
+    /// A path limit is inherited, and with it the name: [`crate::succession_chain`] says why. The
+    /// limit leaves room for one new name. The first successor takes it, because nodes of earlier
+    /// releases may still run, whose clients can tell authorities apart only by name.
+    pub fn generate_successor(
+        region: &str,
+        former: &[u8],
+        is_first: bool,
+        entropy: &dyn Entropy,
+        now: Timestamp,
+    ) -> Result<Self, AuthorityError> {
+        let former = parse(former)?;
+        match (has_path_limit(&former), is_first) {
+            (false, _) => Self::generate(region, entropy, now),
+            (true, true) => Self::generate_with_path_limit(region, entropy, now),
+            (true, false) => Self::with_name(name_of(&former), Some(1), entropy, now),
+        }
     }
 
     fn with_name(
         name: &str,
+        path_limit: Option<u8>,
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Self, AuthorityError> {
         let key = KeyPair::generate().map_err(AuthorityError::Internal)?;
-        // A certification path may contain one more authority: the successor, once this authority
-        // is replaced.
-        let params = authority_params(name, 1, entropy, now);
+        let params = authority_params(name, path_limit, entropy, now);
         let certificate = params.self_signed(&key).map_err(AuthorityError::Internal)?;
         Ok(Self { certificate: certificate.der().to_vec(), key })
     }
@@ -222,11 +239,6 @@ impl Authority {
         self.sign(request, &subject, &[], not_after, entropy, now)
     }
 
-    /// Returns whether both authorities have the same name.
-    pub(crate) fn has_name_of(&self, other: &Self) -> Result<bool, AuthorityError> {
-        Ok(parse(&self.certificate)?.subject() == parse(&other.certificate)?.subject())
-    }
-
     /// Certifies a later authority, so that clients that trust this one also trust the later one.
     /// Never certify an earlier authority: a removed node knows its private key.
     pub fn certify_successor(
@@ -236,9 +248,10 @@ impl Authority {
         now: Timestamp,
     ) -> Result<Vec<u8>, AuthorityError> {
         let later = parse(&successor.certificate)?;
-        // No authority of another name may stand between the successor and the certificates that
-        // it issues.
-        let mut params = authority_params(name_of(&later), 0, entropy, now);
+        // Among authorities of one name, the limit keeps rustls from trying every order of them,
+        // which would exceed the number of signatures that it checks.
+        let path_limit = has_path_limit(&later).then_some(0);
+        let mut params = authority_params(name_of(&later), path_limit, entropy, now);
         params.not_after = date(Timestamp(later.validity().not_after.timestamp() * 1000));
         // The successor's certificates name their issuer by the identifier in its own certificate.
         for extension in later.extensions() {

@@ -4,12 +4,29 @@ use keyward_env::Entropy;
 use keyward_model::{Region, Timestamp};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::authority::NAME_CHARS_MAX;
+use crate::authority::{NAME_CHARS_MAX, parse};
 use crate::{Authority, AuthorityError};
 
+/// How many removals back the authorities are that also certify the current one directly. rustls
+/// follows six intermediate certificates, and Java five once it has to search for a path.
+const SHORTCUTS: [usize; 3] = [6, 11, 16];
+
 /// Returns how the names of a Region's authorities begin.
-pub(crate) fn name_prefix(region: &str) -> String {
+fn name_prefix(region: &str) -> String {
     format!("Keyward {region} ")
+}
+
+/// Returns a unique name for an authority of a Region.
+pub(crate) fn new_name(region: &str, entropy: &dyn Entropy) -> String {
+    let mut number = [0; 4];
+    entropy.fill(&mut number);
+    name_prefix(region) + &hex::encode(number)
+}
+
+/// Returns whether an authority limits the number of intermediate authorities below it.
+pub(crate) fn has_path_limit(certificate: &X509Certificate<'_>) -> bool {
+    let constraints = certificate.basic_constraints().ok().flatten();
+    constraints.is_some_and(|constraints| constraints.value.path_len_constraint.is_some())
 }
 
 /// Returns the common name of a certificate's subject.
@@ -34,31 +51,46 @@ pub fn is_authority_of(region: &Region, certificate: &[u8]) -> bool {
 /// Returns the certificates (DER) that follow a certificate of `current` in a handshake, so that a
 /// client accepts it whichever of the `former` authorities (oldest first) it trusts.
 ///
-/// There are two parts, because TLS libraries find a path in two ways:
+/// Each authority certifies the next one, the newest first. OpenSSL tries only the first issuer that
+/// fits, so it must be able to walk back along one path until it meets an authority that it trusts.
+/// Shortcuts follow, for libraries that search for a path but would not go that far.
 ///
-/// 1. Each former authority certifies the current one, the newest first. Libraries that try every
-///    path, such as rustls, find the one certificate that they need.
-/// 2. Each former authority certifies the next former one. OpenSSL tries only the first issuer that
-///    fits, so it walks back through all authorities until it meets one that it trusts.
-///
-/// A CA file allows one intermediate authority. Certificates whose subject is also their issuer do
-/// not count (RFC 5280, section 4.2.1.9), so successors keep the name. The second part ends at the
-/// first authority of another name, beyond which the path would be too long.
+/// The CA files of a Region that an earlier release created allow one intermediate authority. A
+/// certificate whose subject is also its issuer does not count (RFC 5280, section 4.2.1.9), so there
+/// the successors keep the name, and the path ends at the first other name. rustls and Go count such
+/// certificates all the same, so there every former authority issues a shortcut.
 pub fn succession_chain(
     former: &[Authority],
     current: &Authority,
     entropy: &dyn Entropy,
     now: Timestamp,
 ) -> Result<Vec<Vec<u8>>, AuthorityError> {
-    let mut chain = Vec::new();
-    for authority in former.iter().rev() {
-        chain.push(authority.certify_successor(current, entropy, now)?);
-    }
-    for (earlier, later) in former.iter().zip(former.iter().skip(1)).rev() {
-        if !later.has_name_of(current)? {
+    let own = parse(current.certificate())?;
+    let is_limited = has_path_limit(&own);
+    let has_own_name =
+        |other: &Authority| parse(other.certificate()).map(|it| it.subject() == own.subject());
+    let (mut chain, mut later) = (Vec::new(), current);
+    for earlier in former.iter().rev() {
+        if is_limited && !has_own_name(later)? {
             break;
         }
         chain.push(earlier.certify_successor(later, entropy, now)?);
+        later = earlier;
+    }
+    // Java takes certificates for one path as long as their names fit, or until it meets a key that
+    // it trusts. So it needs to see where this path ends.
+    if former.len() > 1 && has_own_name(later)? {
+        chain.push(later.certify_successor(later, entropy, now)?);
+    }
+    for (distance, earlier) in (1..).zip(former.iter().rev()).skip(1) {
+        if is_limited || SHORTCUTS.contains(&distance) {
+            chain.push(earlier.certify_successor(current, entropy, now)?);
+        }
+    }
+    // GnuTLS finds a trusted authority in the middle of the path only if the last certificate names
+    // it. This one names the two that clients most likely have.
+    if let ([_, .., previous], false) = (former, is_limited) {
+        chain.push(previous.certify_successor(current, entropy, now)?);
     }
     Ok(chain)
 }
@@ -76,13 +108,16 @@ mod tests {
         Authority::generate(region, &OsEntropy, NOW).unwrap()
     }
 
-    /// Returns the subject and the issuer of each certificate of the chain, as indexes of the
-    /// authorities. The first `names` authorities each have a new name.
-    fn chain_of(count: usize, names: usize) -> Vec<(usize, usize)> {
-        let mut all: Vec<_> = (0..names).map(|_| generate("eu-west-1")).collect();
+    /// Returns the subject and the issuer of each certificate of the chain, as indexes of `count`
+    /// authorities. The first `limited` ones have a path limit, and each its own name.
+    fn chain_of(count: usize, limited: usize) -> Vec<(usize, usize)> {
+        let old = |_| Authority::generate_with_path_limit("eu-west-1", &OsEntropy, NOW).unwrap();
+        let mut all: Vec<_> = (0..limited).map(old).collect();
+        all.resize_with(limited.max(1), || generate("eu-west-1"));
         while all.len() < count {
             let last = all.last().unwrap().certificate();
-            all.push(Authority::generate_successor(last, &OsEntropy, NOW).unwrap());
+            let next = Authority::generate_successor("eu-west-1", last, false, &OsEntropy, NOW);
+            all.push(next.unwrap());
         }
         let (current, former) = all.split_last().unwrap();
         let parse = |der| X509Certificate::from_der(der).unwrap().1;
@@ -100,11 +135,13 @@ mod tests {
     /// later one.
     #[test]
     fn authorities_certify_only_later_ones() {
-        assert_eq!(chain_of(1, 1), []);
+        assert_eq!(chain_of(1, 0), []);
+        assert_eq!(chain_of(4, 0), [(3, 2), (2, 1), (1, 0), (3, 2)]);
+        assert_eq!(chain_of(8, 0)[6..], [(1, 0), (7, 1), (7, 6)]);
         assert_eq!(chain_of(2, 1), [(1, 0)]);
-        assert_eq!(chain_of(4, 1), [(3, 2), (3, 1), (3, 0), (2, 1), (1, 0)]);
-        assert_eq!(chain_of(4, 2), [(3, 2), (3, 1), (3, 0), (2, 1), (1, 0)]);
-        assert_eq!(chain_of(4, 3), [(3, 2), (3, 1), (3, 0), (2, 1)]);
+        assert_eq!(chain_of(4, 1), [(3, 2), (2, 1), (1, 0), (0, 0), (3, 1), (3, 0)]);
+        assert_eq!(chain_of(4, 2), [(3, 2), (2, 1), (1, 0), (3, 1), (3, 0)]);
+        assert_eq!(chain_of(4, 3), [(3, 2), (2, 1), (3, 1), (3, 0)]);
     }
 
     #[test]

@@ -86,16 +86,20 @@ impl RegionAuthorities {
         certificate: &X509Certificate<'_>,
         intermediates: &[CertificateDer<'_>],
     ) -> Option<IssuedBy> {
-        // If the Region has just replaced its authority, this node may not know the new one yet.
-        // But the peer sends the new authority's certificate, which the authority known here has
-        // signed.
-        let is_successor = |other: &CertificateDer<'_>| {
-            X509Certificate::from_der(other)
-                .is_ok_and(|(_, other)| other.is_ca() && is_signed_by(&self.latest, &other))
+        // If the Region has replaced its authority, this node may not know the new one yet. But
+        // the peer sends a certificate of the new authority that the one known here has signed, or
+        // a path of successors that leads to it.
+        let parsed = intermediates.iter().map_while(|der| X509Certificate::from_der(der).ok());
+        let others: Vec<_> = parsed.map(|(_, other)| other).collect();
+        let has_signed = |issuer: &X509Certificate<'_>, signed: &X509Certificate<'_>| {
+            issuer.is_ca() && signed.verify_signature(Some(issuer.public_key())).is_ok()
         };
-        let mut intermediates = intermediates.iter();
+        let path = others.iter().zip([certificate].into_iter().chain(&others));
+        let path = path.take_while(|(issuer, signed)| has_signed(issuer, signed));
+        let direct = others.iter().filter(|issuer| has_signed(issuer, certificate));
+        let mut issuers = path.map(|(issuer, _)| issuer).chain(direct);
         if is_signed_by(&self.latest, certificate)
-            || intermediates.any(|other| is_signed_by(other, certificate) && is_successor(other))
+            || issuers.any(|issuer| is_signed_by(&self.latest, issuer))
         {
             return Some(IssuedBy::Latest);
         }
@@ -152,27 +156,58 @@ mod tests {
     use rustls_pki_types::UnixTime;
 
     use super::*;
+    use crate::verifier::shortcuts_first;
 
-    /// rustls limits the signatures that it checks, and all these authorities have one name.
+    const NOW: Timestamp = Timestamp(1_800_000_000_000);
+
+    /// rustls limits the length of a path, and the number of signatures that it checks.
     #[test]
     fn the_longest_chain_verifies_with_each_authority_and_not_for_a_removed_node() {
-        let now = Timestamp(1_800_000_000_000);
-        let mut all = vec![Authority::generate("eu-west-1", &OsEntropy, now).unwrap()];
-        for last in 0..FORMER_AUTHORITIES_MAX {
-            let next = Authority::generate_successor(all[last].certificate(), &OsEntropy, now);
-            all.push(next.unwrap());
+        for generate in [Authority::generate, Authority::generate_with_path_limit] {
+            let mut all = vec![generate("eu-west-1", &OsEntropy, NOW).unwrap()];
+            for last in 0..FORMER_AUTHORITIES_MAX {
+                let former = all[last].certificate();
+                let next = Authority::generate_successor("eu-west-1", former, false, &OsEntropy, NOW);
+                all.push(next.unwrap());
+            }
+            check_chain(&all);
         }
+    }
+
+    fn check_chain(all: &[Authority]) {
         let (current, former) = all.split_last().unwrap();
-        let chain = succession_chain(former, current, &OsEntropy, now).unwrap();
+        let chain = succession_chain(former, current, &OsEntropy, NOW).unwrap();
         let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
         let (_, request) = signing_request().unwrap();
-        let accepts = |trusted: &Authority, issuer: &Authority| {
-            let leaf = issuer.issue_node(&request, 1, &[], &OsEntropy, now).unwrap().certificate;
-            let at = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
-            let verifier = OutsideVerifier::new(trusted.certificate()).unwrap().verifier;
-            verifier.verify_client_cert(&leaf.into(), &chain, at).is_ok()
+        let issue = |issuer: &Authority| {
+            let issued = issuer.issue_node(&request, 1, &[], &OsEntropy, NOW).unwrap();
+            CertificateDer::from(issued.certificate)
         };
-        assert!(all.iter().all(|trusted| accepts(trusted, current)));
-        assert!(former.iter().all(|stolen| !accepts(current, stolen)));
+        let at = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
+        let client_accepts = |trusted: &Authority, issuer| {
+            let verifier = OutsideVerifier::new(trusted.certificate()).unwrap().verifier;
+            verifier.verify_client_cert(&issue(issuer), &chain, at).is_ok()
+        };
+        assert!(all.iter().all(|trusted| client_accepts(trusted, current)));
+        assert!(former.iter().all(|stolen| !client_accepts(current, stolen)));
+
+        // A node that knows the first `count` authorities, because it has missed the later removals.
+        let node_finds = |count: usize, issuer| {
+            let mut former: Vec<_> = all[..count].iter().map(|it| it.certificate().to_vec()).collect();
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(former.iter().map(|der| der.as_slice().into()));
+            let provider = Arc::new(rustls::crypto::ring::default_provider());
+            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+            let leaf = issue(issuer);
+            verifier.build().unwrap().verify_client_cert(&leaf, &shortcuts_first(&chain), at).unwrap();
+            let known = RegionAuthorities { latest: former.pop().unwrap(), former };
+            known.issuer_of(&X509Certificate::from_der(&leaf).unwrap().1, &chain)
+        };
+        for count in 1..=all.len() {
+            assert_eq!(node_finds(count, current), Some(IssuedBy::Latest), "{count}");
+        }
+        for stolen in former {
+            assert_eq!(node_finds(all.len(), stolen), Some(IssuedBy::Former));
+        }
     }
 }

@@ -71,6 +71,17 @@ impl TimeProvider for HandshakeClock {
     }
 }
 
+/// Moves the certificates with the key of the first one to the front. rustls tries each intermediate
+/// certificate with each trusted authority of that name, and gives up after 100 signatures. Without
+/// this order, a node that has missed two of many removals would not get to the one that it needs.
+pub(super) fn shortcuts_first<'a>(intermediates: &'a [CertificateDer<'_>]) -> Vec<CertificateDer<'a>> {
+    let key = |der: &'a [u8]| X509Certificate::from_der(der).ok().map(|(_, it)| it.tbs_certificate.subject_pki.raw);
+    let first = intermediates.first().and_then(|der| key(der));
+    let mut sorted: Vec<&[u8]> = intermediates.iter().map(AsRef::as_ref).collect();
+    sorted.sort_by_cached_key(|der| key(der) != first);
+    sorted.into_iter().map(CertificateDer::from).collect()
+}
+
 /// Verifies certificates as rustls does, at the time that [`HandshakeClock::verification_time`]
 /// returns.
 #[derive(Debug)]
@@ -119,7 +130,7 @@ impl ClientCertVerifier for CertificateVerifier<dyn ClientCertVerifier> {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         let now = self.clock.verification_time(leaf, now);
-        self.inner.verify_client_cert(leaf, intermediates, now)
+        self.inner.verify_client_cert(leaf, &shortcuts_first(intermediates), now)
     }
 
     verify_signatures!();
@@ -135,7 +146,7 @@ impl ServerCertVerifier for CertificateVerifier<WebPkiServerVerifier> {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let now = self.clock.verification_time(leaf, now);
-        self.inner.verify_server_cert(leaf, intermediates, name, ocsp, now)
+        self.inner.verify_server_cert(leaf, &shortcuts_first(intermediates), name, ocsp, now)
     }
 
     verify_signatures!();

@@ -1,7 +1,7 @@
 //! The Region's certificate authority in a snapshot, compared with the one that this machine knows.
 //!
 //! The Region replaces its authority when a node is removed. So the CA file of a machine may be
-//! older or newer than the snapshot. Each replaced authority issues a certificate for the current
+//! older or newer than the snapshot. Each replaced authority issues a certificate for a later
 //! one. Nodes present it to callers that know only the replaced one.
 
 use keyward_authority::succession_chain;
@@ -68,7 +68,7 @@ pub fn check_authority(
 }
 
 /// Returns whether `known`, the authority in this machine's CA file, belongs to the snapshot's
-/// Region. It does if it equals the snapshot's authority, or if it has certified that one (`known`
+/// Region. It does if it equals the snapshot's authority, or if it is in the chain to it (`known`
 /// is older). If `known` is newer, one of the snapshot's authorities has signed a part of the
 /// node's own chain. After the loss of the data directory, that is the node's first certificate.
 fn is_same_region(
@@ -108,7 +108,7 @@ mod tests {
         let (_, request) = signing_request().unwrap();
         let node = new.issue_node(&request, 1, &[], &*entropy, now).unwrap().certificate;
         let first = [old.issue_node(&request, 1, &[], &*entropy, now).unwrap().certificate];
-        let newest = Authority::generate_successor(new.certificate(), &*entropy, now).unwrap();
+        let newest = Authority::generate("eu-west-1", &*entropy, now).unwrap();
         let (old, new, other) = (old.certificate(), new.certificate(), other.certificate());
         let none = Succession::default();
         let replaced = Succession { former: vec![old.to_vec()], chain: vec![successor.clone()] };

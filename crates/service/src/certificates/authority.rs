@@ -5,7 +5,7 @@ use std::time::Duration;
 use keyward_authority::{Authority, IssuedCertificate, succession_chain};
 use keyward_env::Env;
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
-use keyward_state::{Command, FormerAuthority, RegionVersion, State};
+use keyward_state::{Command, FormerAuthority, State};
 
 use super::Certificates;
 use crate::access::call::OperatorCall;
@@ -100,16 +100,10 @@ impl<E: Env> Certificates<E> {
         let state = self.host.admit(deadline).await?;
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let (entropy, now) = (&*self.host.entropy, self.host.now());
-        // Nodes of earlier releases issue certificates without key identifiers, so their clients
-        // can tell authorities apart only by name. While such nodes may run, the first successor
-        // gets a new name. A second new name would lock out OpenSSL's clients with the first CA
-        // file for good, on all nodes.
         let is_first = !state.former_authorities.contains_key(&facts.region_id);
-        let successor = match is_first && state.version() < RegionVersion::GUARDS {
-            true => Authority::generate(facts.region.as_str(), entropy, now),
-            false => Authority::generate_successor(&facts.ca_certificate, entropy, now),
-        }
-        .map_err(|e| internal_error("failed to create a new certificate authority", &e))?;
+        let (region, former) = (facts.region.as_str(), &facts.ca_certificate);
+        let successor = Authority::generate_successor(region, former, is_first, entropy, now)
+            .map_err(|e| internal_error("failed to create a new certificate authority", &e))?;
         let domain_key = self.host.active_domain_key(&state).await?;
         let private_key = self
             .host
