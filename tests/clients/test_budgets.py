@@ -2,7 +2,6 @@
 
 import pytest
 from botocore.exceptions import ClientError
-
 from support import ACCOUNT, OTHER_REGION, REGION, Regions, wait_until
 from test_access_commands import USAGE, Person
 

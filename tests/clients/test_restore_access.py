@@ -4,7 +4,6 @@ import types
 
 import pytest
 from botocore.exceptions import ClientError
-
 from support import ACCOUNT, REGION, Regions
 from test_access_commands import IAM, Person, column, find, key_policy, statement
 

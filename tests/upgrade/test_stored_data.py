@@ -16,7 +16,7 @@ from support import REGION, reserve_ports, wait_until
 
 FIXTURES = Path(__file__).with_name("fixtures")
 # The Region version at which each fixture opens.
-VERSIONS = {"7133692": 3, "ac50cd6": 3}
+VERSIONS = {"7133692": 3, "ac50cd6": 3, "66e5591": 4}
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -77,7 +77,9 @@ def assert_waits_for_finalizing(old, commit):
     for node in old.nodes.values():
         status = node("cluster", "upgrade", "status")
         assert (status["RegionVersion"], status["UpgradePending"]) == (VERSIONS[commit], True)
-    stderr = old.eu.run("principal", "certificates", user("revoked")).stderr
+    # Each of these needs the next version.
+    command = {3: ["principal", "certificates", user("revoked")], 4: ["quota", "budget", "reset", "--each-account"]}
+    stderr = old.eu.run(*command[VERSIONS[commit]]).stderr
     assert error_code(stderr) == "UnsupportedOperationException"
     assert "keyward cluster upgrade finalize" in stderr
 
@@ -116,6 +118,32 @@ def test_data_directories_keep_their_contents_before_and_after_finalizing(old, c
     assert sorted(revoked) == [False, True]
 
 
+def after_restore(call):
+    """Returns the call with the response that it has once sessions, approvals and seals have ended."""
+    if call.caller in ["session", "break-glass"]:
+        call.response = {"Error": "InvalidClientTokenId"}
+    elif call.arguments == ["approval", "list"]:
+        call.response["Approvals"] = []
+    elif call.arguments == ["break-glass", "status"]:
+        for seal in call.response["Accounts"]:
+            if seal["Status"] == "Sealed":
+                role = f"arn:aws:iam::{seal['Account']}:role/keyward-break-glass"
+                seal.update(OpenedBy=role, Reason="the Region was restored from a backup")
+                # The time of the snapshot.
+                del seal["Expiration"]
+                call.ignored = [*call.ignored, "Expiration"]
+            seal["Status"] = "Used"
+    return call
+
+
+@each_fixture
+def test_a_restore_reads_revocations_from_an_old_data_directory(old, commit):
+    lost = (old.eu.directory / "data").rename(old.eu.directory / "lost")
+    restored = old.eu("snapshot", "restore", f"{REGION}.snapshot", "--config", old.eu.config, "--tombstones", lost)
+    assert "the last change that --tombstones shows" in restored["Warnings"][0]
+    assert restored["GrantsRevokedLater"] == restored["AccessKeysRevokedLater"] == []
+
+
 @each_fixture
 def test_restored_snapshots_have_the_same_contents_and_region_version(old, commit):
     for node in old.nodes.values():
@@ -123,7 +151,7 @@ def test_restored_snapshots_have_the_same_contents_and_region_version(old, commi
         node("snapshot", "restore", f"{node.region}.snapshot", "--config", node.config)
     old.start()
     old.link()
-    assert_same_responses(old, [call for call in calls_of(commit) if call.in_snapshot])
+    assert_same_responses(old, [after_restore(call) for call in calls_of(commit) if call.in_snapshot])
     assert_same_files(old)
     assert_waits_for_finalizing(old, commit)
 

@@ -21,7 +21,7 @@ pub const ALIASES_PER_KEY_MAX: u32 = 50;
 pub const KEYS_PER_ACCOUNT_MAX: u32 = 1_000_000;
 /// Default budget of an account: the estimated memory of its rows on each node, in bytes. Changing
 /// a default budget needs a Region version.
-pub const ACCOUNT_BUDGET_BYTES_DEFAULT: u64 = 320 << 20;
+pub const ACCOUNT_BUDGET_BYTES_DEFAULT: u64 = 256 << 20;
 /// Default budget of all accounts together, in bytes: room for ten million keys.
 pub const REGION_BUDGET_BYTES_DEFAULT: u64 = 12 << 30;
 /// The budgets that an operator can set, in bytes.
