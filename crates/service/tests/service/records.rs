@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use keyward_audit::Filter;
 use keyward_audit::testing::FaultyFiles;
+use keyward_authority::Issuer;
 use keyward_env::{Env, RealEnv};
 use keyward_state::RegionVersion;
 
 use crate::authorization::act;
-use crate::common::{OPERATOR, TIMEOUT, USER, region_of_one, region_on_files};
+use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_one, region_on_files};
 
 async fn wait_until(what: &str, condition: impl Fn() -> bool + Sync) {
     let holds = async {
@@ -56,14 +57,21 @@ async fn a_change_is_recorded_once_the_trail_recovers_whether_its_caller_waits_o
 async fn an_approved_call_does_not_go_on_without_the_record_of_its_approval() {
     let directory = tempfile::tempdir().unwrap();
     let kms = region_of_one(directory.path()).await;
-    let administrator = [("UserName", "app"), ("PolicyArn", "arn:aws:iam::aws:policy/AdministratorAccess")];
+    let (operator, kinds) = (caller(OPERATOR, Issuer::Own), ["operator".to_owned()]);
+    let second = format!("{OPERATOR}2");
+    kms.operate("CreatePrincipal", &operator, TIMEOUT, |call| {
+        kms.identities.create_principal(call, &second, &kinds, None, None)
+    })
+    .await
+    .unwrap();
+    let administrator =
+        [("UserName", "app"), ("PolicyArn", "arn:aws:iam::aws:policy/AdministratorAccess")];
     act(&kms, OPERATOR, "AttachUserPolicy", &administrator).await.unwrap();
-    let second = [("Operations.member.1", "CreateGroup"), ("Approvers.member.1", crate::common::BUSY)];
-    act(&kms, OPERATOR, "SetApprovalRule", &second).await.unwrap();
+    act(&kms, OPERATOR, "SetApprovalRule", &[("Operations.member.1", "CreateGroup")]).await.unwrap();
     let create = || act(&kms, USER, "CreateGroup", &[("GroupName", "guarded")]);
     create().await.unwrap_err();
     let id = kms.node().state().approvals.values().next().unwrap().id.clone();
-    act(&kms, OPERATOR, "ApproveRequest", &[("ApprovalId", &id)]).await.unwrap();
+    act(&kms, &second, "ApproveRequest", &[("ApprovalId", &id)]).await.unwrap();
 
     // A closed trail rejects records, like a full one, but does not reject calls at their start.
     kms.audit().close(&RealEnv).await;
