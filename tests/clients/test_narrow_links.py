@@ -109,7 +109,7 @@ def test_only_replicated_keys_are_in_reach(regions, dev):
     foreign.assume(role).denied("CreateUser", UserName=new_name())
     assert foreign.arn not in regions.keyward("key", "who-can", single, "Decrypt")
     assert foreign.arn in regions.keyward("key", "who-can", shared, "Decrypt")
-    assert dev.assume(role).can_encrypt(single)
+    assert administrator(regions, dev, REGION).assume(role).can_encrypt(single)
 
     narrow(regions, "all")
     assert all(caller.can_encrypt(single) for caller in callers)
@@ -209,7 +209,8 @@ def test_one_operator_cannot_change_a_link_under_the_two_person_rule(binary, tmp
         bundle = tmp_path / "bundle"
         bundle.write_text(regions.keyward("region", "peer-bundle", region=OTHER_REGION))
         options = ["--accounts", ACCOUNT, "--keys", "all"]
-        for arguments in [["trust", OTHER_REGION, "--wide"], ["trust", OTHER_REGION, *options], ["add", bundle, *options]]:
+        changes = [["trust", OTHER_REGION, "--wide"], ["trust", OTHER_REGION, *options], ["add", bundle, *options]]
+        for arguments in changes:
             assert "approv" in error_of(regions, "region", *arguments)
         assert status(regions)["Trust"] == dict(Accounts=[ACCOUNT], Keys="replicated")
         assert ACCOUNT in regions.keyward("approval", "list", "--output", "json")

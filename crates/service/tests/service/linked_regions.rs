@@ -197,13 +197,13 @@ impl RegionTransport for RejectingTransport {
         _: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, String>> {
         Box::pin(async move {
-            let response = match decode(&body).unwrap() {
-                RegionRequest::Materials { key, .. } if key == self.1 => {
-                    RegionResponse::Rejected("the material is damaged".to_owned())
-                }
-                request => self.0.send(&request).await.map_err(|error| error.to_string())?,
-            };
-            Ok(encode(&response))
+            if matches!(decode(&body).unwrap(), RegionRequest::Materials { key, .. } if key == self.1) {
+                return Ok(encode(&RegionResponse::Rejected("the material is damaged".to_owned())));
+            }
+            // The bytes are passed on as they are, because their schema is the version of the link.
+            let (links, id) = (&self.0.primary.links, self.0.replica.node().state().region_id());
+            let response = links.handle_region_request(REPLICA.parse().unwrap(), id, body).await;
+            response.map_err(|error| error.to_string())
         })
     }
 

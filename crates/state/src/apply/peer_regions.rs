@@ -87,7 +87,8 @@ impl Tx<'_> {
 
     /// Stores a link that an operator has added or changed.
     fn put_link(&mut self, peer: PeerRegion) {
-        if peer.trust.is_some() {
+        let known = self.state.peer_region(&peer.region);
+        if peer.trust.is_some() && known.is_none_or(|known| known.trust.is_none()) {
             self.add_signer(&peer.region);
         }
         self.put_peer_region(peer);

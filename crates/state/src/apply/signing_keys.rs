@@ -17,17 +17,18 @@ impl Tx<'_> {
         narrow.map(|peer| peer.region.clone()).collect()
     }
 
-    /// Records that a Region gets signing keys of the existing access keys.
+    /// Records that a Region gets signing keys of the existing access keys. All of them enter the
+    /// feed again, because that Region may have just asked for a secret in vain.
     pub(super) fn add_signer(&mut self, region: &Region) {
         let keys: Vec<_> = self.state.shared_access_keys().cloned().collect();
         for key in keys {
             let mut key = AccessKey::clone(&key);
             if let Some(replication) = &mut key.replication
                 && replication.signers.len() < SIGNERS_MAX
-                && replication.signers.insert(region.clone())
             {
-                self.publish_access_key(key);
+                replication.signers.insert(region.clone());
             }
+            self.publish_access_key(key);
         }
     }
 
