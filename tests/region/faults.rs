@@ -237,6 +237,7 @@ async fn nodes_can_be_removed_and_added_and_leadership_transferred() {
     region.make_leader(3).await;
     region.run_ok(&["alias", "create", "alias/from-3", &key]);
     region.make_leader(1).await;
+    region.copy_ca_file(3);
     region.run_ok(&["cluster", "remove", "3", "--timeout", "20"]);
     assert_eq!(region.status().await.expect("a status").nodes.len(), 2);
     region.stop(3);

@@ -168,10 +168,11 @@ async fn a_machine_that_lost_its_disk_can_join_again() {
     region.stop(3);
     fs::remove_dir_all(&data).expect("removed");
     fs::create_dir_all(data.join("lost+found")).expect("made");
+    // The client reads the CA file before the removal changes it.
+    let operator = region.client_as("operator", &[3], Duration::from_secs(10));
     region.run_ok(&["cluster", "remove", "3"]);
     // Until the node has joined, no operator can initialize a Region on it.
     region.start_node(3);
-    let operator = region.client_as("operator", &[3], Duration::from_secs(10));
     wait_until("the empty node accepts connections", Duration::from_secs(10), async || {
         std::net::TcpStream::connect(region.endpoint(3)).is_ok()
     })

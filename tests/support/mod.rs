@@ -191,6 +191,14 @@ impl Region {
         self.node_dir(node).join("keyward.toml")
     }
 
+    /// Gives a node a copy of the CA file, as on a machine of its own. The members then update only
+    /// the file that they share.
+    pub fn copy_ca_file(&self, node: u16) {
+        fs::copy(self.pki("ca.pem"), self.node_dir(node).join("ca.pem")).expect("copied");
+        let config = fs::read_to_string(self.config(node)).expect("a configuration");
+        fs::write(self.config(node), config.replace("../pki/ca.pem", "ca.pem")).expect("written");
+    }
+
     pub fn pki(&self, name: &str) -> PathBuf {
         self.dir.path().join("pki").join(name)
     }

@@ -43,7 +43,9 @@ def failing_clients(node, ca):
     arguments = [*node.address.split(":"), ca, certificate, key]
     strict = ["-x509_strict", "-verify_return_error", "-verify_ip", HOST, "-CAfile", ca]
     results = {
-        "openssl": run(node, "openssl", "s_client", "-connect", node.address, *strict, "-cert", certificate, "-key", key),
+        "openssl": run(
+            node, "openssl", "s_client", "-connect", node.address, *strict, "-cert", certificate, "-key", key
+        ),
         "python": run(node, sys.executable, "-c", PYTHON, *arguments),
         "node": run(node, "node", "-e", JAVASCRIPT, *arguments),
         "rustls": node.run("key", "list", "--ca", ca, "--timeout", 5),

@@ -248,7 +248,13 @@ async fn run_node(
     let certificate_reloader = CertificateReloader { id, tls: grpc_server.terminator() };
     let state = node.state();
     certificate_reloader.tls.check(&state).map_err(|error| {
-        Failure::from_error(error).next(format!("check {}", config.tls.certificate.display()))
+        // The renewed certificate is lost with the data, and the CA file may be newer than the first.
+        let if_empty = match state.region {
+            Some(_) => "",
+            None => ". If this node has lost its data, remove it and run `keyward cluster join`",
+        };
+        let file = config.tls.certificate.display();
+        Failure::from_error(error).next(format!("check {file}{if_empty}"))
     })?;
     let expired = |(_, ends): (Timestamp, Timestamp)| ends.0 <= RealEnv.wall_now_ms();
     if state.region.is_none()
