@@ -107,7 +107,8 @@ pub async fn measure_full_account() {
     .await;
     measure("keys with 50 short tags", async |client, _, _| {
         let tag = |number: u8| v1::Tag { tag_key: number.to_string(), tag_value: "v".to_owned() };
-        let request = v1::CreateKeyRequest { tags: (0..50).map(tag).collect(), ..Default::default() };
+        let request =
+            v1::CreateKeyRequest { tags: (0..50).map(tag).collect(), ..Default::default() };
         client.key_once(request, |mut c, r| async move { c.create_key(r).await }).await.map(drop)
     })
     .await;

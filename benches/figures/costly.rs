@@ -121,7 +121,8 @@ pub async fn measure_costly_policy() -> bool {
     region.wait_serving(3).await;
     let out = region.pki("costly").display().to_string();
     let kinds = ["--kind", "administrator", "--kind", "user"];
-    region.run_ok(&[&["principal", "create", COSTLY_PRINCIPAL, "--out", &out], &kinds[..]].concat());
+    region
+        .run_ok(&[&["principal", "create", COSTLY_PRINCIPAL, "--out", &out], &kinds[..]].concat());
     let [costly, others] =
         ["costly", "dev"].map(|name| NODES.map(|node| region.client_as(name, &[node], TIMEOUT)));
     let operator = region.client_as("operator", &[], TIMEOUT);
@@ -154,7 +155,12 @@ pub async fn measure_costly_policy() -> bool {
     figure("p99 of the other account", &format!("{loaded:.2} ms; without the load {quiet:.2} ms"));
     let lost = missing_leases + terms.len().saturating_sub(1);
     let limits = [
-        ("p99 with the load, to p99 without", format!("{ratio:.2} x"), RATIO_MAX, ratio <= RATIO_MAX),
+        (
+            "p99 with the load, to p99 without",
+            format!("{ratio:.2} x"),
+            RATIO_MAX,
+            ratio <= RATIO_MAX,
+        ),
         ("failed calls of the other account", failed.to_string(), 0.0, failed == 0),
         ("missing leases and elections", lost.to_string(), 0.0, lost == 0),
     ];

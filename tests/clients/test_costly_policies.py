@@ -1,4 +1,5 @@
 """Costly policies and long searches do not hurt other accounts. Names in two spellings decide nothing."""
+
 import concurrent.futures
 import json
 import os
@@ -79,8 +80,10 @@ class TestCostlyDecisions:
     def test_requests_to_services_have_the_same_results(self, dev):
         user = dev.user(self.COSTLY, allow("shop:Buy", "arn:aws:shop:::a"), Tags=iam_tags(long=LONG))
         response = dev.service("shop.example").AuthorizeRequest(
-            ActionName="shop:Buy", Resources=["arn:aws:shop:::a", "arn:aws:shop:::b"],
-            **user.signature_for("shop.example"))
+            ActionName="shop:Buy",
+            Resources=["arn:aws:shop:::a", "arn:aws:shop:::b"],
+            **user.signature_for("shop.example"),
+        )
         assert [one["Resource"] for one in response["Denials"]] == ["arn:aws:shop:::b"]
 
     def test_a_flood_is_refused_and_uses_up_no_other_budget(self, regions, dev):
@@ -114,8 +117,9 @@ class TestSearches:
     def start(regions, files, *arguments):
         env = {**os.environ, **regions.env[REGION], **files}
         env = {name: value for name, value in env.items() if not (files and name.startswith("KEYWARD_OPERATOR"))}
-        return subprocess.Popen([regions.binary, *arguments], env=env, text=True,
-                                stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        return subprocess.Popen(
+            [regions.binary, *arguments], env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        )
 
     def succeeds(self, regions, files, *arguments):
         process = self.start(regions, files, *arguments)
@@ -140,21 +144,31 @@ class TestSearches:
 
 
 class TestTwoSpellings:
-    @pytest.mark.parametrize("statements", [
-        [allow("kms:Encrypt", StringEquals={"aws:ResourceTag/env": "dev"})],
-        [allow("kms:Encrypt"), deny("kms:Encrypt", StringNotEquals={"aws:ResourceTag/env": "dev"})],
-    ], ids=["allow", "deny"])
+    @pytest.mark.parametrize(
+        "statements",
+        [
+            [allow("kms:Encrypt", StringEquals={"aws:ResourceTag/env": "dev"})],
+            [allow("kms:Encrypt"), deny("kms:Encrypt", StringNotEquals={"aws:ResourceTag/env": "dev"})],
+        ],
+        ids=["allow", "deny"],
+    )
     def test_a_second_tag_of_a_key_does_not_open_it(self, regions, dev, statements):
         user, key = dev.user(*statements), dev.key(Tags=tags(env="prod"))
         dev.TagResource(KeyId=key, Tags=tags(ENV="dev"))
         message = user.denied("Encrypt", KeyId=key, Plaintext=b"x")
         assert "two spellings" in message
         assert "two spellings" in as_json(regions, "explain", message.split("request id ")[1][:36])["Remedy"]
-        simulation = subprocess.run([regions.binary, "policy", "simulate", user.arn, "encrypt", "--key-id", key],
-                                    env=regions.env[REGION], capture_output=True, text=True, check=False)
+        simulation = subprocess.run(
+            [regions.binary, "policy", "simulate", user.arn, "encrypt", "--key-id", key],
+            env=regions.env[REGION],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         assert simulation.returncode != 0 and "two spellings" in simulation.stdout
-        [found] = [one for one in as_json(regions, "key", "who-can", key, "encrypt")["Principals"]
-                   if one["Arn"] == user.arn]
+        [found] = [
+            one for one in as_json(regions, "key", "who-can", key, "encrypt")["Principals"] if one["Arn"] == user.arn
+        ]
         assert found["Conditional"]
         dev.TagResource(KeyId=key, Tags=tags(env="dev"))
         assert user.can_encrypt(key), "both spellings have the same value"
@@ -173,8 +187,14 @@ class TestTwoSpellings:
     def test_a_second_key_of_a_service_does_not_satisfy_a_condition(self, dev):
         user = dev.user(allow("mail:Send", StringEquals={"mail:Label/env": "dev"}))
         service = dev.service("mail.example")
-        for context, is_allowed in [({"mail:Label/env": "dev"}, True),
-                                    ({"mail:Label/env": "prod", "mail:Label/ENV": "dev"}, False)]:
-            response = service.AuthorizeRequest(ActionName="mail:Send", Resources=["arn:aws:mail:::a"],
-                                                Context=iam_tags(**context), **user.signature_for("mail.example"))
+        for context, is_allowed in [
+            ({"mail:Label/env": "dev"}, True),
+            ({"mail:Label/env": "prod", "mail:Label/ENV": "dev"}, False),
+        ]:
+            response = service.AuthorizeRequest(
+                ActionName="mail:Send",
+                Resources=["arn:aws:mail:::a"],
+                Context=iam_tags(**context),
+                **user.signature_for("mail.example"),
+            )
             assert (not response.get("Denials")) == is_allowed

@@ -1,4 +1,5 @@
 """Sessions, the sessions of services, and break-glass end with their source (docs/access.md)."""
+
 import datetime
 import hashlib
 import itertools
@@ -104,9 +105,26 @@ class TestChains:
         user, name = dev.user(allow("*")), new_name()
         new_key = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
         run(*new_key, "-subj", "/CN=ca", "-keyout", "outside.key", "-out", "outside.pem", cwd=regions.data)
-        run(*new_key, "-subj", "/CN=user", "-keyout", f"{name}.key", "-out", f"{name}.pem", "-CA", "outside.pem",
-            "-CAkey", "outside.key", "-addext", f"subjectAltName=URI:{user.arn}", "-addext",
-            "basicConstraints=CA:FALSE", "-addext", "extendedKeyUsage=clientAuth", cwd=regions.data)
+        run(
+            *new_key,
+            "-subj",
+            "/CN=user",
+            "-keyout",
+            f"{name}.key",
+            "-out",
+            f"{name}.pem",
+            "-CA",
+            "outside.pem",
+            "-CAkey",
+            "outside.key",
+            "-addext",
+            f"subjectAltName=URI:{user.arn}",
+            "-addext",
+            "basicConstraints=CA:FALSE",
+            "-addext",
+            "extendedKeyUsage=clientAuth",
+            cwd=regions.data,
+        )
         operator("authority add outside.pem")
         wait_until(lambda: operator.person(name).run("key list", status=None).returncode == 0)
         session = dev.with_credentials(operator.person(name)("role assume", open_role(dev)))
@@ -148,23 +166,33 @@ class TestServices:
     def test_by_default_a_session_only_uses_keys(self, dev, key):
         forwarded = dev.user(allow("*")).through(dev.service())
         assert forwarded.can_encrypt(key) and forwarded.can("DescribeKey", KeyId=key)
-        for operation, request in [("CreateGrant", dict(GranteePrincipal=DEV, Operations=["Decrypt"])),
-                                   ("PutKeyPolicy", dict(Policy=policy(allow("kms:*", to=root())))),
-                                   ("ScheduleKeyDeletion", {}), ("ListGrants", {})]:
+        for operation, request in [
+            ("CreateGrant", dict(GranteePrincipal=DEV, Operations=["Decrypt"])),
+            ("PutKeyPolicy", dict(Policy=policy(allow("kms:*", to=root())))),
+            ("ScheduleKeyDeletion", {}),
+            ("ListGrants", {}),
+        ]:
             assert "keyward service restrict" in forwarded.denied(operation, KeyId=key, **request)
 
     def test_operations_and_the_context_name(self, dev, operator, key):
         name = f"{new_name()}.example"
         registered = operator(f"service register {name} --operation Decrypt,ReEncrypt --context-name backup:vault")
         forwarded = dev.user(allow("*")).through(dev.with_credentials(registered, f"service/{name}"))
-        own, foreign = (dev.Encrypt(KeyId=key, Plaintext=b"x", EncryptionContext=context)["CiphertextBlob"]
-                        for context in [VAULT, {}])
+        own, foreign = (
+            dev.Encrypt(KeyId=key, Plaintext=b"x", EncryptionContext=context)["CiphertextBlob"]
+            for context in [VAULT, {}]
+        )
         assert forwarded.can("Decrypt", CiphertextBlob=own, EncryptionContext=VAULT)
         assert "backup:vault" in forwarded.denied("Decrypt", CiphertextBlob=foreign)
         assert not forwarded.can_encrypt(key, EncryptionContext=VAULT)
         for blob, source, destination in [(own, VAULT, VAULT), (own, VAULT, {}), (foreign, {}, VAULT)]:
-            assert forwarded.can("ReEncrypt", CiphertextBlob=blob, DestinationKeyId=key, SourceEncryptionContext=source,
-                                 DestinationEncryptionContext=destination) == (source == destination)
+            assert forwarded.can(
+                "ReEncrypt",
+                CiphertextBlob=blob,
+                DestinationKeyId=key,
+                SourceEncryptionContext=source,
+                DestinationEncryptionContext=destination,
+            ) == (source == destination)
         [listed] = [one for one in operator("service list")["Services"] if one["Name"] == name]
         assert (listed["Operations"], listed["ContextName"]) == ("Decrypt,ReEncrypt", "backup:vault")
         assert name not in operator.run("service list").stderr
@@ -246,9 +274,14 @@ class TestBreakGlass:
             body = digest.digest()[:8] + bytes([2, number]) + bytes(byte ^ number for byte in secret)
             text = f"keyward-break-glass-v1-{(body + hashlib.sha256(body).digest()[:8]).hex()}\n"
             (regions.data / f"old-{number}").write_text(text)
-        channel = stubs.channels(regions.env[REGION], ["KEYWARD_CA", "KEYWARD_OPERATOR_KEY", "KEYWARD_OPERATOR_CERT"])[0]
-        stubs.access_services.AccessServiceStub(channel).CallAction(stubs.access_messages.CallActionRequest(
-            Action="SealBreakGlass", Parameters=dict(SecretSha256=digest.hexdigest(), Account=account.split()[1])))
+        channel = stubs.channels(regions.env[REGION], ["KEYWARD_CA", "KEYWARD_OPERATOR_KEY", "KEYWARD_OPERATOR_CERT"])[
+            0
+        ]
+        stubs.access_services.AccessServiceStub(channel).CallAction(
+            stubs.access_messages.CallActionRequest(
+                Action="SealBreakGlass", Parameters=dict(SecretSha256=digest.hexdigest(), Account=account.split()[1])
+            )
+        )
         assert "--keeper" in operator.run("break-glass status").stderr
         (regions.data / "old-3").write_text(text.replace("v1-", "v1-00"))
         assert "damaged" in operator.fails("break-glass open old-1 old-3 --reason test", status=FAILED)
@@ -282,8 +315,15 @@ class TestBreakGlass:
         [status] = [one for one in operator("break-glass status")["Accounts"] if one["Account"] in account]
         assert end == "expiry" or changes == status["Changes"]
         assert column(status["Changes"], "Operation") == [
-            "CreateUser", "PutUserPolicy", "CreateAccessKey", "CreateRole", "PutRolePolicy", "CreateAccessKey",
-            "CreateKey", "CreateGrant"]
+            "CreateUser",
+            "PutUserPolicy",
+            "CreateAccessKey",
+            "CreateRole",
+            "PutRolePolicy",
+            "CreateAccessKey",
+            "CreateKey",
+            "CreateGrant",
+        ]
         assert status["Changes"][-1]["Resource"] == key and DEV in status["Changes"][-1]["Details"]
         assert "CreateGrant" in operator.run("break-glass status").stdout
         # The user and its policy stay, and the ended access keys do not count against its limit.

@@ -1,4 +1,5 @@
 """A link grants what it names (docs/operate/regions.md). Each test first shows what a wide link allows."""
+
 import json
 import os
 import subprocess
@@ -29,8 +30,13 @@ def command(regions, *arguments, region=REGION):
 
 
 def error_of(regions, *arguments):
-    result = subprocess.run([regions.binary, *arguments], env={**os.environ, **regions.env[REGION]},
-                            capture_output=True, text=True, check=False)
+    result = subprocess.run(
+        [regions.binary, *arguments],
+        env={**os.environ, **regions.env[REGION]},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert result.returncode != 0, result.stdout
     return result.stderr
 
@@ -68,10 +74,19 @@ def administrator(regions, dev, home, account=ACCOUNT):
 def test_principals_of_other_accounts_do_not_count(regions, dev, tmp_path):
     named, unnamed = (administrator(regions, dev, OTHER_REGION, account) for account in [ACCOUNT, OTHER_ACCOUNT])
     session = dev.with_credentials(unnamed.other.GetSessionToken()["Credentials"])
-    regions.keyward("principal", "create", f"arn:aws:iam::{OTHER_ACCOUNT}:user/certified", "--kind", "user",
-                    "--out", tmp_path / "user", region=OTHER_REGION)
-    certified = dev._copy(_protocol="grpc", _variables=dict(
-        KEYWARD_CERT=tmp_path / "user.pem", KEYWARD_KEY=tmp_path / "user.key"))
+    regions.keyward(
+        "principal",
+        "create",
+        f"arn:aws:iam::{OTHER_ACCOUNT}:user/certified",
+        "--kind",
+        "user",
+        "--out",
+        tmp_path / "user",
+        region=OTHER_REGION,
+    )
+    certified = dev._copy(
+        _protocol="grpc", _variables=dict(KEYWARD_CERT=tmp_path / "user.pem", KEYWARD_KEY=tmp_path / "user.key")
+    )
     arn = "arn:aws:iam::000000000000:service/foreign.example"
     regions.keyward("service", "register", name_of(arn), region=OTHER_REGION)
     callers = [unnamed, session, certified, with_new_key(regions, dev, arn, OTHER_REGION)]
@@ -187,15 +202,19 @@ def test_narrowing_names_the_access_keys_to_replace(regions, dev, tmp_path):
     assert status(regions)["Trust"] == dict(Accounts=[OTHER_ACCOUNT], Keys="replicated")
 
 
-@pytest.mark.parametrize("arguments, message", [
-    ([OTHER_REGION], "--accounts"),
-    ([OTHER_REGION, "--keys", "all"], "--accounts"),
-    ([OTHER_REGION, "--accounts", "12"], "12 decimal digits"),
-    ([OTHER_REGION, "--accounts", "000000000000"], "services"),
-    ([OTHER_REGION, "--accounts", ",".join(f"{number:012}" for number in range(1, 1002))], "1 to 1000"),
-    ([OTHER_REGION, "--accounts", ACCOUNT, "--wide"], "cannot be used with"),
-    (["ap-south-1", "--accounts", ACCOUNT], "no link with ap-south-1"),
-], ids=lambda value: str(value)[:50])
+@pytest.mark.parametrize(
+    "arguments, message",
+    [
+        ([OTHER_REGION], "--accounts"),
+        ([OTHER_REGION, "--keys", "all"], "--accounts"),
+        ([OTHER_REGION, "--accounts", "12"], "12 decimal digits"),
+        ([OTHER_REGION, "--accounts", "000000000000"], "services"),
+        ([OTHER_REGION, "--accounts", ",".join(f"{number:012}" for number in range(1, 1002))], "1 to 1000"),
+        ([OTHER_REGION, "--accounts", ACCOUNT, "--wide"], "cannot be used with"),
+        (["ap-south-1", "--accounts", ACCOUNT], "no link with ap-south-1"),
+    ],
+    ids=lambda value: str(value)[:50],
+)
 def test_invalid_options_are_rejected(regions, arguments, message):
     assert message in error_of(regions, "region", "trust", *arguments)
 
@@ -203,8 +222,15 @@ def test_invalid_options_are_rejected(regions, arguments, message):
 def test_one_operator_cannot_change_a_link_under_the_two_person_rule(binary, tmp_path):
     with Regions(binary, "--trust-keys", "replicated") as regions:
         assert status(regions)["Warning"] is None
-        regions.keyward("principal", "create", f"arn:aws:iam::{ACCOUNT}:user/second", "--kind", "operator",
-                        "--out", tmp_path / "second")
+        regions.keyward(
+            "principal",
+            "create",
+            f"arn:aws:iam::{ACCOUNT}:user/second",
+            "--kind",
+            "operator",
+            "--out",
+            tmp_path / "second",
+        )
         regions.keyward("approval", "require", "ScheduleKeyDeletion")
         bundle = tmp_path / "bundle"
         bundle.write_text(regions.keyward("region", "peer-bundle", region=OTHER_REGION))

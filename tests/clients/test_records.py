@@ -1,4 +1,5 @@
 """What the audit trail says about large requests, lost callers and floods, and what a denial reveals."""
+
 import collections
 import contextlib
 import hashlib
@@ -87,9 +88,12 @@ def test_a_change_is_recorded_in_full_if_its_caller_is_gone(regions, dev):
             with contextlib.suppress(grpc.RpcError):
                 stub.CallAction(message, timeout=step / 2000)
         applied = dev.ListUserPolicies(UserName=user.name)["PolicyNames"]
-        return any(record["additionalEventData"]["keyward"].get("outcomeUnknown")
-                   and record["requestParameters"]["policyDocument"] == PADDED_POLICY
-                   and record["requestParameters"]["policyName"] in applied for record in records())
+        return any(
+            record["additionalEventData"]["keyward"].get("outcomeUnknown")
+            and record["requestParameters"]["policyDocument"] == PADDED_POLICY
+            and record["requestParameters"]["policyName"] in applied
+            for record in records()
+        )
 
     wait_until(is_applied_with_unknown_outcome)
     applied = set(dev.ListUserPolicies(UserName=user.name)["PolicyNames"])
@@ -146,8 +150,11 @@ def test_a_service_s_flood_is_charged_to_the_signer(regions, dev):
 
     def ask(caller, *resources):
         return service.AuthorizeRequest(
-            **caller.signature_for(service.name), ActionName=action, Resources=resources,
-            ResourcePolicy=policy(allow(action, allowed + "*", to=caller.arn)))["Denials"]
+            **caller.signature_for(service.name),
+            ActionName=action,
+            Resources=resources,
+            ResourcePolicy=policy(allow(action, allowed + "*", to=caller.arn)),
+        )["Denials"]
 
     use_up_budget(signer)
     names = [f"{allowed}{number:0100}" for number in range(20)]
@@ -172,10 +179,23 @@ def test_a_denial_is_the_same_whether_another_account_s_entity_exists_or_not(reg
     connection = Grpc(regions.env[REGION] | user_in(dev, OTHER_ACCOUNT)._variables)
 
     def denial(action, name, key, account):
-        values = dict(UserName=name, GroupName=name, RoleName=name, PolicyName=name, AccessKeyId=key,
-                      PolicyArn=f"arn:aws:iam::{ACCOUNT}:policy/{name}", VersionId="v1", Status="Active",
-                      RoleArn=f"arn:aws:iam::{ACCOUNT}:role/secret/{name}", RoleSessionName="session",
-                      Description="", PolicyDocument="{}", AssumeRolePolicyDocument="{}", Tags="", TagKeys="")
+        values = dict(
+            UserName=name,
+            GroupName=name,
+            RoleName=name,
+            PolicyName=name,
+            AccessKeyId=key,
+            PolicyArn=f"arn:aws:iam::{ACCOUNT}:policy/{name}",
+            VersionId="v1",
+            Status="Active",
+            RoleArn=f"arn:aws:iam::{ACCOUNT}:role/secret/{name}",
+            RoleSessionName="session",
+            Description="",
+            PolicyDocument="{}",
+            AssumeRolePolicyDocument="{}",
+            Tags="",
+            TagKeys="",
+        )
         values["PermissionsBoundary"] = values["PolicyArn"]
         declared = actions.ACTIONS[action]
         parameters = {one: values[one] for one in declared.required + list({"UserName"} & set(declared.optional))}

@@ -1,4 +1,5 @@
 """Over a narrow link, a Region gets signing keys for its own name, and no secrets (docs/security.md)."""
+
 import json
 from unittest import mock
 

@@ -1,4 +1,5 @@
 """One person is one person, whatever credentials they obtain; and renewals stay within their source."""
+
 import datetime
 import hashlib
 import itertools
@@ -26,18 +27,24 @@ def openssl(person, words):
 
 def new_authority(person):
     name = new_name()
-    openssl(person, f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -days 2 "
-                    f"-keyout {name}.key -out {name}.pem")
+    openssl(
+        person,
+        f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -days 2 "
+        f"-keyout {name}.key -out {name}.pem",
+    )
     return name, hashlib.sha256(openssl(person, f"x509 -in {name}.pem -outform DER")).hexdigest()
 
 
 def certify(person, authority, arn):
     """Returns a caller with a certificate of an outside authority."""
     name = new_name()
-    openssl(person, f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -days 1 "
-                    f"-CA {authority}.pem -CAkey {authority}.key -keyout {name}.key -out {name}.pem "
-                    f"-addext subjectAltName=URI:{arn} -addext basicConstraints=critical,CA:FALSE "
-                    "-addext extendedKeyUsage=clientAuth")
+    openssl(
+        person,
+        f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -days 1 "
+        f"-CA {authority}.pem -CAkey {authority}.key -keyout {name}.key -out {name}.pem "
+        f"-addext subjectAltName=URI:{arn} -addext basicConstraints=critical,CA:FALSE "
+        "-addext extendedKeyUsage=clientAuth",
+    )
     return person.person(name)
 
 

@@ -238,10 +238,7 @@ impl FilterFields<'_> {
         let action = self.request_parameters.as_ref().and_then(|all| all.action_name.as_deref());
         let action = action.filter(|_| self.event_name == "AuthorizeRequest");
         let short = action.and_then(|action| action.rsplit(':').next());
-        [Some(&*self.event_name), action, short]
-            .iter()
-            .flatten()
-            .any(|name| is_same(name, wanted))
+        [Some(&*self.event_name), action, short].iter().flatten().any(|name| is_same(name, wanted))
     }
 
     fn uses_key(&self, key: &str) -> bool {

@@ -126,7 +126,8 @@ fn authority_params(
 ) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = distinguished_name(name);
-    params.is_ca = IsCa::Ca(path_limit.map_or(BasicConstraints::Unconstrained, BasicConstraints::Constrained));
+    params.is_ca =
+        IsCa::Ca(path_limit.map_or(BasicConstraints::Unconstrained, BasicConstraints::Constrained));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.serial_number = Some(SerialNumber::from_slice(&random_serial(entropy)));
     params.not_before = date(Timestamp(now.0 - CERTIFICATE_BACKDATED_MS));

@@ -53,9 +53,11 @@ impl PendingFile {
     pub fn keep(&self, content: &[u8], error: CallError) -> Failure {
         if self.content.is_none()
             && error.message.contains("approval id")
-            && let Err(failure) = NewFile::open(&self.path, 0o600).and_then(|new| new.write(content))
+            && let Err(failure) =
+                NewFile::open(&self.path, 0o600).and_then(|new| new.write(content))
         {
-            return failure.next("the call needs an approval, and this file until then: make it writable");
+            return failure
+                .next("the call needs an approval, and this file until then: make it writable");
         }
         error.into()
     }
@@ -75,7 +77,10 @@ fn read_private(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
     let found = file.metadata()?;
-    if !found.is_file() || found.mode() & 0o077 != 0 || found.uid() != rustix::process::geteuid().as_raw() {
+    if !found.is_file()
+        || found.mode() & 0o077 != 0
+        || found.uid() != rustix::process::geteuid().as_raw()
+    {
         return Err(io::Error::other("it must be your own file, with mode 0600"));
     }
     let mut content = Zeroizing::new(Vec::with_capacity(BYTES_MAX));

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::output::{Format, date, objects, outln, print_done, print_fields, print_list};
 use keyward_console::Failure;
+use keyward_console::output::{Format, date, objects, outln, print_done, print_fields, print_list};
 use keyward_proto::v1;
 use serde_json::{Value, json};
 
@@ -300,7 +300,12 @@ fn print_families(format: Format, families: &[v1::CertificateFamily]) {
     };
     let origin = |family: &v1::CertificateFamily| {
         let issued = family.issue_date.as_ref().map(|at| date(Some(at)));
-        vec![json!(family.serial_number), json!(family.issued_by), json!(issued), json!(family.holders)]
+        vec![
+            json!(family.serial_number),
+            json!(family.issued_by),
+            json!(issued),
+            json!(family.holders),
+        ]
     };
     let mut rows = Vec::new();
     for family in families {
@@ -316,7 +321,9 @@ fn print_families(format: Format, families: &[v1::CertificateFamily]) {
     }
     let columns: &[&str] = match format {
         Format::Json => &["SerialNumber", "IssuedBy", "Issued", "Holders", "Certificates"],
-        Format::Table => &["SerialNumber", "NotAfter", "Revoked", "Family", "IssuedBy", "Issued", "Holders"],
+        Format::Table => {
+            &["SerialNumber", "NotAfter", "Revoked", "Family", "IssuedBy", "Issued", "Holders"]
+        }
     };
     print_list(format, "Families", columns, &rows);
 }

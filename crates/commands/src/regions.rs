@@ -36,12 +36,14 @@ pub enum RegionCommand {
     #[command(alias = "card")]
     PeerBundle,
     /// Approve another Region with its peer bundle, or change its endpoints
-    #[command(after_help = "Two Regions are linked once each has approved the other. Without --accounts, an existing link grants
+    #[command(
+        after_help = "Two Regions are linked once each has approved the other. Without --accounts, an existing link grants
 what it did before, and a new one is wide: the other Region can act in every account, and gets the secrets of access keys.
 
 Example:
   keyward region add us-east-1.bundle --accounts 111122223333 --keys replicated
-  keyward region add us-east-1.bundle --endpoints proxy.example:7101,proxy.example:7102")]
+  keyward region add us-east-1.bundle --endpoints proxy.example:7101,proxy.example:7102"
+    )]
     Add {
         /// File with the peer bundle; `-` is standard input
         bundle: PathBuf,
@@ -53,12 +55,14 @@ Example:
         trust: TrustOptions,
     },
     /// Set the accounts and keys for which the principals of a linked Region count here
-    #[command(after_help = "The options replace what the link has granted so far. If the link was wide, the command lists the
+    #[command(
+        after_help = "The options replace what the link has granted so far. If the link was wide, the command lists the
 access keys whose secrets the other Region may know. Replace them.
 
 Example:
   keyward region trust us-east-1 --accounts 111122223333,444455556666 --keys replicated
-  keyward region trust us-east-1 --accounts 111122223333 --keys all")]
+  keyward region trust us-east-1 --accounts 111122223333 --keys all"
+    )]
     #[command(group = clap::ArgGroup::new("reach").args(["accounts", "wide"]).required(true))]
     Trust {
         /// Name of the linked Region
@@ -536,7 +540,12 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
     }
     for link in &status.links {
         outln!("");
-        trust::print(format, &link.region, link.trust.as_ref(), link.access_keys_to_replace.as_ref());
+        trust::print(
+            format,
+            &link.region,
+            link.trust.as_ref(),
+            link.access_keys_to_replace.as_ref(),
+        );
     }
 }
 

@@ -180,8 +180,15 @@ impl Terminator {
                     );
                 };
                 let serial = certificate.raw_serial().to_vec();
-                let not_before = Timestamp(certificate.validity().not_before.timestamp().saturating_mul(1000));
-                PeerIdentity::Principal(CertifiedPrincipal { principal, serial, not_before, not_after, issuer })
+                let not_before =
+                    Timestamp(certificate.validity().not_before.timestamp().saturating_mul(1000));
+                PeerIdentity::Principal(CertifiedPrincipal {
+                    principal,
+                    serial,
+                    not_before,
+                    not_after,
+                    issuer,
+                })
             }
             None => unrecognized("the certificate names no principal: its URI name must be an ARN"),
         }

@@ -167,7 +167,8 @@ mod tests {
             let mut all = vec![generate("eu-west-1", &OsEntropy, NOW).unwrap()];
             for last in 0..FORMER_AUTHORITIES_MAX {
                 let former = all[last].certificate();
-                let next = Authority::generate_successor("eu-west-1", former, false, &OsEntropy, NOW);
+                let next =
+                    Authority::generate_successor("eu-west-1", former, false, &OsEntropy, NOW);
                 all.push(next.unwrap());
             }
             check_chain(&all);
@@ -193,13 +194,18 @@ mod tests {
 
         // A node that knows the first `count` authorities, because it has missed the later removals.
         let node_finds = |count: usize, issuer| {
-            let mut former: Vec<_> = all[..count].iter().map(|it| it.certificate().to_vec()).collect();
+            let mut former: Vec<_> =
+                all[..count].iter().map(|it| it.certificate().to_vec()).collect();
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(former.iter().map(|der| der.as_slice().into()));
             let provider = Arc::new(rustls::crypto::ring::default_provider());
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
             let leaf = issue(issuer);
-            verifier.build().unwrap().verify_client_cert(&leaf, &shortcuts_first(&chain), at).unwrap();
+            verifier
+                .build()
+                .unwrap()
+                .verify_client_cert(&leaf, &shortcuts_first(&chain), at)
+                .unwrap();
             let known = RegionAuthorities { latest: former.pop().unwrap(), former };
             known.issuer_of(&X509Certificate::from_der(&leaf).unwrap().1, &chain)
         };

@@ -74,8 +74,12 @@ impl TimeProvider for HandshakeClock {
 /// Moves the certificates with the key of the first one to the front. rustls tries each intermediate
 /// certificate with each trusted authority of that name, and gives up after 100 signatures. Without
 /// this order, a node that has missed two of many removals would not get to the one that it needs.
-pub(super) fn shortcuts_first<'a>(intermediates: &'a [CertificateDer<'_>]) -> Vec<CertificateDer<'a>> {
-    let key = |der: &'a [u8]| X509Certificate::from_der(der).ok().map(|(_, it)| it.tbs_certificate.subject_pki.raw);
+pub(super) fn shortcuts_first<'a>(
+    intermediates: &'a [CertificateDer<'_>],
+) -> Vec<CertificateDer<'a>> {
+    let key = |der: &'a [u8]| {
+        X509Certificate::from_der(der).ok().map(|(_, it)| it.tbs_certificate.subject_pki.raw)
+    };
     let first = intermediates.first().and_then(|der| key(der));
     let mut sorted: Vec<&[u8]> = intermediates.iter().map(AsRef::as_ref).collect();
     sorted.sort_by_cached_key(|der| key(der) != first);

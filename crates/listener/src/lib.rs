@@ -142,9 +142,12 @@ mod tests {
                     hyper::Response::builder().body("late".to_owned())
                 }
             });
-            let http = http::http1_or_2().serve_connection(TokioIo::new(socket), service).into_owned();
+            let http =
+                http::http1_or_2().serve_connection(TokioIo::new(socket), service).into_owned();
             Some(async move {
-                assert!(http::serve(http, peer.ip(), stop.wait(), |it| it.graceful_shutdown()).await);
+                assert!(
+                    http::serve(http, peer.ip(), stop.wait(), |it| it.graceful_shutdown()).await
+                );
             })
         });
         let open = open.await;

@@ -102,7 +102,8 @@ impl<'a, 'r> Explainer<'a, 'r> {
         let matcher = Matcher::new(request.context, mode, budget);
         let mut statements = Vec::new();
         visit_policies(request, |policy_type, policy| {
-            let all = policy.statements.iter().take_while(|one| matcher.spend(PASSES * one.steps()));
+            let all =
+                policy.statements.iter().take_while(|one| matcher.spend(PASSES * one.steps()));
             statements.extend(all.map(|statement| (policy_type, statement)));
         });
         Self { request, evaluation, matcher, statements, action: excerpt(request.action) }

@@ -218,7 +218,10 @@ fn statements_grants_and_lookups_take_steps_even_if_nothing_is_compared() {
             constraint: None,
         }));
     }
-    assert!(exceeds_budget(&Request { grants: Some((&grants, GrantUse::Context(&pairs))), ..cheap }));
+    assert!(exceeds_budget(&Request {
+        grants: Some((&grants, GrantUse::Context(&pairs))),
+        ..cheap
+    }));
 }
 
 #[test]

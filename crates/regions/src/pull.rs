@@ -315,7 +315,8 @@ impl<L: LocalRegion> Puller<L> {
         // A change that cannot be applied must not let signing keys run out.
         let can_renew = version >= RegionVersion::GUARDS
             && !matches!(applied_page, Err(PullError::ApplyFailed(_)));
-        let renewed = if can_renew { self.renew_secrets(peer, page.is_narrow).await } else { Ok(()) };
+        let renewed =
+            if can_renew { self.renew_secrets(peer, page.is_narrow).await } else { Ok(()) };
         if let Err(PullError::ApplyFailed(_)) = renewed {
             return renewed;
         }

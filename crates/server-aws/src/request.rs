@@ -233,9 +233,12 @@ impl Client {
         let (body, memory) = body.receive(&self.limits).await?;
         if verifying_region.is_some() {
             let in_progress = self.limits.reserve(Resource::Requests, 1);
-            let in_progress = in_progress.filter(|_| !self.limits.is_blocked()).ok_or_else(|| {
-                throttled("too many requests from this address are in progress, or were rejected")
-            })?;
+            let in_progress =
+                in_progress.filter(|_| !self.limits.is_blocked()).ok_or_else(|| {
+                    throttled(
+                        "too many requests from this address are in progress, or were rejected",
+                    )
+                })?;
             return Ok(VerifiedRequest {
                 is_verified: false,
                 service,

@@ -41,7 +41,9 @@ impl Peer {
                 not_before,
                 not_after,
                 issuer,
-            }) => Some(Arc::new(Caller::new(principal, serial, not_after, issuer).valid_from(not_before))),
+            }) => Some(Arc::new(
+                Caller::new(principal, serial, not_after, issuer).valid_from(not_before),
+            )),
             _ => None,
         };
         Self { info, caller }

@@ -26,7 +26,9 @@ impl RegionServiceHandler {
         trust: Option<LinkTrust>,
     ) -> Result<(keyward_model::Region, [u8; 16]), KmsError> {
         let links = &self.0.kms.links;
-        links.add_region(call, bundle.ca_certificate, &bundle.attestation, bundle.endpoints, trust).await
+        links
+            .add_region(call, bundle.ca_certificate, &bundle.attestation, bundle.endpoints, trust)
+            .await
     }
 }
 
@@ -51,24 +53,26 @@ fn exposed_message(exposed: &ExposedAccessKeys) -> v1::ExposedAccessKeys {
 
 fn regions_message(status: RegionsStatus) -> v1::DescribeRegionsResponse {
     let links = status.links.into_iter().map(
-        |LinkInfo { link, endpoints, version, primaries, has_change, trust, exposed }| v1::RegionLink {
-            trust: trust.map(|trust| v1::LinkTrust {
-                accounts: trust.accounts.iter().map(ToString::to_string).collect(),
-                keys: trust.keys.name().to_owned(),
-            }),
-            access_keys_to_replace: Some(exposed_message(&exposed)),
-            region: link.region.to_string(),
-            endpoints,
-            has_change,
-            link_version: version.number().into(),
-            last_contact_milliseconds: link.last_contact_ms,
-            last_pull_milliseconds: link.last_pull_ms,
-            failing: link.failing,
-            behind: link.behind,
-            behind_milliseconds: link.behind_ms,
-            unshipped: link.unshipped,
-            unshipped_milliseconds: link.unshipped_ms,
-            primaries,
+        |LinkInfo { link, endpoints, version, primaries, has_change, trust, exposed }| {
+            v1::RegionLink {
+                trust: trust.map(|trust| v1::LinkTrust {
+                    accounts: trust.accounts.iter().map(ToString::to_string).collect(),
+                    keys: trust.keys.name().to_owned(),
+                }),
+                access_keys_to_replace: Some(exposed_message(&exposed)),
+                region: link.region.to_string(),
+                endpoints,
+                has_change,
+                link_version: version.number().into(),
+                last_contact_milliseconds: link.last_contact_ms,
+                last_pull_milliseconds: link.last_pull_ms,
+                failing: link.failing,
+                behind: link.behind,
+                behind_milliseconds: link.behind_ms,
+                unshipped: link.unshipped,
+                unshipped_milliseconds: link.unshipped_ms,
+                primaries,
+            }
         },
     );
     v1::DescribeRegionsResponse {

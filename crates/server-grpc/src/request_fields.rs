@@ -72,7 +72,9 @@ fn add_fields(
                 name = keyward_service::PUBLIC_KEY_FIELD.to_owned();
                 requested_key_sha256(bytes).unwrap_or_else(|_| "invalid".to_owned())
             }
-            (Type::String | Type::Bytes, _) => format!("SHA-256 {}", hex::encode(fingerprint(bytes))),
+            (Type::String | Type::Bytes, _) => {
+                format!("SHA-256 {}", hex::encode(fingerprint(bytes)))
+            }
             (Type::Message, _) if bytes.is_empty() => "{}".to_owned(),
             (Type::Message, _) => {
                 add_fields(fields, &format!("{name}."), message_named(field.type_name())?, bytes)?;
@@ -116,7 +118,12 @@ mod tests {
                 match field.r#type() {
                     Type::Message => check(field.type_name()),
                     Type::String | Type::Bytes => {}
-                    Type::Bool | Type::Uint32 | Type::Uint64 | Type::Int32 | Type::Int64 | Type::Enum
+                    Type::Bool
+                    | Type::Uint32
+                    | Type::Uint64
+                    | Type::Int32
+                    | Type::Int64
+                    | Type::Enum
                         if field.label() != Label::Repeated => {}
                     other => panic!("{message}.{} has type {other:?}", field.name()),
                 }

@@ -4,5 +4,5 @@ pub(crate) mod ancestry;
 pub(crate) mod authenticate;
 pub(crate) mod authorize;
 pub(crate) mod call;
-pub(crate) mod service_scope;
 pub(crate) mod holders;
+pub(crate) mod service_scope;

@@ -136,7 +136,9 @@ impl Audit {
     /// it waits in memory.
     pub(crate) fn event(&self, name: &str, now: Timestamp, key_arn: &str, details: &[Pair<'_>]) {
         let Some(trail) = &self.trail else { return };
-        if let Err(error) = trail.append_or_defer(&self.event_record(name, now, &[key_arn], details)) {
+        if let Err(error) =
+            trail.append_or_defer(&self.event_record(name, now, &[key_arn], details))
+        {
             tracing::error!(%error, name, "failed to write an audit record of an event");
         }
     }

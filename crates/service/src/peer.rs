@@ -10,8 +10,8 @@ use keyward_state::codec;
 
 use crate::host::leader::LeaderCommands;
 use crate::kms::Kms;
-use crate::searches::Searcher;
 use crate::messages::{AppRequest, AppResponse, LeaderCommand, LeaderResponse};
+use crate::searches::Searcher;
 
 impl<E: Env> Kms<E> {
     async fn handle_peer_request(

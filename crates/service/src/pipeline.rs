@@ -137,8 +137,12 @@ pub(crate) fn run<E: Env, K: Kind<E>>(
                 let result = match place {
                     // 4. Deadline.
                     Ok(_place) => {
-                        within_deadline(kms, call.properties(), pin!(under_lease(kms, call, &record.progress, began)))
-                            .await
+                        within_deadline(
+                            kms,
+                            call.properties(),
+                            pin!(under_lease(kms, call, &record.progress, began)),
+                        )
+                        .await
                     }
                     Err(error) => Err(error),
                 };
@@ -184,7 +188,16 @@ async fn under_lease<E: Env, K: Kind<E>>(
             caller.inspect(|caller| kms.identities.record_use(caller));
             let date = Timestamp(wall.0 + state.clock_offset_ms);
             let is_holder_key = false;
-            let attempt = &mut Attempt { kms, state: &state, identity, trace, began, date, deadline, is_holder_key };
+            let attempt = &mut Attempt {
+                kms,
+                state: &state,
+                identity,
+                trace,
+                began,
+                date,
+                deadline,
+                is_holder_key,
+            };
             // 7. Quota.
             call.take_quota(attempt).await?;
             // 8. Validation.
@@ -193,10 +206,13 @@ async fn under_lease<E: Env, K: Kind<E>>(
             let permit = call.authorize(attempt).await?;
             progress.permit(attempt.identity.as_ref());
             // 10. Approval.
-            if let (Some(_), Some(identity), Some(caller)) = (&state.approval_rule, &identity, caller)
+            if let (Some(_), Some(identity), Some(caller)) =
+                (&state.approval_rule, &identity, caller)
                 && let Some(guarded) = call.guarded(attempt, &permit)?
             {
-                let used = Box::pin(kms.identities.use_approval(&state, identity, caller, guarded, deadline));
+                let used = Box::pin(
+                    kms.identities.use_approval(&state, identity, caller, guarded, deadline),
+                );
                 attempt.is_holder_key = used.await?;
             }
             // 11. Handler.

@@ -67,12 +67,17 @@ impl<E: Env> Searches<E> {
         searcher: Searcher,
         deadline: Duration,
     ) -> Result<[Turn; 2], KmsError> {
-        let pool = if searcher == Searcher::Operator { &self.of_operators } else { &self.of_accounts };
+        let pool =
+            if searcher == Searcher::Operator { &self.of_operators } else { &self.of_accounts };
         self.wait(pool.enter(searcher), deadline).await
     }
 
     /// Waits until no other search of an account runs or waits, for work that needs no thread.
-    pub(crate) async fn turn_of(&self, searcher: Searcher, deadline: Duration) -> Result<Turn, KmsError> {
+    pub(crate) async fn turn_of(
+        &self,
+        searcher: Searcher,
+        deadline: Duration,
+    ) -> Result<Turn, KmsError> {
         match searcher {
             Searcher::Operator => Ok(None),
             _ => self.wait(self.of_accounts.accounts.turn_of(searcher), deadline).await,

@@ -162,7 +162,8 @@ impl<E: Env> Usage<E> {
 
     /// Computes a report from this node's copy of the totals. It checks no permission.
     pub async fn usage_report(&self, query: Query, timeout: Duration) -> Result<Report, KmsError> {
-        let turns = self.searches.thread_for(Searcher::Operator, self.host.boot_now() + timeout).await?;
+        let turns =
+            self.searches.thread_for(Searcher::Operator, self.host.boot_now() + timeout).await?;
         self.read_report(turns, query, || true).await
     }
 
@@ -173,7 +174,8 @@ impl<E: Env> Usage<E> {
         query: Query,
         deadline: Duration,
     ) -> Result<Report, KmsError> {
-        let (turns, env) = (self.searches.thread_for(searcher, deadline).await?, self.host.env().clone());
+        let (turns, env) =
+            (self.searches.thread_for(searcher, deadline).await?, self.host.env().clone());
         self.read_report(turns, query, move || env.boot_now() < deadline).await
     }
 

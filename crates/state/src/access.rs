@@ -11,9 +11,7 @@ mod service_scope;
 mod session;
 
 pub use ancestor::{Ancestor, Credential};
-pub use approval::{
-    Approval, ApprovalRule, ApprovalStatus, ApproverProof,
-};
+pub use approval::{Approval, ApprovalRule, ApprovalStatus, ApproverProof};
 pub use break_glass::{
     BREAK_GLASS_ROLE, BreakGlass, BreakGlassChange, BreakGlassOpening, Consent, Keepers, Openers,
 };
@@ -24,9 +22,9 @@ pub(crate) use entity::{Entities, REGION_ENTITY_BYTES_MAX};
 pub use entity::{Entity, EntityChange, PolicyVersion};
 pub(crate) use grant::Grants;
 pub use grant::{Grant, GrantId};
-pub use session::{NewSession, PrincipalRef, Session, SessionKind};
 pub use service_scope::ServiceScope;
 pub use session::EXPIRED_SESSION_KEPT_MS;
+pub use session::{NewSession, PrincipalRef, Session, SessionKind};
 pub(crate) use session::{SESSION_BYTES_MAX, Sessions};
 
 /// The id of the Region that created a row: its home Region.

@@ -13,14 +13,14 @@ use keyward_sealed::{RootCopy, RootId, SealedDomainKey, SealedToken};
 use serde::{Deserialize, Serialize};
 
 use crate::access::{
-    Approval, ApprovalRule, ApprovalStatus, ApproverProof, BoundPolicy, Entity, EntityChange, Grant, GrantId,
-    NewSession,
+    Approval, ApprovalRule, ApprovalStatus, ApproverProof, BoundPolicy, Entity, EntityChange,
+    Grant, GrantId, NewSession,
 };
 use crate::access_key::AccessKeyUpdate;
 use crate::apply::EndedRow;
 use crate::audit_chain::AuditCommit;
-use crate::holders::Holders;
 use crate::budget::BudgetScope;
+use crate::holders::Holders;
 use crate::import::ImportOptions;
 use crate::multi_region::{
     Cursor, Epoch, HistoryId, InitialProperties, KeyUpdate, OfferId, PeerRegion, RegionKey,

@@ -43,22 +43,23 @@ mod usage;
 mod version;
 
 pub use access::{
-    Approval, ApprovalRule, ApprovalStatus, ApproverProof, BREAK_GLASS_ROLE, BUILT_IN_PREFIX, BoundPolicy,
-    BreakGlass, BreakGlassOpening, Document, Entity, EntityChange, Grant, GrantId, HomeId,
-    NewSession, PolicyVersion, PrincipalRef, Session, SessionKind, built_in_policies,
-    default_key_policy,
-};
-pub use access::{
     Ancestor, BreakGlassChange, Consent, Credential, EXPIRED_SESSION_KEPT_MS, Keepers, Openers,
     ServiceScope,
 };
+pub use access::{
+    Approval, ApprovalRule, ApprovalStatus, ApproverProof, BREAK_GLASS_ROLE, BUILT_IN_PREFIX,
+    BoundPolicy, BreakGlass, BreakGlassOpening, Document, Entity, EntityChange, Grant, GrantId,
+    HomeId, NewSession, PolicyVersion, PrincipalRef, Session, SessionKind, built_in_policies,
+    default_key_policy,
+};
 pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use apply::{EndedAccess, EndedRow, RestorePlan, TOMBSTONE_KEPT_DAYS, apply, restore};
-pub use budget::{BudgetScope, BudgetUse};
 pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
+pub use budget::{BudgetScope, BudgetUse};
 pub use certificate_family::CertificateFamily;
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
 pub use frozen::Frozen;
+pub use holders::{AuthorityHolders, Holders};
 pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
 pub use keyward_sealed::SealedToken;
 pub use link_trust::{LinkTrust, TrustedKeys};
@@ -68,7 +69,6 @@ pub use multi_region::{
     MultiRegionKey, OfferId, PeerRegion, PrimaryOffer, Reconciliation, RegionKey, RelatedKey,
     ReplicationState, SharedProperties, Version,
 };
-pub use holders::{AuthorityHolders, Holders};
 pub use region_summary::RegionSummary;
 pub use replica_deletion::{DeletionSecret, ReplicaDeletion};
 pub use rows::{

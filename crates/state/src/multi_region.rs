@@ -311,7 +311,9 @@ pub struct SharedProperties {
 impl SharedProperties {
     /// Whether the material is staged ([`Key::staged_material`](crate::Key::staged_material)).
     pub(crate) fn is_staged(&self, material: &Material) -> bool {
-        self.key_type.origin.is_imported() && self.pending == Some(material.id) && material.kind.is_none()
+        self.key_type.origin.is_imported()
+            && self.pending == Some(material.id)
+            && material.kind.is_none()
     }
 }
 

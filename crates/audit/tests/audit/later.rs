@@ -6,7 +6,8 @@ use std::sync::Arc;
 use keyward_api::Operation;
 use keyward_audit::testing::FaultyFiles;
 use keyward_audit::{
-    Actor, CallOutcome, Files, Filter, Record, SUMMARY_EVENT, TrailConfig, UserIdentity, Value, read,
+    Actor, CallOutcome, Files, Filter, Record, SUMMARY_EVENT, TrailConfig, UserIdentity, Value,
+    read,
 };
 use keyward_model::{KmsError, Timestamp};
 
@@ -20,7 +21,8 @@ const ALICE: &str = "arn:aws:iam::111122223333:user/alice";
 fn calls_beyond_the_budget_are_summarized_after_the_flood_and_at_the_end() {
     let (dir, region) = (Path::new(DIR), region());
     let files: Arc<dyn Files> = Arc::new(FaultyFiles::new());
-    let (alice, denial) = (Actor::new(&ALICE.parse().unwrap(), &[1]), KmsError::access_denied("no"));
+    let (alice, denial) =
+        (Actor::new(&ALICE.parse().unwrap(), &[1]), KmsError::access_denied("no"));
     let record = Record {
         failure: Some(&denial),
         ..Record::call(Operation::Decrypt, Timestamp(0), &region, UserIdentity::Principal(&alice))
@@ -28,7 +30,8 @@ fn calls_beyond_the_budget_are_summarized_after_the_flood_and_at_the_end() {
     // The numbers of records of calls, and of calls in summaries.
     let totals = || {
         let lines = read_all(&files, dir).0.into_iter();
-        let records = lines.map(|one| serde_json::from_str::<serde_json::Value>(&one.line).unwrap());
+        let records =
+            lines.map(|one| serde_json::from_str::<serde_json::Value>(&one.line).unwrap());
         let (summaries, calls): (Vec<_>, _) =
             records.partition(|record| record["eventName"] == SUMMARY_EVENT);
         let counts = summaries.iter().map(|one| one["serviceEventDetails"]["count"].as_u64());
@@ -47,9 +50,13 @@ fn calls_beyond_the_budget_are_summarized_after_the_flood_and_at_the_end() {
     let finds = |principal: &str, name: &str, outcome| {
         let (principal, name) = (Some(principal.to_owned()), Some(name.to_owned()));
         let filter = Filter { principal, name, outcome, ..Filter::default() };
-        read(Arc::clone(&files), dir, filter).unwrap().any(|entry| entry.unwrap().line.contains(SUMMARY_EVENT))
+        read(Arc::clone(&files), dir, filter)
+            .unwrap()
+            .any(|entry| entry.unwrap().line.contains(SUMMARY_EVENT))
     };
-    assert!(finds(ALICE, "decrypt", Some(CallOutcome::Denied)) && finds(ALICE, SUMMARY_EVENT, None));
+    assert!(
+        finds(ALICE, "decrypt", Some(CallOutcome::Denied)) && finds(ALICE, SUMMARY_EVENT, None)
+    );
     assert!(!finds(ALICE, "Decrypt", Some(CallOutcome::Success)));
     assert!(!finds(ALICE, "Encrypt", None) && !finds("arn:other", "Decrypt", None));
 }

@@ -118,8 +118,10 @@ impl BreakGlassCommand {
                     .list("Keepers", &arns)
                     .optional("Threshold", Some(threshold))
                     .optional("DurationSeconds", valid);
-                let done =
-                    format!("sealed: any {threshold} of the {} keepers open break-glass", arns.len());
+                let done = format!(
+                    "sealed: any {threshold} of the {} keepers open break-glass",
+                    arns.len()
+                );
                 actions.change(request, &done).await
             }
             Self::Open { files, reason } => open(&actions, &files, &reason).await,
@@ -202,7 +204,10 @@ fn print_changes(opening: &Value) {
     let columns = ["Time", "Caller", "Operation", "Resource", "Details"];
     let rows = rows(&opening["Changes"], &columns);
     if !rows.is_empty() {
-        outln!("\nChanges in {}. Its access keys end with break-glass; all else stays:", text(&opening["Account"]));
+        outln!(
+            "\nChanges in {}. Its access keys end with break-glass; all else stays:",
+            text(&opening["Account"])
+        );
         print_list(Format::Table, "Changes", &columns, &rows);
     }
     if let Some(more @ 1..) = opening["UnlistedChanges"].as_u64() {

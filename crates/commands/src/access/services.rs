@@ -94,7 +94,9 @@ impl ServiceCommand {
             Self::List => return list(actions).await,
             Self::Register { arn, scope } => register(actions, &arn, &scope).await.map(|()| arn)?,
             Self::Restrict { arn, scope } => {
-                actions.change(scope.request(&arn), "changed, on every node of this Region").await?;
+                actions
+                    .change(scope.request(&arn), "changed, on every node of this Region")
+                    .await?;
                 arn
             }
         };
@@ -110,7 +112,9 @@ impl ServiceCommand {
 async fn scopes(actions: &Actions) -> Result<Value, Failure> {
     match actions.list(Request::new("ListServiceScopes"), "Services").await {
         // An earlier release has neither the action nor limits.
-        Err(error) if error.code() == Some(ErrorCode::ValidationException.name()) => Ok(Value::Null),
+        Err(error) if error.code() == Some(ErrorCode::ValidationException.name()) => {
+            Ok(Value::Null)
+        }
         result => result,
     }
 }
@@ -130,11 +134,14 @@ fn warn(arn: &str, scope: &Value) {
         "s3.amazonaws.com" => "--operation GenerateDataKey,Decrypt --context-name aws:s3:arn",
         _ => "--context-name NAME",
     };
-    errln!("warning: {name} {risk}. In its home Region, run: keyward service restrict {name} {options}");
+    errln!(
+        "warning: {name} {risk}. In its home Region, run: keyward service restrict {name} {options}"
+    );
 }
 
 async fn list(actions: &Actions) -> Result<(), Failure> {
-    let (known, scopes) = (principals::all_principals(&actions.client).await?, scopes(actions).await?);
+    let (known, scopes) =
+        (principals::all_principals(&actions.client).await?, scopes(actions).await?);
     let mut rows = Vec::new();
     for principal in &known {
         let Some(name) = principal.arn.strip_prefix(SERVICE_ARN_PREFIX) else { continue };
@@ -175,7 +182,11 @@ async fn register(actions: &Actions, arn: &str, scope: &Scope) -> Result<(), Fai
             ..Default::default()
         };
         client
-            .operator(Retry::IfUnsent, request, |mut c, r| async move { c.create_principal(r).await })
+            .operator(
+                Retry::IfUnsent,
+                request,
+                |mut c, r| async move { c.create_principal(r).await },
+            )
             .await?;
     } else if !access_keys::all_access_keys(client, Some(arn.to_owned())).await?.is_empty() {
         return Err(Failure::new("the service is already registered").next(format!(

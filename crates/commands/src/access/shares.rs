@@ -45,9 +45,9 @@ fn parse(sharing: &Sharing, text: &[u8]) -> Option<Share> {
         return sharing.parse(text).ok();
     };
     let bytes = Zeroizing::new(hex::decode(digits).ok()?);
-    let (body, _) = bytes.split_at_checked(42).filter(|(body, checksum)| {
-        sha256(body).as_ref()[..8] == **checksum
-    })?;
+    let (body, _) = bytes
+        .split_at_checked(42)
+        .filter(|(body, checksum)| sha256(body).as_ref()[..8] == **checksum)?;
     sharing.share(id_from(body), (body[8], SHARES_MAX), &body[9..]).ok()
 }
 
@@ -60,7 +60,10 @@ pub(super) fn combine(files: &[PathBuf]) -> Result<Zeroizing<String>, Failure> {
             Failure::new(format!("{} is damaged, or is not a break-glass share", file.display()))
                 .next("copy the file again, or use another share")
         })?;
-        if shares.first().is_some_and(|one| (one.id(), one.counts()) != (share.id(), share.counts())) {
+        if shares
+            .first()
+            .is_some_and(|one| (one.id(), one.counts()) != (share.id(), share.counts()))
+        {
             let (first, other) = (files[0].display(), file.display());
             return Err(Failure::new(format!("{first} and {other} belong to different seals"))
                 .next("pass only shares of the latest seal"));

@@ -79,9 +79,11 @@ pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Res
                     ..wrap(client, key_id, &material, days).await?
                 },
             };
-            let (valid_to, kept) = (request.valid_to, [tag.as_ref(), &request.encode_to_vec()].concat());
-            let call = client
-                .key(Retry::IfUnsent, request, |mut c, r| async move { c.import_key_material(r).await });
+            let (valid_to, kept) =
+                (request.valid_to, [tag.as_ref(), &request.encode_to_vec()].concat());
+            let call = client.key(Retry::IfUnsent, request, |mut c, r| async move {
+                c.import_key_material(r).await
+            });
             let response = keyward_console::with_spinner("waiting for the Region", call)
                 .await
                 .map_err(|error| match error.code.as_deref() {

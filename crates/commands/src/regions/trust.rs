@@ -36,7 +36,10 @@ pub(super) fn fields(
     let entries = exposed.iter().flat_map(|exposed| &exposed.entries);
     let entries = entries.map(|key| json!({"AccessKeyId": key.access_key_id, "Arn": key.arn}));
     [
-        ("Trust", json!(trust.map(|trust| json!({"Accounts": trust.accounts, "Keys": trust.keys})))),
+        (
+            "Trust",
+            json!(trust.map(|trust| json!({"Accounts": trust.accounts, "Keys": trust.keys}))),
+        ),
         ("AccessKeysToReplace", entries.collect()),
         ("AccessKeysToReplaceCount", json!(exposed.map_or(0, |exposed| exposed.count))),
     ]

@@ -258,7 +258,8 @@ async fn fill_stores(
     let (node, address) = (first.node, config.address());
     let apply_plan = move || -> Result<_, Failure> {
         let mut batch = Batch::default();
-        let ended = restore_state(&mut content.state, &mut batch, &plan).map_err(Failure::from_error)?;
+        let ended =
+            restore_state(&mut content.state, &mut batch, &plan).map_err(Failure::from_error)?;
         let written = store
             .write(batch, true)
             .and_then(|()| initialize_restored(&log, &store, node, &address));
@@ -389,19 +390,19 @@ fn print_summary(
         .filter(|key| state.key(key).is_some_and(|key| key.deletion_date.is_none()))
         .collect();
     let mut fields = vec![
-            ("Region", json!(header.region)),
-            ("RegionId", json!(header.region_id)),
-            ("History", json!(hex::encode(restored.history))),
-            ("NodeId", json!(first.node)),
-            ("AsOf", json!(format_time(header.region_time_ms))),
-            ("Keys", json!(state.key_count())),
-            ("KeyMaterialsVerified", json!(restored.content.token_count)),
-            ("DeletedLater", strings(restored.deleted.iter())),
-            ("MaterialDeletedLater", strings(restored.without_material.iter())),
-            ("Resurrected", strings(args.resurrect.iter())),
-            ("DeletionScheduledLater", strings(scheduled_later.iter())),
-            ("LostNodes", strings(lost.iter().map(|(node, at)| format!("node {node} ({at})")))),
-            ("MovedAside", strings(restored.moved_aside.iter().map(|path| path.display()))),
+        ("Region", json!(header.region)),
+        ("RegionId", json!(header.region_id)),
+        ("History", json!(hex::encode(restored.history))),
+        ("NodeId", json!(first.node)),
+        ("AsOf", json!(format_time(header.region_time_ms))),
+        ("Keys", json!(state.key_count())),
+        ("KeyMaterialsVerified", json!(restored.content.token_count)),
+        ("DeletedLater", strings(restored.deleted.iter())),
+        ("MaterialDeletedLater", strings(restored.without_material.iter())),
+        ("Resurrected", strings(args.resurrect.iter())),
+        ("DeletionScheduledLater", strings(scheduled_later.iter())),
+        ("LostNodes", strings(lost.iter().map(|(node, at)| format!("node {node} ({at})")))),
+        ("MovedAside", strings(restored.moved_aside.iter().map(|path| path.display()))),
     ];
     fields.extend(ended_access::fields(&restored.ended));
     let warnings = ended_access::warnings(&restored.ended, &later.states, state);

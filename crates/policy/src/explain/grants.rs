@@ -12,7 +12,8 @@ impl Explainer<'_, '_> {
     pub(super) fn allowing_grant(&self) -> Option<Finding> {
         let label = self.evaluation.grant?.label;
         let search = GrantSearch::new(self.request)?;
-        let (_, terms) = search.candidates(&self.matcher).find(|(_, terms)| terms.label == *label)?;
+        let (_, terms) =
+            search.candidates(&self.matcher).find(|(_, terms)| terms.label == *label)?;
         let mut text = format!("{label} allows {} for {}", self.action, terms.grantee);
         if search.matches_constraint(terms, &self.matcher) == Match::Maybe {
             text += &format!(" if {}", describe(terms.constraint.as_ref()));
@@ -24,8 +25,10 @@ impl Explainer<'_, '_> {
     pub(super) fn grant_near_misses(&self) -> Vec<Finding> {
         let Some(search) = GrantSearch::new(self.request) else { return Vec::new() };
         let covers = |operations: GrantOperations| operations.contains(search.needed);
-        let covering = search.candidates(&self.matcher).filter(|(_, terms)| covers(terms.operations));
-        let others = search.candidates(&self.matcher).filter(|(_, terms)| !covers(terms.operations));
+        let covering =
+            search.candidates(&self.matcher).filter(|(_, terms)| covers(terms.operations));
+        let others =
+            search.candidates(&self.matcher).filter(|(_, terms)| !covers(terms.operations));
         let findings = covering.chain(others).filter_map(|(level, terms)| {
             let reason = if !search.is_bound(level, terms) {
                 "names a deleted principal that had the caller's name".into()

@@ -11,9 +11,7 @@ use keyward_state::{
     AccessKeyUpdate, AccessKeyView, Command, PeerRegion, SecretRenewal, State, day_of,
 };
 
-use super::{
-    LocalRegion, MATERIALS_PER_REQUEST, PullError, Puller, RESPONSE_TIMEOUT, unexpected,
-};
+use super::{LocalRegion, MATERIALS_PER_REQUEST, PullError, Puller, RESPONSE_TIMEOUT, unexpected};
 use crate::messages::{RegionRequest, RegionResponse};
 
 /// The most access keys in one request for signing keys.
@@ -68,10 +66,12 @@ impl<L: LocalRegion> Puller<L> {
     ) -> Result<(), PullError> {
         let (state, env) = (self.local.state(), self.local.env());
         let (now, boot_now) = (Timestamp(env.wall_now_ms()), env.boot_now());
-        let (today, services) = (day_of(now), is_narrow.then(|| self.local.signing_services(&state)));
+        let (today, services) =
+            (day_of(now), is_narrow.then(|| self.local.signing_services(&state)));
         let (pass, goal) = (&mut self.renewal, (today, services.clone()));
         if pass.goal != goal || (pass.after.is_none() && boot_now >= pass.next) {
-            *pass = RenewalPass { goal, after: Some(String::new()), next: boot_now + PASS_INTERVAL };
+            *pass =
+                RenewalPass { goal, after: Some(String::new()), next: boot_now + PASS_INTERVAL };
         }
         let Some(after) = &pass.after else { return Ok(()) };
         let due = state.secrets_to_renew(peer.region_id, services.as_ref(), after, now);
@@ -96,7 +96,8 @@ impl<L: LocalRegion> Puller<L> {
         services: &Services,
     ) -> Result<Vec<SecretRenewal>, PullError> {
         let mut fetched = Vec::with_capacity(views.len());
-        let size = if services.is_some() { SIGNING_KEYS_PER_REQUEST } else { MATERIALS_PER_REQUEST };
+        let size =
+            if services.is_some() { SIGNING_KEYS_PER_REQUEST } else { MATERIALS_PER_REQUEST };
         for chunk in views.chunks(size) {
             let ids = chunk.iter().map(|view| view.id.clone()).collect();
             let request = match services.clone() {
@@ -104,7 +105,8 @@ impl<L: LocalRegion> Puller<L> {
                 None => RegionRequest::AccessKeySecrets(ids),
             };
             // The stored version of the link is raised only after the first page.
-            let version = if services.is_some() { self.local.state().version() } else { peer.version };
+            let version =
+                if services.is_some() { self.local.state().version() } else { peer.version };
             let (response, _) = self.call_up_to(version, peer, &request, RESPONSE_TIMEOUT).await?;
             let RegionResponse::AccessKeySecrets(secrets) = response else {
                 return Err(unexpected());

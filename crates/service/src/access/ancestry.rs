@@ -20,7 +20,9 @@ pub(super) fn check(state: &State, key: &AccessKey, now: Timestamp) -> Result<()
     let Some(id) = &key.ends_with else { return Ok(()) };
     match state.access_key(id).filter(|source| source.active).and_then(|one| one.session.as_ref()) {
         Some(session) if check_session(state, session, now).is_ok() => Ok(()),
-        _ => Err(reject(format!("this access key of {} has ended with break-glass", key.principal))),
+        _ => {
+            Err(reject(format!("this access key of {} has ended with break-glass", key.principal)))
+        }
     }
 }
 

@@ -271,7 +271,14 @@ mod tests {
         let (principal, secret) = (app.clone(), SealedToken::from_bytes(Vec::new()));
         run(
             &mut state,
-            Command::CreateAccessKey { ends_with: None, id: id.to_owned(), principal, secret, replicated: true, obtained_by: keyward_state::Holders::default() },
+            Command::CreateAccessKey {
+                ends_with: None,
+                id: id.to_owned(),
+                principal,
+                secret,
+                replicated: true,
+                obtained_by: keyward_state::Holders::default(),
+            },
         );
 
         let is_accepted = |state: &State, arn: &PrincipalArn, id: &str| {

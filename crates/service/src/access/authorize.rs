@@ -3,8 +3,8 @@
 //! condition keys. `costly.rs` limits the work, and `spellings.rs` refuses ambiguous names.
 
 pub(crate) mod conditions;
-mod links;
 mod costly;
+mod links;
 pub(crate) mod principals;
 pub(crate) mod spellings;
 
@@ -15,8 +15,8 @@ use keyward_api::Operation;
 use keyward_audit::{ClientDetails, Pair, Value};
 use keyward_model::{AccountId, KmsError, Region, Timestamp};
 use keyward_policy::{
-    Allowed, Budget, Context, Denial, Explanation, Finding, GrantSet, GrantUse, Policy, PolicySource, PolicyType,
-    Principal, PrincipalPolicies, Request, Side,
+    Allowed, Budget, Context, Denial, Explanation, Finding, GrantSet, GrantUse, Policy,
+    PolicySource, PolicyType, Principal, PrincipalPolicies, Request, Side,
 };
 use keyward_state::{BUILT_IN_PREFIX, BoundPolicy, Entity, Key, State};
 use parking_lot::Mutex;
@@ -220,8 +220,10 @@ impl<'a> Check<'a> {
     pub(crate) fn enforce_as(&self, name: &str, decisions: &Decisions) -> Result<(), KmsError> {
         let refusal = match self.within_budget(decisions, |budget| self.verdict(budget))? {
             Ok(_) if let Some(reason) = self.link_denial() => {
-                let explanation = self.within_budget(decisions, |budget| self.explain_policies(budget))?;
-                let denial = RecordedDenial { account: self.account, is_hidden: false, explanation };
+                let explanation =
+                    self.within_budget(decisions, |budget| self.explain_policies(budget))?;
+                let denial =
+                    RecordedDenial { account: self.account, is_hidden: false, explanation };
                 decisions.reasons.lock().denial = Some(Box::new(denial));
                 let reason = format!("because {reason}");
                 return Err(self.requester.denied(self.action, self.resource, &reason));

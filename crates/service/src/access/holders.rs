@@ -17,7 +17,8 @@ pub(crate) fn holders_of(state: &State, caller: &Caller) -> Holders {
     let (arn, principal) = (&caller.principal, state.principal(&caller.principal));
     let own = Holders::default().with([arn]);
     // Operators count as separate people when the rule is switched on, and so does what they obtain.
-    let is_separate = state.approval_rule.is_none() && principal.is_some_and(|one| one.kinds.operator);
+    let is_separate =
+        state.approval_rule.is_none() && principal.is_some_and(|one| one.kinds.operator);
     if is_separate || on(Bug::ObtainedCredentialIsAnotherPerson) {
         return own;
     }

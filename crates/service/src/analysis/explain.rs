@@ -29,7 +29,9 @@ impl<E: Env> Analyses<E> {
             _ if ctx.state.version() < RegionVersion::GUARDS => {
                 AppRequest::FindRecord { request_id, timeout }
             }
-            Searcher::Account(id) => AppRequest::FindRecordFor { request_id, timeout, account: Some(id) },
+            Searcher::Account(id) => {
+                AppRequest::FindRecordFor { request_id, timeout, account: Some(id) }
+            }
             _ => AppRequest::FindRecordFor { request_id, timeout, account: None },
         };
         let search = |member: keyward_raft::Member| async move {

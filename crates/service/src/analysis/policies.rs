@@ -70,10 +70,12 @@ impl<E: Env> Analyses<E> {
             deadline: ctx.deadline,
             clock: Box::new(move || env.boot_now()),
         };
-        self.searches.search(Searcher::of(&ctx.requester), ctx.deadline, move || {
-            let response = respond(&analysis)?;
-            if analysis.is_late() { Err(took_too_long()) } else { Ok(response) }
-        }).await
+        self.searches
+            .search(Searcher::of(&ctx.requester), ctx.deadline, move || {
+                let response = respond(&analysis)?;
+                if analysis.is_late() { Err(took_too_long()) } else { Ok(response) }
+            })
+            .await
     }
 }
 
@@ -397,8 +399,10 @@ impl Analysis {
             _ => None,
         }));
         let all = self.requesters(String::new());
-        let sessions =
-            self.until_late(&named).filter(|arn| arn.starts_with("arn:aws:sts:")).filter_map(|arn| {
+        let sessions = self
+            .until_late(&named)
+            .filter(|arn| arn.starts_with("arn:aws:sts:"))
+            .filter_map(|arn| {
                 self.requester(
                     principals::find(&self.state, &PrincipalName::parse_aws(arn)?, &[])?.first()?,
                     Some(arn),
@@ -524,7 +528,9 @@ impl Analysis {
                 .chain(entity.trust.as_ref().map(|trust| &trust.document));
             (
                 entity.arn.clone(),
-                self.until_late(documents).flat_map(|document| lint_document(document, &entity.arn)).collect(),
+                self.until_late(documents)
+                    .flat_map(|document| lint_document(document, &entity.arn))
+                    .collect(),
             )
         });
         let next_key = |after| self.state.list_keys(self.account, after, 1).items.pop();

@@ -56,7 +56,8 @@ impl<E: Env> Certificates<E> {
 #[must_use]
 pub fn operators_expire(state: &State) -> Option<Timestamp> {
     let last = |operator: &Principal| {
-        let valid = operator.certificates.values().filter(|record| !record.revoked && !record.superseded);
+        let valid =
+            operator.certificates.values().filter(|record| !record.revoked && !record.superseded);
         valid.map(|record| record.not_after).max()
     };
     let operators = state.operators().filter(|operator| !operator.is_disabled());

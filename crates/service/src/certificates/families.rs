@@ -7,7 +7,9 @@ use keyward_authority::CERTIFICATE_BACKDATED_MS;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
-use keyward_state::{CertificateFamily, CertificateRecord, Command, Holders, PrincipalKinds, RegionVersion};
+use keyward_state::{
+    CertificateFamily, CertificateRecord, Command, Holders, PrincipalKinds, RegionVersion,
+};
 
 use super::Certificates;
 use crate::access::call::OperatorCall;
@@ -34,7 +36,8 @@ pub(super) fn family_lifetime(call: &OperatorCall, now: Timestamp) -> Option<u32
     if state.version() < RegionVersion::GUARDS || on(Bug::RenewalOutlivesSource) {
         return None;
     }
-    let record = state.principal(&caller.principal).and_then(|one| one.certificates.get(&caller.serial));
+    let record =
+        state.principal(&caller.principal).and_then(|one| one.certificates.get(&caller.serial));
     let issued = caller.not_before.map_or(now.0, |from| from.0 + CERTIFICATE_BACKDATED_MS);
     let ends = record.map_or(caller.not_after, |record| record.not_after.min(caller.not_after));
     let own = u32::try_from((ends.0.saturating_sub(issued) / 1000).max(1)).unwrap_or(u32::MAX);
@@ -117,7 +120,8 @@ impl<E: Env> Certificates<E> {
         let listed = families.into_iter().map(|(serial, mut certificates)| {
             certificates.sort_by_key(|(_, record)| record.not_after);
             let origin = state.certificate_families(&arn).find(|family| family.serial == serial);
-            let holders = origin.map(|family| holders_of_family(&state, family)).unwrap_or_default();
+            let holders =
+                origin.map(|family| holders_of_family(&state, family)).unwrap_or_default();
             ListedFamily { serial: serial.to_vec(), origin: origin.cloned(), holders, certificates }
         });
         Ok(listed.collect())

@@ -102,7 +102,9 @@ impl<E: Env> Certificates<E> {
         }
         let fingerprint = fingerprint(&certificate);
         let added_by = holders_of(&state, &call.caller);
-        self.host.change(call.deadline, Command::AddAuthority { fingerprint, certificate, added_by }).await?;
+        self.host
+            .change(call.deadline, Command::AddAuthority { fingerprint, certificate, added_by })
+            .await?;
         tracing::warn!(by = %call.caller.principal, %subject, "an outside authority is now trusted");
         Ok((fingerprint, self.host.latest_change_token(call.deadline).await?))
     }

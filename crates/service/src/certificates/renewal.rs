@@ -40,7 +40,8 @@ impl<E: Env> Certificates<E> {
         }
         let arn = call.caller.principal.clone();
         let lifetime = family_lifetime(&call, now);
-        let valid = lifetime.map_or(valid, |seconds| valid.min(Duration::from_secs(seconds.into())));
+        let valid =
+            lifetime.map_or(valid, |seconds| valid.min(Duration::from_secs(seconds.into())));
         let not_after = Timestamp(now.0 + i64::try_from(valid.as_millis()).unwrap_or(0));
         let issued = self
             .authority(state)
@@ -48,7 +49,9 @@ impl<E: Env> Certificates<E> {
             .issue_until(signing_request, &arn, not_after, &*self.host.entropy, now)
             .map_err(|e| KmsError::validation(e.to_string()))?;
         let certificate = (issued.serial.clone(), issued.not_after);
-        self.host.change(call.deadline, self.renewing_command(&call, certificate, lifetime)).await?;
+        self.host
+            .change(call.deadline, self.renewing_command(&call, certificate, lifetime))
+            .await?;
         Ok((issued, facts.ca_certificate.clone()))
     }
 }

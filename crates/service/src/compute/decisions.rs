@@ -71,7 +71,8 @@ impl CostlyDecisions {
         let work = move || {
             let _turns = turns;
             let (result, steps) = work();
-            *full_at = began.max(*full_at) + Duration::from_nanos(steps as u64 * NANOSECONDS_PER_STEP);
+            *full_at =
+                began.max(*full_at) + Duration::from_nanos(steps as u64 * NANOSECONDS_PER_STEP);
             result
         };
         Ok(env.blocking(work).await)
@@ -139,6 +140,10 @@ mod tests {
         assert!(join("2", "1").is_some());
         drop(waiting);
         assert!(join("1", "4").is_some());
-        assert_eq!(decisions.budgets.lock().values().flatten().count(), 1, "full budgets are removed");
+        assert_eq!(
+            decisions.budgets.lock().values().flatten().count(),
+            1,
+            "full budgets are removed"
+        );
     }
 }

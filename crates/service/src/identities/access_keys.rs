@@ -263,8 +263,14 @@ impl<E: Env> Identities<E> {
         let state = call.state;
         let (id, secret, sealed) = self.generate_access_key(&state, "AKIA").await?;
         let replicated = scope == AccessKeyScope::LinkedRegions;
-        let command =
-            Command::CreateAccessKey { ends_with: None, id: id.clone(), principal, secret: sealed, replicated, obtained_by: crate::access::holders::holders_of(&state, &call.caller) };
+        let command = Command::CreateAccessKey {
+            ends_with: None,
+            id: id.clone(),
+            principal,
+            secret: sealed,
+            replicated,
+            obtained_by: crate::access::holders::holders_of(&state, &call.caller),
+        };
         self.host.change(call.deadline, command).await?;
         Ok((id, secret))
     }

@@ -11,11 +11,13 @@ use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_model::{KeyArn, KmsError, Timestamp};
-use keyward_state::{Approval, ApprovalRule, ApprovalStatus, ApproverProof, Command, RegionVersion, Reply, State};
+use keyward_state::{
+    Approval, ApprovalRule, ApprovalStatus, ApproverProof, Command, RegionVersion, Reply, State,
+};
 use serde_json::{Value as Json, json};
 
-use super::{Identities, request_digest};
 use super::context::{ActionContext, date};
+use super::{Identities, request_digest};
 use crate::access::authenticate::Identity;
 use crate::access::call::Caller;
 use crate::access::holders::{holders_of, holders_of_family};
@@ -101,17 +103,26 @@ fn field<'a>(fields: &'a [(String, String)], name: &str) -> Option<&'a str> {
 }
 
 /// Returns whether an RPC could take away the last certificate with which another operator approves.
-fn locks_out(state: &State, rpc: &Rpc, caller: &Caller, fields: &[(String, String)], now: Timestamp) -> bool {
+fn locks_out(
+    state: &State,
+    rpc: &Rpc,
+    caller: &Caller,
+    fields: &[(String, String)],
+    now: Timestamp,
+) -> bool {
     let holders = holders_of(state, caller).with([&caller.principal]);
     // A caller with a copy of an operator's certificate is not that operator.
-    let mut others = state.operators().filter(|one| holders.iter().any(|holder| *holder != one.arn));
+    let mut others =
+        state.operators().filter(|one| holders.iter().any(|holder| *holder != one.arn));
     match rpc.name {
         "DisablePrincipal" | "RevokeCertificate" => {
             others.any(|one| field(fields, "arn") == Some(one.arn.as_str()))
         }
         "RemoveAuthority" => {
-            let fingerprint = field(fields, "fingerprint").and_then(|hex| hex::FromHex::from_hex(hex).ok());
-            let authority = fingerprint.and_then(|it: [u8; 32]| state.authority(&it, &state.region_id()));
+            let fingerprint =
+                field(fields, "fingerprint").and_then(|hex| hex::FromHex::from_hex(hex).ok());
+            let authority =
+                fingerprint.and_then(|it: [u8; 32]| state.authority(&it, &state.region_id()));
             let has_own_certificate = |one: &keyward_state::Principal| {
                 let mut valid = one.certificates.iter().filter(|(_, record)| record.is_valid(now));
                 valid.any(|(serial, _)| {
@@ -201,7 +212,8 @@ impl GuardedCall {
         };
         Ok(is_needed.then(|| {
             let (operation, parameters) = (action.name(), ctx.request.public_parameters());
-            let digest = has_digests(ctx.state).then(|| request_digest::of_fields(operation, &parameters));
+            let digest =
+                has_digests(ctx.state).then(|| request_digest::of_fields(operation, &parameters));
             Self { operation, parameters, digest }
         }))
     }
@@ -217,7 +229,8 @@ impl GuardedCall {
         sha256: [u8; 32],
         now: Timestamp,
     ) -> Option<Self> {
-        let enables_key = rpc.name == "SetAccessKeyStatus" && field(fields, "status") == Some("Active");
+        let enables_key =
+            rpc.name == "SetAccessKeyStatus" && field(fields, "status") == Some("Active");
         if !(is_named(state, rpc.name)
             || ALWAYS.contains(&rpc.name)
             || enables_key
@@ -229,7 +242,9 @@ impl GuardedCall {
             parameters.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
         if has_digests(state) {
             let mut fields = fields.to_vec();
-            fields.retain(|(name, _)| !(name == PUBLIC_KEY_FIELD && on(Bug::ApprovalIgnoresPublicKey)));
+            fields.retain(|(name, _)| {
+                !(name == PUBLIC_KEY_FIELD && on(Bug::ApprovalIgnoresPublicKey))
+            });
             let digest = Some(request_digest::of_fields(rpc.name, &fields));
             parameters.retain(|(name, _)| field(&fields, name).is_none());
             parameters.extend(fields);
@@ -300,7 +315,11 @@ impl<E: Env> Identities<E> {
         };
         let reason =
             match self.host.change(deadline, Command::UseApproval(Box::new(approval))).await? {
-                Reply::Approval(id, ref status @ (ApprovalStatus::Approved(ref by) | ApprovalStatus::ApprovedWithHolderKey(ref by))) => {
+                Reply::Approval(
+                    id,
+                    ref status @ (ApprovalStatus::Approved(ref by)
+                    | ApprovalStatus::ApprovedWithHolderKey(ref by)),
+                ) => {
                     let details = [
                         ("approvalId", id.as_str()),
                         ("operation", operation),
@@ -308,7 +327,10 @@ impl<E: Env> Identities<E> {
                         ("approver", by.as_str()),
                     ];
                     let details = details.map(|(name, text)| (name, Value::Str(text)));
-                    self.host.audit.required_event(self.host.env(), "UseApproval", "", &details).await?;
+                    self.host
+                        .audit
+                        .required_event(self.host.env(), "UseApproval", "", &details)
+                        .await?;
                     return Ok(matches!(status, ApprovalStatus::ApprovedWithHolderKey(_)));
                 }
                 Reply::Approval(id, ApprovalStatus::Denied(by)) => {
@@ -425,7 +447,9 @@ impl<'a> ActionContext<'a> {
             |one| {
                 let (status, by) = match &one.status {
                     ApprovalStatus::Pending => ("Pending", None),
-                    ApprovalStatus::Approved(by) | ApprovalStatus::ApprovedWithHolderKey(by) => ("Approved", Some(by)),
+                    ApprovalStatus::Approved(by) | ApprovalStatus::ApprovedWithHolderKey(by) => {
+                        ("Approved", Some(by))
+                    }
                     ApprovalStatus::Denied(by) => ("Denied", Some(by)),
                 };
                 let mut parameters: BTreeMap<_, _> = one.parameters.iter().cloned().collect();

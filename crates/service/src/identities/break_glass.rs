@@ -70,12 +70,15 @@ impl<'a> ActionContext<'a> {
             (None, true) => return Ok((Openers::Keepers(self.new_keepers()?), None)),
             (Some(hash), false) => hash,
             _ => {
-                return Err(KmsError::validation("Send either Keepers and Threshold, or SecretSha256."));
+                return Err(KmsError::validation(
+                    "Send either Keepers and Threshold, or SecretSha256.",
+                ));
             }
         };
         let hash =
             hex::FromHex::from_hex(hash).map_err(|e| internal_error("a hash is invalid", &e))?;
-        let mut others = self.state.break_glass.iter().filter(|(account, _)| **account != self.account);
+        let mut others =
+            self.state.break_glass.iter().filter(|(account, _)| **account != self.account);
         if others.any(|(_, seal)| seal.secret_hash == hash) {
             return Err(KmsError::validation(
                 "these shares belong to another account: seal with new ones",
@@ -103,7 +106,12 @@ impl<'a> ActionContext<'a> {
         let show = |(account, seal): (&AccountId, &BreakGlass)| {
             let opening = seal.opening.as_ref();
             let is_open = seal.open(self.state, self.requester.now).is_some();
-            let principals = seal.keepers().iter().flat_map(|one| &one.principals).map(|one| &one.arn).collect::<Vec<_>>();
+            let principals = seal
+                .keepers()
+                .iter()
+                .flat_map(|one| &one.principals)
+                .map(|one| &one.arn)
+                .collect::<Vec<_>>();
             let waiting = seal.keepers().filter(|_| opening.is_none());
             let consents = waiting
                 .into_iter()
@@ -135,7 +143,8 @@ impl<E: Env> Identities<E> {
             id
         });
         let seconds = ctx.request.number("DurationSeconds").unwrap_or(HOUR_SECONDS);
-        let command = Command::SealBreakGlass { account: ctx.account, secret_hash, seconds, openers };
+        let command =
+            Command::SealBreakGlass { account: ctx.account, secret_hash, seconds, openers };
         self.host.change(ctx.deadline, command).await.map(|_| json!({}))
     }
 
@@ -153,7 +162,8 @@ impl<E: Env> Identities<E> {
             ));
         }
         let own = ctx.consent();
-        let mut consents: Vec<_> = keepers::consents(ctx.state, keepers, ctx.requester.now).collect();
+        let mut consents: Vec<_> =
+            keepers::consents(ctx.state, keepers, ctx.requester.now).collect();
         consents.retain(|one| one.keeper.principal != own.keeper.principal);
         consents.push(&own);
         let holders: Vec<_> = consents.iter().map(|one| &one.holders).collect();

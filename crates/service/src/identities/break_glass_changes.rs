@@ -51,7 +51,8 @@ impl<E: Env> Identities<E> {
         }
         let (name, parameters) = (ctx.request.action.name(), ctx.request.public_parameters());
         let details = parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        self.list_change(&ctx.requester, name, &ctx.resource(), details.collect(), ctx.deadline).await
+        self.list_change(&ctx.requester, name, &ctx.resource(), details.collect(), ctx.deadline)
+            .await
     }
 
     /// Lists an operation that changes something, if its caller derives from break-glass.

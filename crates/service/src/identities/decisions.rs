@@ -27,9 +27,15 @@ impl<E: Env> Identities<E> {
         let (request, deadline) = (copy(ctx.request), ctx.deadline);
         let caller = ctx.caller.duplicate();
         let (env, costly) = (self.host.env(), &self.host.costly_decisions);
-        let again = ctx.requester.decide_again(env, costly, decisions, move |state, requester, decisions| {
-            ActionContext::new(state, requester, &caller, &request, deadline)?.authorize(decisions)
-        });
+        let again = ctx.requester.decide_again(
+            env,
+            costly,
+            decisions,
+            move |state, requester, decisions| {
+                ActionContext::new(state, requester, &caller, &request, deadline)?
+                    .authorize(decisions)
+            },
+        );
         Box::pin(again).await
     }
 
@@ -46,7 +52,8 @@ impl<E: Env> Identities<E> {
             return Ok(inline);
         }
         let request = copy(request);
-        let stated: Vec<_> = stated.0.into_iter().map(|(key, value)| (key, value.to_owned())).collect();
+        let stated: Vec<_> =
+            stated.0.into_iter().map(|(key, value)| (key, value.to_owned())).collect();
         let (env, costly) = (self.host.env(), &self.host.costly_decisions);
         let again = signer.decide_again(env, costly, decisions, move |_, signer, decisions| {
             let stated = stated.iter().map(|(key, value)| (key.clone(), value.as_str())).collect();

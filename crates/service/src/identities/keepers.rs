@@ -39,7 +39,8 @@ pub(super) fn can_open(state: &State, keepers: &Keepers) -> bool {
             .filter(|one| one.created == keeper.created && !one.is_disabled())?;
         let valid = principal.certificates.iter().filter(|(_, one)| one.is_valid(state.time));
         let families = valid.filter_map(|(serial, _)| state.family_of(principal, serial));
-        let best = families.map(|one| holders_of_family(state, one)).min_by_key(|of| of.iter().count());
+        let best =
+            families.map(|one| holders_of_family(state, one)).min_by_key(|of| of.iter().count());
         Some(best.unwrap_or_default().with([&keeper.arn]))
     };
     let holders: Vec<_> = keepers.principals.iter().filter_map(best_certificate).collect();
@@ -52,9 +53,8 @@ pub(super) fn consents<'a>(
     keepers: &'a Keepers,
     now: Timestamp,
 ) -> impl Iterator<Item = &'a Consent> {
-    let counts = move |one: &&Consent| {
-        now < one.keeper.ends && !ancestry::has_ended(state, &one.keeper)
-    };
+    let counts =
+        move |one: &&Consent| now < one.keeper.ends && !ancestry::has_ended(state, &one.keeper);
     keepers.consents.iter().filter(counts)
 }
 

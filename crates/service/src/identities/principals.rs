@@ -46,12 +46,9 @@ impl<E: Env> Identities<E> {
         };
         let certificate = issued.as_ref().map(|issued| (issued.serial.clone(), issued.not_after));
         let command = match certificate {
-            Some(certificate) => self.certificates.issuing_command(
-                &call,
-                arn.clone(),
-                Some(kinds),
-                certificate,
-            ),
+            Some(certificate) => {
+                self.certificates.issuing_command(&call, arn.clone(), Some(kinds), certificate)
+            }
             None => Command::CreatePrincipal { arn: arn.clone(), kinds, certificate: None },
         };
         self.host.change(call.deadline, command).await?;
@@ -72,10 +69,7 @@ impl<E: Env> Identities<E> {
         let issued = self.certificates.issue(&call.state, signing_request, &arn, days).await?;
         let certificate = (issued.serial.clone(), issued.not_after);
         self.host
-            .change(
-                call.deadline,
-                self.certificates.issuing_command(&call, arn, None, certificate),
-            )
+            .change(call.deadline, self.certificates.issuing_command(&call, arn, None, certificate))
             .await?;
         Ok(issued)
     }

@@ -38,7 +38,9 @@ pub(super) fn of_operation(request: &Request, key: Option<&KeyArn>) -> [u8; 32] 
             Member::Bytes(bytes) => new.array(&sha256(bytes)),
             Member::Map(pairs) => map(new, pairs),
             Member::Texts(texts) => new.each(texts, |all, text| all.text(text)),
-            Member::Tags(tags) => new.each(tags, |all, tag| all.text(&tag.tag_key).text(&tag.tag_value)),
+            Member::Tags(tags) => {
+                new.each(tags, |all, tag| all.text(&tag.tag_key).text(&tag.tag_value))
+            }
             // Without `..`, so that a new constraint cannot be left out.
             Member::Constraints(keyward_api::messages::GrantConstraints {
                 encryption_context_subset,

@@ -52,7 +52,9 @@ impl ActionContext<'_> {
         let arn = self.request.text("Principal");
         let service = self.state.entity(&self.state.region_id(), arn);
         let service = service.filter(|_| arn.starts_with(SERVICE_ARN_PREFIX)).ok_or_else(|| {
-            KmsError::not_found(format!("{arn:.300} is not a service that this Region has registered"))
+            KmsError::not_found(format!(
+                "{arn:.300} is not a service that this Region has registered"
+            ))
         })?;
         let change = EntityChange::SetServiceScope(is_restricted.then_some(scope));
         Ok(Command::ChangeEntity { arn: service.arn.clone(), id: service.id.clone(), change })

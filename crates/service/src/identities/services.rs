@@ -173,12 +173,14 @@ impl<E: Env> Identities<E> {
         let key = self.find_access_key(id, token.map(str::as_bytes)).await?;
         let scope = current_scope(request, short_name(ctx.service()), self.host.now());
         let signing_key = match (&scope, &key) {
-            (Ok(scope), Some(key)) => match self.signing_key_of_service(ctx.state, key, scope).await {
-                Err(error) if error.code == ErrorCode::InvalidSignatureException => {
-                    return Ok(Err(Rejection("InvalidSignature", error)));
+            (Ok(scope), Some(key)) => {
+                match self.signing_key_of_service(ctx.state, key, scope).await {
+                    Err(error) if error.code == ErrorCode::InvalidSignatureException => {
+                        return Ok(Err(Rejection("InvalidSignature", error)));
+                    }
+                    found => Some(found?),
                 }
-                found => Some(found?),
-            },
+            }
             _ => None,
         };
         Ok(scope.and_then(|_| {

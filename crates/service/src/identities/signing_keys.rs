@@ -53,7 +53,9 @@ pub(crate) fn derive(secret: &[u8], region: &str, scopes: &SigningScopes) -> Zer
     // The capacity is exact, so no reallocation leaves a copy behind.
     let mut keys = Zeroizing::new(Vec::with_capacity(size(scopes)));
     for scope in scopes.each() {
-        keys.extend_from_slice(SigningKey::derive(secret, &credential_scope(scope, region)).expose());
+        keys.extend_from_slice(
+            SigningKey::derive(secret, &credential_scope(scope, region)).expose(),
+        );
     }
     keys
 }
@@ -68,7 +70,11 @@ impl<E: Env> Identities<E> {
     /// # Errors
     /// `InvalidSignatureException` if this Region has no such key. Other errors as in
     /// [`Self::find_access_key`].
-    pub async fn signing_key(&self, key: &AccessKeyUse, scope: &str) -> Result<SigningKey, KmsError> {
+    pub async fn signing_key(
+        &self,
+        key: &AccessKeyUse,
+        scope: &str,
+    ) -> Result<SigningKey, KmsError> {
         if let Some(secret) = &key.secret {
             return Ok(SigningKey::derive(secret, scope));
         }
@@ -80,7 +86,8 @@ impl<E: Env> Identities<E> {
         };
         let region = facts.region.as_str();
         let service = scope.split('/').nth(2).unwrap_or_default();
-        let is_wanted = |one: (u32, &str)| one.1 == service && credential_scope(one, region) == scope;
+        let is_wanted =
+            |one: (u32, &str)| one.1 == service && credential_scope(one, region) == scope;
         let index = scopes.each().position(is_wanted).ok_or_else(|| {
             invalid(format!(
                 "{region} cannot verify a signature for '{scope:.300}'. The access key comes over a \

@@ -129,7 +129,11 @@ impl<E: Env> Keys<E> {
     }
 
     /// Generates the material of an asymmetric or HMAC key.
-    pub(crate) async fn generate(&self, ctx: &CallContext<'_>, spec: KeySpec) -> Result<PlainMaterial, KmsError> {
+    pub(crate) async fn generate(
+        &self,
+        ctx: &CallContext<'_>,
+        spec: KeySpec,
+    ) -> Result<PlainMaterial, KmsError> {
         let material = self.compute.generate(self.host.env(), ctx.requester.payer(), spec).await;
         material.map_err(|e| hsm_error(&e))
     }

@@ -13,7 +13,10 @@ use keyward_api::{
 };
 use keyward_env::Env;
 use keyward_model::limits::{PAGE_ALIASES, PAGE_KEYS, PAGE_TAGS, PENDING_WINDOW_DAYS_DEFAULT};
-use keyward_model::{AliasName, ErrorCode, KeyId, KeySpec, KeyState, KeyType, KeyUsage, KmsError, Origin, Region, key_arn};
+use keyward_model::{
+    AliasName, ErrorCode, KeyId, KeySpec, KeyState, KeyType, KeyUsage, KmsError, Origin, Region,
+    key_arn,
+};
 use keyward_state::{Command, Key, Reply, State};
 
 use super::Keys;
@@ -44,7 +47,9 @@ impl<E: Env> Keys<E> {
         let account = ctx.requester.account();
         let bypass = request.bypass_policy_lockout_safety_check;
         let policy = match &request.policy {
-            Some(text) => Some(self.new_key_policy(ctx, text, bypass, (ctx.region, key), &tags).await?),
+            Some(text) => {
+                Some(self.new_key_policy(ctx, text, bypass, (ctx.region, key), &tags).await?)
+            }
             None => None,
         };
         let command = match key_type.origin {
@@ -53,8 +58,14 @@ impl<E: Env> Keys<E> {
             }
             Origin::Generated => {
                 let sealed = match key_type.spec {
-                    KeySpec::SymmetricDefault => self.host.hsm.generate_backing_key(domain_key, key),
-                    spec => self.host.hsm.seal_material(domain_key, key, &self.generate(ctx, spec).await?),
+                    KeySpec::SymmetricDefault => {
+                        self.host.hsm.generate_backing_key(domain_key, key)
+                    }
+                    spec => self.host.hsm.seal_material(
+                        domain_key,
+                        key,
+                        &self.generate(ctx, spec).await?,
+                    ),
                 };
                 let (material, token) = sealed.map_err(|e| hsm_error(&e))?;
                 Command::CreateKey {

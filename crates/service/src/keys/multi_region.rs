@@ -29,7 +29,9 @@ impl<E: Env> Keys<E> {
         let permitted = ctx.key()?;
         let bypass = request.bypass_policy_lockout_safety_check;
         let policy = match &request.policy {
-            Some(text) => Some(self.new_key_policy(ctx, text, bypass, (&to, permitted.key.id), &tags).await?),
+            Some(text) => {
+                Some(self.new_key_policy(ctx, text, bypass, (&to, permitted.key.id), &tags).await?)
+            }
             None => None,
         };
         let replica_policy = request.policy.clone().unwrap_or_else(|| {

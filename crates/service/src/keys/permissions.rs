@@ -23,20 +23,25 @@ impl<E: Env> Keys<E> {
     pub(crate) async fn authorize_again(&self, ctx: &mut CallContext<'_>) -> Result<(), KmsError> {
         let (request, operation, deadline) = (Arc::clone(ctx.request), ctx.operation, ctx.deadline);
         let (env, costly) = (self.host.env(), &self.host.costly_decisions);
-        let again = ctx.requester.decide_again(env, costly, ctx.decisions, move |_, requester, decisions| {
-            let mut ctx = CallContext {
-                state: requester.state,
-                region: requester.region,
-                requester,
-                request: &request,
-                decisions,
-                operation,
-                deadline,
-                key: None,
-                ciphertext_key: None,
-            };
-            ctx.authorize().map(|()| (ctx.key, ctx.ciphertext_key))
-        });
+        let again = ctx.requester.decide_again(
+            env,
+            costly,
+            ctx.decisions,
+            move |_, requester, decisions| {
+                let mut ctx = CallContext {
+                    state: requester.state,
+                    region: requester.region,
+                    requester,
+                    request: &request,
+                    decisions,
+                    operation,
+                    deadline,
+                    key: None,
+                    ciphertext_key: None,
+                };
+                ctx.authorize().map(|()| (ctx.key, ctx.ciphertext_key))
+            },
+        );
         (ctx.key, ctx.ciphertext_key) = again.await?;
         Ok(())
     }

@@ -71,9 +71,11 @@ impl<E: Env> Keys<E> {
         }
         let (request, tags) = (Arc::clone(ctx.request), tags.clone());
         let (env, costly) = (self.host.env(), &self.host.costly_decisions);
-        let again = requester.decide_again(env, costly, decisions, move |_, requester, decisions| {
-            check_lockout(&requester, &request, (key, &tags), &policy, decisions).map(|()| policy)
-        });
+        let again =
+            requester.decide_again(env, costly, decisions, move |_, requester, decisions| {
+                check_lockout(&requester, &request, (key, &tags), &policy, decisions)
+                    .map(|()| policy)
+            });
         again.await
     }
 
@@ -88,13 +90,15 @@ impl<E: Env> Keys<E> {
             ));
         }
         let key = &ctx.key()?.key;
-        let policy = self.new_key_policy(
-            ctx,
-            &request.policy,
-            request.bypass_policy_lockout_safety_check,
-            (ctx.region, key.id),
-            &key.tags,
-        ).await?;
+        let policy = self
+            .new_key_policy(
+                ctx,
+                &request.policy,
+                request.bypass_policy_lockout_safety_check,
+                (ctx.region, key.id),
+                &key.tags,
+            )
+            .await?;
         self.host.change(ctx.deadline, Command::PutKeyPolicy { key: key.id, policy }).await?;
         Ok(PutKeyPolicyResponse {})
     }

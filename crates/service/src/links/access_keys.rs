@@ -74,8 +74,8 @@ impl<E: Env> RegionLinks<E> {
             let damaged = || internal_error("the secret of an access key is damaged", id);
             let domain = key.secret.domain_key_id().ok_or_else(damaged)?;
             self.host.open_domain_key(state, domain).await?;
-            let signing_scopes =
-                services.map(|services| state.signing_scopes(key, services.clone(), self.host.now()));
+            let signing_scopes = services
+                .map(|services| state.signing_scopes(key, services.clone(), self.host.now()));
             let scopes = signing_scopes.as_ref();
             let context = context((own_id, peer.region_id), id, &key.principal, scopes);
             let hsm = &self.host.hsm;
@@ -95,7 +95,10 @@ impl<E: Env> RegionLinks<E> {
         if !sealed.is_empty() {
             let ids: Vec<String> = sealed.iter().map(|secret| secret.id.clone()).collect();
             let event = if services.is_some() { "ExportSigningKeys" } else { "ExportAccessKeys" };
-            self.host.audit.access_keys_exported(self.host.env(), event, &peer.region, &ids).await?;
+            self.host
+                .audit
+                .access_keys_exported(self.host.env(), event, &peer.region, &ids)
+                .await?;
         }
         Ok(sealed)
     }

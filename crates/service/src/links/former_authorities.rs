@@ -17,7 +17,8 @@ pub(super) fn change(state: &State, peer: &PeerRegion, listed: &[Vec<u8>]) -> Op
     let is_own = |certificate: &&Vec<u8>| {
         certificate.len() <= AUTHORITY_BYTES_MAX && is_authority_of(&peer.region, certificate)
     };
-    let former: Vec<_> = listed.iter().take(FORMER_AUTHORITIES_MAX).filter(is_own).cloned().collect();
+    let former: Vec<_> =
+        listed.iter().take(FORMER_AUTHORITIES_MAX).filter(is_own).cloned().collect();
     // A Region of an earlier version lists nothing, whatever it has replaced.
     (!former.is_empty() && !is_known(&former)).then(|| Command::SetFormerPeerAuthorities {
         region: peer.region.clone(),

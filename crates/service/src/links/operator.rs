@@ -7,8 +7,8 @@ use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KeyState, KmsError, Region, Timestamp};
 use keyward_regions::LinkStatus;
 use keyward_state::{
-    ChangeToken, Command, Cursor, InitialProperties, MultiRegionKey, PeerRegion, Reconciliation,
-    LinkTrust, RegionKey, RegionVersion, State,
+    ChangeToken, Command, Cursor, InitialProperties, LinkTrust, MultiRegionKey, PeerRegion,
+    Reconciliation, RegionKey, RegionVersion, State,
 };
 
 use super::trust::LISTED_IN_STATUS_MAX;
@@ -90,7 +90,8 @@ impl<E: Env> RegionLinks<E> {
         }
         // Principals are known by the id of their Region, which must lead to one link.
         let own = call.state.region.iter().map(|facts| (&facts.region, facts.region_id));
-        let mut known = own.chain(call.state.peer_regions().map(|one| (&one.region, one.region_id)));
+        let mut known =
+            own.chain(call.state.peer_regions().map(|one| (&one.region, one.region_id)));
         if let Some((other, _)) =
             known.find(|(name, id)| *id == attested.region_id && **name != attested.region)
         {

@@ -175,9 +175,13 @@ impl<E: Env> RegionLinks<E> {
             ("destinationRegion", Value::Str(peer.region.as_str())),
             ("keyMaterialIds", Value::StrList(&ids)),
         ];
-        let arn = state.key(&key).map(|key| keyward_model::key_arn(&facts.region, key.account, key.id));
+        let arn =
+            state.key(&key).map(|key| keyward_model::key_arn(&facts.region, key.account, key.id));
         let arn = arn.unwrap_or_else(|| key.to_string());
-        self.host.audit.required_event(self.host.env(), "ExportKeyMaterial", &arn, &details).await?;
+        self.host
+            .audit
+            .required_event(self.host.env(), "ExportKeyMaterial", &arn, &details)
+            .await?;
         Ok(sealed)
     }
 

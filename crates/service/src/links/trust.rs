@@ -41,7 +41,8 @@ pub fn parse_link_trust(accounts: &[String], keys: &str) -> Result<LinkTrust, Km
         ))),
         parsed => parsed.map_err(|e| KmsError::validation(format!("'{text:.40}' is {e}"))),
     };
-    let known = [TrustedKeys::Replicated, TrustedKeys::All].into_iter().find(|one| one.name() == keys);
+    let known =
+        [TrustedKeys::Replicated, TrustedKeys::All].into_iter().find(|one| one.name() == keys);
     let constraint = "Member must satisfy enum value set: [replicated, all]";
     Ok(LinkTrust {
         accounts: accounts.iter().map(parse).collect::<Result<_, _>>()?,
@@ -80,7 +81,12 @@ impl<E: Env> RegionLinks<E> {
         Ok(self.exposed(&state, region, LISTED_AFTER_CHANGE_MAX))
     }
 
-    pub(super) fn exposed(&self, state: &State, region: &Region, limit: usize) -> ExposedAccessKeys {
+    pub(super) fn exposed(
+        &self,
+        state: &State,
+        region: &Region,
+        limit: usize,
+    ) -> ExposedAccessKeys {
         let Some(peer) = state.peer_region(region) else { return ExposedAccessKeys::default() };
         let mut keys = state.exposed_access_keys(peer, self.host.node.region_now());
         let listed: Vec<_> = keys.by_ref().take(limit).cloned().collect();

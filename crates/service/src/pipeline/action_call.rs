@@ -40,10 +40,7 @@ impl<E: Env> Kms<E> {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<ActionResponse, KmsError>> {
         let notes = ActionNotes::default();
-        Box::pin(super::run(
-            self,
-            ActionCall { caller, request, trace, timeout, notes },
-        ))
+        Box::pin(super::run(self, ActionCall { caller, request, trace, timeout, notes }))
     }
 }
 
@@ -52,7 +49,13 @@ impl ActionCall<'_> {
         &'a self,
         attempt: &Attempt<'a, E>,
     ) -> Result<ActionContext<'a>, KmsError> {
-        ActionContext::new(attempt.state, attempt.requester()?, self.caller, self.request, attempt.deadline)
+        ActionContext::new(
+            attempt.state,
+            attempt.requester()?,
+            self.caller,
+            self.request,
+            attempt.deadline,
+        )
     }
 }
 

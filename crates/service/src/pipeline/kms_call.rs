@@ -199,8 +199,13 @@ impl<E: Env> Kind<E> for Call {
             CallContext { key, ciphertext_key, ..context(self, attempt, later_state.as_deref())? };
         if ctx.operation.plane() == Plane::Manage {
             let (identities, key) = (&attempt.kms.identities, ctx.key.as_ref().map(|key| &key.arn));
-            Box::pin(identities.list_changing_operation(&ctx.requester, ctx.request, key, ctx.deadline))
-                .await?;
+            Box::pin(identities.list_changing_operation(
+                &ctx.requester,
+                ctx.request,
+                key,
+                ctx.deadline,
+            ))
+            .await?;
         }
         dispatch!(attempt.kms.keys, &ctx, &**self.request)
     }

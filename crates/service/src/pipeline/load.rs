@@ -73,7 +73,8 @@ impl InFlight {
         }
         let Some(payer) = payer.filter(|_| taken >= max / 2) else { return Ok(place) };
         place.account = Some(payer);
-        let held = *place.calls.of_second_half.lock().entry(payer).and_modify(|n| *n += 1).or_insert(1);
+        let held =
+            *place.calls.of_second_half.lock().entry(payer).and_modify(|n| *n += 1).or_insert(1);
         if held > max - taken {
             return refuse(format!(
                 "account {payer} has reached its share of this node's {max} such calls in flight: \

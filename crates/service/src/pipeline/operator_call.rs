@@ -85,13 +85,24 @@ impl<E: Env> Kms<E> {
         let serial = &Arc::new(Mutex::new(None));
         let erased = move |state, deadline, is_holder_key| -> BoxFuture<'_, Result<(), KmsError>> {
             response.lock().take();
-            let call = OperatorCall { caller: caller.clone(), state, deadline, is_holder_key, serial: Arc::clone(serial) };
+            let call = OperatorCall {
+                caller: caller.clone(),
+                state,
+                deadline,
+                is_holder_key,
+                serial: Arc::clone(serial),
+            };
             Box::pin(async move {
                 handler.clone()(call).await.map(|value| *response.lock() = Some(value))
             })
         };
-        self.run_rpc(RpcCall { request: &request, caller: caller.principal(), handler: &erased, serial })
-            .await?;
+        self.run_rpc(RpcCall {
+            request: &request,
+            caller: caller.principal(),
+            handler: &erased,
+            serial,
+        })
+        .await?;
         response
             .lock()
             .take()
@@ -111,8 +122,14 @@ impl<E: Env> Kms<E> {
     ) -> Result<T, KmsError> {
         let rpc = RPCS.iter().find(|rpc| rpc.name == name).expect("the name of an RPC");
         let trace = Trace { client: None, request_id: self.host.audit.next_request_id() };
-        let request =
-            OperatorRequest { rpc, parameters: Vec::new(), fields: Vec::new(), sha256: [0; 32], trace, timeout };
+        let request = OperatorRequest {
+            rpc,
+            parameters: Vec::new(),
+            fields: Vec::new(),
+            sha256: [0; 32],
+            trace,
+            timeout,
+        };
         self.call_operator(request, caller, handler).await
     }
 
@@ -206,7 +223,15 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
     fn guarded(&self, attempt: &Attempt<'_, E>, (): &()) -> Result<Option<GuardedCall>, KmsError> {
         let OperatorRequest { rpc, parameters, fields, sha256, .. } = self.request;
         Ok(self.caller.and_then(|caller| {
-            GuardedCall::of_rpc(attempt.state, rpc, caller, parameters, fields, *sha256, attempt.kms.host.now())
+            GuardedCall::of_rpc(
+                attempt.state,
+                rpc,
+                caller,
+                parameters,
+                fields,
+                *sha256,
+                attempt.kms.host.now(),
+            )
         }))
     }
 

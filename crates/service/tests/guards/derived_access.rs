@@ -29,13 +29,24 @@ struct Model<'a> {
 
 impl Model<'_> {
     async fn is_accepted(&self, credential: &Credential) -> bool {
-        let result = self.world.call(credential, Operation::GenerateRandom, json!({"NumberOfBytes": 1})).await;
+        let result = self
+            .world
+            .call(credential, Operation::GenerateRandom, json!({"NumberOfBytes": 1}))
+            .await;
         !result.is_err_and(|error| {
-            matches!(error.code, ErrorCode::UnrecognizedClientException | ErrorCode::ExpiredTokenException)
+            matches!(
+                error.code,
+                ErrorCode::UnrecognizedClientException | ErrorCode::ExpiredTokenException
+            )
         })
     }
 
-    async fn add(&mut self, credential: Option<Credential>, what: &'static str, source: Option<usize>) {
+    async fn add(
+        &mut self,
+        credential: Option<Credential>,
+        what: &'static str,
+        source: Option<usize>,
+    ) {
         let Some(credential) = credential else { return };
         assert!(self.is_accepted(&credential).await, "a new {what} is rejected");
         self.known.push(Known { credential, what, source, has_ended: false });
@@ -66,17 +77,40 @@ impl Model<'_> {
                 let key = world.act(by, "CreateAccessKey", &[("UserName", user.into())]).await;
                 self.add(key.ok().flatten(), "access key", Some(at)).await;
             }
-            (0, _) => self.add(world.certify(&world.operator, user, None, 0).await.ok(), "certificate", None).await,
-            (1, _) => self.add(world.create_access_key(&world.operator, "app").await.ok(), "access key", None).await,
+            (0, _) => {
+                self.add(
+                    world.certify(&world.operator, user, None, 0).await.ok(),
+                    "certificate",
+                    None,
+                )
+                .await
+            }
+            (1, _) => {
+                self.add(
+                    world.create_access_key(&world.operator, "app").await.ok(),
+                    "access key",
+                    None,
+                )
+                .await
+            }
             (2 | 3, "certificate" | "renewal") => {
                 let renewal = world.renew(by).await.ok();
                 let latest = Timestamp(RealEnv.wall_now_ms() + 3_600_000).plus_days(1);
                 if renewal.as_ref().is_some_and(|renewal| renewal.not_after > latest) {
-                    return Err("a renewal lasts longer than the day that the operator chose".into());
+                    return Err(
+                        "a renewal lasts longer than the day that the operator chose".into()
+                    );
                 }
                 self.add(renewal, "renewal", Some(at)).await;
             }
-            (4, _) => self.add(world.act(by, "GetSessionToken", &[]).await.ok().flatten(), "session", Some(at)).await,
+            (4, _) => {
+                self.add(
+                    world.act(by, "GetSessionToken", &[]).await.ok().flatten(),
+                    "session",
+                    Some(at),
+                )
+                .await
+            }
             (5, _) => {
                 let (seal, open) = shares(&format!("secret-{step}"));
                 if world.act(&world.operator, "SealBreakGlass", &seal).await.is_ok() {
@@ -94,8 +128,10 @@ impl Model<'_> {
 
     async fn revoke(&mut self, at: usize) {
         let (world, Known { credential, what, .. }) = (self.world, self.known[at].clone());
-        let (kms, operator, principal) = (&world.kms, &world.operator, credential.principal.as_str());
-        let (identities, id) = (&kms.identities, String::from_utf8_lossy(&credential.serial).into_owned());
+        let (kms, operator, principal) =
+            (&world.kms, &world.operator, credential.principal.as_str());
+        let (identities, id) =
+            (&kms.identities, String::from_utf8_lossy(&credential.serial).into_owned());
         match (world.below(3), what) {
             (_, "break-glass session") => {
                 if world.act(operator, "CloseBreakGlass", &[]).await.is_ok() {
@@ -135,8 +171,15 @@ impl Model<'_> {
                     let set = |call| identities.set_principal_disabled(call, principal, disabled);
                     kms.operate(rpc, operator, TIMEOUT, set).await.unwrap();
                 }
-                let is_its: Vec<_> = self.known.iter().map(|one| one.credential.principal == credential.principal).collect();
-                self.end(|own, one| one.what.ends_with("session") && (is_its[own] || one.source.is_some_and(|of| is_its[of])));
+                let is_its: Vec<_> = self
+                    .known
+                    .iter()
+                    .map(|one| one.credential.principal == credential.principal)
+                    .collect();
+                self.end(|own, one| {
+                    one.what.ends_with("session")
+                        && (is_its[own] || one.source.is_some_and(|of| is_its[of]))
+                });
             }
         }
     }
@@ -146,12 +189,25 @@ pub async fn run(world: &World) -> Result<(), String> {
     let mut model = Model { world, known: Vec::new() };
     for (user, role) in USERS.into_iter().zip(ROLES) {
         world.create_role(role).await;
-        model.add(world.certify(&world.operator, user, Some("user"), 0).await.ok(), "certificate", None).await;
+        model
+            .add(
+                world.certify(&world.operator, user, Some("user"), 0).await.ok(),
+                "certificate",
+                None,
+            )
+            .await;
     }
     for step in 0..STEPS {
-        let live: Vec<_> = (0..model.known.len()).filter(|at| !model.known[*at].has_ended).collect();
+        let live: Vec<_> =
+            (0..model.known.len()).filter(|at| !model.known[*at].has_ended).collect();
         if live.is_empty() {
-            model.add(world.certify(&world.operator, world.one_of(&USERS), None, 0).await.ok(), "certificate", None).await;
+            model
+                .add(
+                    world.certify(&world.operator, world.one_of(&USERS), None, 0).await.ok(),
+                    "certificate",
+                    None,
+                )
+                .await;
             continue;
         }
         // Recent credentials are chosen more often, so that chains grow long.
@@ -163,11 +219,17 @@ pub async fn run(world: &World) -> Result<(), String> {
         model.revoke(at).await;
         for one in model.known.iter().filter(|one| one.has_ended) {
             if model.is_accepted(&one.credential).await {
-                return Err(format!("step {step}: a {} of {} outlives its source", one.what, one.credential.principal));
+                return Err(format!(
+                    "step {step}: a {} of {} outlives its source",
+                    one.what, one.credential.principal
+                ));
             }
         }
     }
     let has_ended = |one: &Known| one.has_ended && one.source.is_some();
-    assert!(model.known.iter().any(has_ended), "the sequence tests nothing: no derived credential ended");
+    assert!(
+        model.known.iter().any(has_ended),
+        "the sequence tests nothing: no derived credential ended"
+    );
     Ok(())
 }

@@ -26,18 +26,29 @@ impl Request {
     fn random(world: &World, key_id: &str) -> Self {
         let (name, key) = (world.one_of(&NAMES), world.below(3));
         let (seal, open) = shares(&format!("secret-{}", world.below(2)));
-        let keepers = [("Keepers.member.1", OPERATOR.into()), ("Keepers.member.2", arn("user", "bob"))];
+        let keepers =
+            [("Keepers.member.1", OPERATOR.into()), ("Keepers.member.2", arn("user", "bob"))];
         match world.below(14) {
             0 | 1 => Self::Certificate { name, kind: None, key },
-            2 => Self::Certificate { name, kind: Some(world.one_of(&["operator", "administrator"])), key },
+            2 => Self::Certificate {
+                name,
+                kind: Some(world.one_of(&["operator", "administrator"])),
+                key,
+            },
             3 => Self::AccessKey(name),
             4 => Self::Renewal,
             5 | 6 => Self::DisableKey(key_id.to_owned()),
             7 => Self::Action("SetApprovalRule", Vec::new()),
             8 => Self::Action("CreateAccessKey", vec![("UserName", name.into())]),
-            9 => world.one_of(&[Self::Action("AssumeRole", assume("admin")), Self::Action("GetSessionToken", Vec::new())]),
+            9 => world.one_of(&[
+                Self::Action("AssumeRole", assume("admin")),
+                Self::Action("GetSessionToken", Vec::new()),
+            ]),
             10 => Self::Action("SealBreakGlass", seal),
-            11 => Self::Action("SealBreakGlass", [&keepers[..], &[("Threshold", "2".into())]].concat()),
+            11 => Self::Action(
+                "SealBreakGlass",
+                [&keepers[..], &[("Threshold", "2".into())]].concat(),
+            ),
             _ => Self::Action("OpenBreakGlass", open[world.below(2)..].to_vec()),
         }
     }
@@ -50,7 +61,9 @@ impl Request {
             }
             Self::AccessKey(name) => world.create_access_key(by, name).await.map(Some),
             Self::Renewal => world.renew(by).await.map(Some),
-            Self::DisableKey(id) => world.call(by, Operation::DisableKey, json!({"KeyId": id})).await.map(|_| None),
+            Self::DisableKey(id) => {
+                world.call(by, Operation::DisableKey, json!({"KeyId": id})).await.map(|_| None)
+            }
             Self::Action(name, parameters) => world.act(by, name, parameters).await,
         }
     }
@@ -82,16 +95,24 @@ impl Person<'_> {
             Ok(obtained) => obtained,
             Err(error) => {
                 let pending = error.message.split_once(" is pending");
-                return Ok(pending.and_then(|(text, _)| text.rsplit(' ').next()).map(str::to_owned));
+                return Ok(pending
+                    .and_then(|(text, _)| text.rsplit(' ').next())
+                    .map(str::to_owned));
             }
         };
         let state = self.world.kms.node().state();
         let by_operator = state.principal(&by.principal).is_some_and(|one| one.kinds.operator);
         if request.is_guarded(by_operator, obtained.is_some()) {
             let Some(at) = self.approved.iter().position(|one| one == request) else {
-                let is_similar = |one: &Request| matches!((one, request),
-                    (Request::Certificate { name: a, .. }, Request::Certificate { name: b, .. }) if a == b);
-                let how = if self.approved.last().is_some_and(is_similar) { "with another key" } else { "alone" };
+                let is_similar = |one: &Request| {
+                    matches!((one, request),
+                    (Request::Certificate { name: a, .. }, Request::Certificate { name: b, .. }) if a == b)
+                };
+                let how = if self.approved.last().is_some_and(is_similar) {
+                    "with another key"
+                } else {
+                    "alone"
+                };
                 return Err(format!("one person, as {}, did {request:?} {how}", by.principal));
             };
             self.approved.remove(at);
@@ -109,12 +130,17 @@ pub async fn run(world: &World, is_administrator: bool) -> Result<(), String> {
     let alice = world.certify(operator, "alice", Some("administrator"), 0).await.unwrap();
     world.create_role("admin").await;
     let policy = ("PolicyArn", "arn:aws:iam::aws:policy/AdministratorAccess".to_owned());
-    for (action, member, name) in [("AttachUserPolicy", "UserName", "alice"), ("AttachRolePolicy", "RoleName", "admin")] {
+    for (action, member, name) in
+        [("AttachUserPolicy", "UserName", "alice"), ("AttachRolePolicy", "RoleName", "admin")]
+    {
         world.act(operator, action, &[(member, name.into()), policy.clone()]).await.unwrap();
     }
     let key = world.call(&alice, Operation::CreateKey, json!({})).await.unwrap();
     let key_id = key["KeyMetadata"]["KeyId"].as_str().unwrap();
-    let rule = [("Operations.member.1", "DisableKey".into()), ("Approvers.member.1", arn("user", "alice"))];
+    let rule = [
+        ("Operations.member.1", "DisableKey".into()),
+        ("Approvers.member.1", arn("user", "alice")),
+    ];
     world.act(operator, "SetApprovalRule", &rule).await.unwrap();
 
     let credentials = vec![if is_administrator { alice } else { operator.clone() }];
@@ -138,7 +164,9 @@ pub async fn run(world: &World, is_administrator: bool) -> Result<(), String> {
             let parameters = world.one_of(&[approval.clone(), with_key(0), with_key(1)]);
             drop(world.act(credential, "ApproveRequest", &parameters).await);
         }
-        if let Request::Certificate { name, kind, key } = request && world.below(2) == 0 {
+        if let Request::Certificate { name, kind, key } = request
+            && world.below(2) == 0
+        {
             person.send(&by, &Request::Certificate { name, kind, key: (key + 1) % 2 }).await?;
         }
         person.send(&by, &request).await?;

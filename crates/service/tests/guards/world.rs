@@ -85,16 +85,19 @@ impl World {
         kind: Option<&str>,
         key: usize,
     ) -> Result<Credential, KmsError> {
-        let (kms, arn, csr, hash) = (&self.kms, &arn("user", name), &self.keys[key], self.key_hash(key));
+        let (kms, arn, csr, hash) =
+            (&self.kms, &arn("user", name), &self.keys[key], self.key_hash(key));
         let fields = [("arn", &**arn), (PUBLIC_KEY_FIELD, &hash), ("kinds.1", kind.unwrap_or(""))];
         let Some(kind) = kind else {
             let issue = |call| kms.identities.issue_certificate(call, arn, csr, Some(1));
-            let issued = kms.call_operator(request("IssueCertificate", &fields[..2]), by, issue).await?;
+            let issued =
+                kms.call_operator(request("IssueCertificate", &fields[..2]), by, issue).await?;
             return Ok(certificate(arn, &issued.serial, issued.not_after));
         };
         let kinds = [kind.to_owned()];
         let create = |call| kms.identities.create_principal(call, arn, &kinds, Some(csr), Some(1));
-        let (principal, _) = kms.call_operator(request("CreatePrincipal", &fields), by, create).await?;
+        let (principal, _) =
+            kms.call_operator(request("CreatePrincipal", &fields), by, create).await?;
         let (serial, record) = principal.certificates.iter().next().unwrap();
         Ok(certificate(arn, serial, record.not_after))
     }
@@ -107,10 +110,15 @@ impl World {
         Ok(certificate(by.principal.as_str(), &issued.serial, issued.not_after))
     }
 
-    pub async fn create_access_key(&self, by: &Credential, name: &str) -> Result<Credential, KmsError> {
+    pub async fn create_access_key(
+        &self,
+        by: &Credential,
+        name: &str,
+    ) -> Result<Credential, KmsError> {
         let (kms, arn) = (&self.kms, &arn("user", name));
         let create = |call| kms.identities.create_access_key(call, arn, AccessKeyScope::Local);
-        let (id, _) = kms.call_operator(request("CreateAccessKey", &[("arn", arn)]), by, create).await?;
+        let (id, _) =
+            kms.call_operator(request("CreateAccessKey", &[("arn", arn)]), by, create).await?;
         Ok(self.access_key(&id))
     }
 
@@ -127,13 +135,23 @@ impl World {
         parameters: &[(&str, String)],
     ) -> Result<Option<Credential>, KmsError> {
         let parameters = parameters.iter().map(|(name, value)| ((*name).into(), value.clone()));
-        let request = ActionRequest { action: Action::named(name).unwrap(), parameters: parameters.collect() };
+        let request = ActionRequest {
+            action: Action::named(name).unwrap(),
+            parameters: parameters.collect(),
+        };
         let response = self.kms.call_action(by, &request, &Trace::default(), TIMEOUT).await?;
-        let id = ["Credentials", "AccessKey"].iter().find_map(|it| response.0[it]["AccessKeyId"].as_str());
+        let id = ["Credentials", "AccessKey"]
+            .iter()
+            .find_map(|it| response.0[it]["AccessKeyId"].as_str());
         Ok(id.map(|id| self.access_key(id)))
     }
 
-    pub async fn call(&self, by: &Credential, operation: Operation, body: Json) -> Result<Json, KmsError> {
+    pub async fn call(
+        &self,
+        by: &Credential,
+        operation: Operation,
+        body: Json,
+    ) -> Result<Json, KmsError> {
         let request = decode_json(operation, body.to_string().as_bytes()).unwrap();
         let call = Call::new(Arc::clone(by), request, TIMEOUT);
         let response = Pipeline::new(Arc::clone(&self.kms)).handle(call).await?;
@@ -143,7 +161,8 @@ impl World {
     /// Creates a role that everybody may assume.
     pub async fn create_role(&self, name: &str) {
         let trust = json!({"Statement": {"Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "sts:AssumeRole"}});
-        let parameters = [("RoleName", name.into()), ("AssumeRolePolicyDocument", trust.to_string())];
+        let parameters =
+            [("RoleName", name.into()), ("AssumeRolePolicyDocument", trust.to_string())];
         self.act(&self.operator, "CreateRole", &parameters).await.unwrap();
     }
 }

@@ -7,17 +7,17 @@ use keyward_api::{CreateKeyRequest, ReplicateKeyRequest, Response};
 use keyward_audit::{Filter, RealFiles};
 use keyward_authority::Issuer;
 use keyward_env::{Env, RealEnv};
-use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError};
 use keyward_model::Timestamp;
+use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError};
 use keyward_raft::BoxFuture;
-use keyward_service::{AccessKeyScope, SigningKey, parse_link_trust};
-use keyward_state::{SecretRenewal, SigningScopes, day_of};
 use keyward_regions::{
     LocalRegion, PullRequest, RegionRequest, RegionResponse, RegionTransport, decode, encode, pull,
     serve_pull,
 };
+use keyward_service::{AccessKeyScope, SigningKey, parse_link_trust};
 use keyward_service::{Call, Kms, Pipeline};
 use keyward_state::{Command, Cursor, ImportOptions, PeerRegion};
+use keyward_state::{SecretRenewal, SigningScopes, day_of};
 
 use crate::access_keys::user;
 use crate::common::USER;
@@ -197,7 +197,8 @@ impl RegionTransport for RejectingTransport {
         _: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, String>> {
         Box::pin(async move {
-            if matches!(decode(&body).unwrap(), RegionRequest::Materials { key, .. } if key == self.1) {
+            if matches!(decode(&body).unwrap(), RegionRequest::Materials { key, .. } if key == self.1)
+            {
                 return Ok(encode(&RegionResponse::Rejected("the material is damaged".to_owned())));
             }
             // The bytes are passed on as they are, because their schema is the version of the link.
@@ -271,7 +272,9 @@ async fn a_region_with_a_narrow_link_gets_no_secret_and_no_signing_key_for_iam()
     let response = regions.send(&request(1, &["kms"])).await.unwrap();
     let RegionResponse::AccessKeySecrets(sealed) = response else { panic!("{response:?}") };
     assert!(sealed[0].signing_scopes.is_some());
-    for invalid in [request(1, &["kms", "iam"]), request(1, &["a/b"]), request(1, &[]), request(17, &["kms"])] {
+    for invalid in
+        [request(1, &["kms", "iam"]), request(1, &["a/b"]), request(1, &[]), request(17, &["kms"])]
+    {
         let response = regions.send(&invalid).await.unwrap();
         assert!(matches!(response, RegionResponse::Rejected(_)), "{invalid:?}");
     }

@@ -67,7 +67,9 @@ async fn an_approved_call_does_not_go_on_without_the_record_of_its_approval() {
     let administrator =
         [("UserName", "app"), ("PolicyArn", "arn:aws:iam::aws:policy/AdministratorAccess")];
     act(&kms, OPERATOR, "AttachUserPolicy", &administrator).await.unwrap();
-    act(&kms, OPERATOR, "SetApprovalRule", &[("Operations.member.1", "CreateGroup")]).await.unwrap();
+    act(&kms, OPERATOR, "SetApprovalRule", &[("Operations.member.1", "CreateGroup")])
+        .await
+        .unwrap();
     let create = || act(&kms, USER, "CreateGroup", &[("GroupName", "guarded")]);
     create().await.unwrap_err();
     let id = kms.node().state().approvals.values().next().unwrap().id.clone();

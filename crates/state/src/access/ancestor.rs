@@ -49,7 +49,9 @@ impl State {
         let of_credential = match credential {
             Credential::AccessKey(id) => {
                 let key = self.access_key(id).filter(|key| key.active)?;
-                key.replication.as_ref().map_or(key.local_disablings, |of| total(&of.disable_counts))
+                key.replication
+                    .as_ref()
+                    .map_or(key.local_disablings, |of| total(&of.disable_counts))
             }
             Credential::Certificate(family) => {
                 let mut records = principal.certificates.iter();
@@ -57,7 +59,8 @@ impl State {
                 0
             }
             Credential::Outside(fingerprint) => {
-                let authority = self.authority(fingerprint, &of.home).filter(|one| self.trusts(one));
+                let authority =
+                    self.authority(fingerprint, &of.home).filter(|one| self.trusts(one));
                 total(&authority?.removal_counts)
             }
         };

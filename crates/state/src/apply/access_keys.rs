@@ -79,7 +79,10 @@ impl Tx<'_> {
         }
         self.insert_access_key(id, arn, secret, replicated, None, obtained_by)?;
         if let Some(key) = self.state.access_keys.get(id).filter(|_| ends_with.is_some()) {
-            self.put_access_key(AccessKey { ends_with: ends_with.cloned(), ..AccessKey::clone(key) });
+            self.put_access_key(AccessKey {
+                ends_with: ends_with.cloned(),
+                ..AccessKey::clone(key)
+            });
         }
         DONE
     }

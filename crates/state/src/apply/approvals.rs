@@ -6,9 +6,7 @@ use keyward_model::limits::{APPROVALS_PER_ACCOUNT_MAX, APPROVALS_PER_PRINCIPAL_M
 use keyward_model::{ErrorCode, KmsError, PrincipalArn};
 
 use super::{DONE, Tx};
-use crate::access::{
-    Approval, ApprovalRule, ApprovalStatus, ApproverProof,
-};
+use crate::access::{Approval, ApprovalRule, ApprovalStatus, ApproverProof};
 use crate::codec;
 use crate::command::{Outcome, Reply};
 use crate::state::META_APPROVAL_RULE;
@@ -59,9 +57,10 @@ impl Tx<'_> {
         // An approval does not outlive its approver, who may have been disabled for giving it.
         let is_open = |one: &&Arc<Approval>| {
             now < one.expires
-                && one.status.approver().is_none_or(|by| {
-                    self.state.principal(by).is_some_and(|by| !by.is_disabled())
-                })
+                && one
+                    .status
+                    .approver()
+                    .is_none_or(|by| self.state.principal(by).is_some_and(|by| !by.is_disabled()))
         };
         let open: Vec<_> = approvals.values().filter(is_open).collect();
         let own =
@@ -115,7 +114,9 @@ impl Tx<'_> {
             (ApprovalStatus::Denied(by), _) => {
                 return invalid_state(format!("{by} has already denied approval {id}"));
             }
-            (_, true) if proof.knows_holder_key => ApprovalStatus::ApprovedWithHolderKey(by.clone()),
+            (_, true) if proof.knows_holder_key => {
+                ApprovalStatus::ApprovedWithHolderKey(by.clone())
+            }
             (_, true) => ApprovalStatus::Approved(by.clone()),
             (_, false) => ApprovalStatus::Denied(by.clone()),
         };

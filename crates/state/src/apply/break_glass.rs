@@ -90,7 +90,8 @@ impl Tx<'_> {
         change: &BreakGlassChange,
     ) -> Outcome {
         let found = self.state.break_glass.iter().find_map(|(account, seal)| {
-            let opening = seal.open(self.state, self.now).filter(|one| one.access_key == session)?;
+            let opening =
+                seal.open(self.state, self.now).filter(|one| one.access_key == session)?;
             Some((*account, seal.clone(), opening.clone()))
         });
         let (account, seal, mut opening) = found.ok_or_else(|| {

@@ -61,7 +61,8 @@ impl Tx<'_> {
     ) -> Outcome {
         let mut principal = self.known_principal(arn)?;
         // The revocation can have been committed after the caller was authenticated.
-        let valid = principal.certificates.get(renewed).filter(|one| !one.revoked && !one.superseded);
+        let valid =
+            principal.certificates.get(renewed).filter(|one| !one.revoked && !one.superseded);
         let Some(record) = valid else {
             return Err(KmsError::new(
                 ErrorCode::UnrecognizedClientException,
@@ -76,7 +77,9 @@ impl Tx<'_> {
             }
             let superseded = principal.certificates.values().filter(|one| one.superseded);
             let kept = superseded.filter(|one| self.now < one.not_after).count();
-            if kept > CERTIFICATES_PER_PRINCIPAL_MAX / 2 && !self.may_remove_certificates(&principal) {
+            if kept > CERTIFICATES_PER_PRINCIPAL_MAX / 2
+                && !self.may_remove_certificates(&principal)
+            {
                 return Err(KmsError::limit_exceeded(format!(
                     "{arn} was renewed too often for a linked Region below version {}: wait until \
                      its earlier certificates expire, or finalize that Region's upgrade",

@@ -23,7 +23,8 @@ impl Tx<'_> {
             self.put_family(CertificateFamily { holders, ..CertificateFamily::clone(&family) });
         }
         let has_no_certificate = |arn: &PrincipalArn| {
-            let mut records = self.state.principal(arn).into_iter().flat_map(|one| &one.certificates);
+            let mut records =
+                self.state.principal(arn).into_iter().flat_map(|one| &one.certificates);
             !records.any(|(_, record)| record.is_valid(self.now))
         };
         let separate: BTreeSet<_> = people.into_iter().filter(has_no_certificate).collect();

@@ -280,9 +280,21 @@ impl Tx<'_> {
             }
             Command::CommitAuditHead(commit) => self.commit_audit_head(commit),
             Command::RecordKeyUses { uses } => self.record_key_uses(uses),
-            Command::CreateAccessKey { id, principal, secret, replicated, obtained_by, ends_with } => {
-                self.create_access_key(id, principal, secret, *replicated, obtained_by, ends_with.as_ref())
-            }
+            Command::CreateAccessKey {
+                id,
+                principal,
+                secret,
+                replicated,
+                obtained_by,
+                ends_with,
+            } => self.create_access_key(
+                id,
+                principal,
+                secret,
+                *replicated,
+                obtained_by,
+                ends_with.as_ref(),
+            ),
             Command::SetAccessKeyActive { id, active } => self.set_access_key_active(id, *active),
             Command::DeleteAccessKey { id } => self.delete_access_key(id),
             Command::RecordAccessKeyUses { uses } => self.record_access_key_uses(uses),

@@ -115,11 +115,13 @@ impl Tx<'_> {
                 format!("the Region has {PRINCIPALS_MAX} principals, the most allowed"),
             ));
         }
-        if arn.kind() == EntityKind::Service && self.state.version() >= crate::RegionVersion::GUARDS {
+        if arn.kind() == EntityKind::Service && self.state.version() >= crate::RegionVersion::GUARDS
+        {
             // The entity precedes the principal in the feed, so no Region knows it without limits.
             let service = Entity::of_principal(arn, policies_of_kinds(kinds));
             self.insert_entity(Entity { service_scope: Some(ServiceScope::default()), ..service })?;
-            return certificate.map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end));
+            return certificate
+                .map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end));
         }
         let certificates = certificate
             .map(|(serial, not_after)| (serial.clone(), CertificateRecord::first(*not_after)))

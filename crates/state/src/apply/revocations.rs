@@ -95,7 +95,9 @@ impl Tx<'_> {
         for (account, seal) in seals.iter().filter(|(_, seal)| seal.opening.is_none()) {
             let role = EntityKind::Role.arn(*account, &format!("/{BREAK_GLASS_ROLE}"));
             let opening = BreakGlassOpening {
-                by: role.parse().map_err(|_| KmsError::validation("a seal has no valid account"))?,
+                by: role
+                    .parse()
+                    .map_err(|_| KmsError::validation("a seal has no valid account"))?,
                 reason: "the Region was restored from a backup".to_owned(),
                 access_key: String::new(),
                 expires: self.now,
@@ -145,7 +147,8 @@ impl Tx<'_> {
                     self.remove_grant(grant);
                 }
             }
-            let was_disabled = later_key.state == KeyState::Disabled && key.state != later_key.state;
+            let was_disabled =
+                later_key.state == KeyState::Disabled && key.state != later_key.state;
             if was_disabled || (&key.policy, &key.tags) != (&later_key.policy, &later_key.tags) {
                 ended.changed_keys.insert(key.id);
             }
@@ -158,7 +161,8 @@ impl Tx<'_> {
         let own = backup.entities.get(&backup.region_id());
         let changed_at = |entity: &Arc<Entity>| entity.changed_at;
         for entity in own.iter().flat_map(|own| own.rows.values()).filter(|one| !one.deleted) {
-            if later.entity_row(&entity.home, &entity.arn).map(changed_at) != Some(entity.changed_at)
+            if later.entity_row(&entity.home, &entity.arn).map(changed_at)
+                != Some(entity.changed_at)
             {
                 ended.changed_entities.insert(entity.arn.clone());
             }

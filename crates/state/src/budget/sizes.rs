@@ -227,6 +227,9 @@ impl Charged for Approval {
     fn charge(&self) -> (AccountId, u64) {
         let parameters =
             self.parameters.iter().map(|(name, value)| 96 + strings([name, value])).sum::<usize>();
-        (self.requester.arn.account(), (2048 + parameters + holders(&self.holders) + holders(&self.approver_holders)) as u64)
+        (
+            self.requester.arn.account(),
+            (2048 + parameters + holders(&self.holders) + holders(&self.approver_holders)) as u64,
+        )
     }
 }

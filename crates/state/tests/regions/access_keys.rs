@@ -32,7 +32,8 @@ impl TestRegion {
 }
 
 fn create(id: &str, replicated: bool) -> Command {
-    Command::CreateAccessKey { ends_with: None,
+    Command::CreateAccessKey {
+        ends_with: None,
         obtained_by: keyward_state::Holders::default(),
         id: id.to_owned(),
         principal: arn(1),

@@ -87,7 +87,14 @@ impl TestRegion {
 
     fn create_replicated_access_key(&mut self) -> Outcome {
         let (id, secret) = (ACCESS_KEY.to_owned(), sealed_token());
-        self.run(Command::CreateAccessKey { ends_with: None, obtained_by: Default::default(), id, principal: arn(1), secret, replicated: true })
+        self.run(Command::CreateAccessKey {
+            ends_with: None,
+            obtained_by: Default::default(),
+            id,
+            principal: arn(1),
+            secret,
+            replicated: true,
+        })
     }
 
     fn create_iam_user(&mut self) {
@@ -234,7 +241,9 @@ fn finalizing_leaves_room_for_an_account_that_is_above_the_default() {
     region.create_key_of(neighbour(), 0).expect("created");
     for number in 0..60 {
         let resource = format!("arn:{number}{}", "*".repeat(16_000));
-        let text = format!(r#"{{"Statement":{{"Effect":"Deny","Principal":"*","Resource":"{resource}"}}}}"#);
+        let text = format!(
+            r#"{{"Statement":{{"Effect":"Deny","Principal":"*","Resource":"{resource}"}}}}"#
+        );
         let stored = (PolicyKind::Key, "key policy", text, BTreeMap::<String, String>::new());
         let policy = keyward_state::codec::decode(&keyward_state::codec::encode(&stored));
         region.create(number).expect("no budget applies yet");
@@ -291,7 +300,13 @@ fn tombstones_go_once_every_linked_region_has_them() {
     // The other Region's tombstones bring nothing back, and go too.
     home.pull(&other, 100);
     assert_eq!(home.state.feed_after(0).count(), 1);
-    other.run(Command::AddAuthority { added_by: Default::default(), fingerprint: [1; 32], certificate: vec![1] }).expect("added");
+    other
+        .run(Command::AddAuthority {
+            added_by: Default::default(),
+            fingerprint: [1; 32],
+            certificate: vec![1],
+        })
+        .expect("added");
     other.set_link_version(0, RegionVersion::OLDEST);
     assert_eq!(other.remove_ended(8, u64::MAX), 1, "the name waits for the link's version");
     other.set_link_version(0, RegionVersion::GUARDS);

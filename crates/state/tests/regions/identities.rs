@@ -230,10 +230,20 @@ fn an_approval_ends_when_its_approver_is_disabled() {
     };
     for command in [
         Command::CreatePrincipal { arn: arn(9), kinds, certificate: None },
-        Command::SealBreakGlass { account: arn(1).account(), secret_hash: [1; 32], seconds: 900, openers: keyward_state::Openers::default() },
+        Command::SealBreakGlass {
+            account: arn(1).account(),
+            secret_hash: [1; 32],
+            seconds: 900,
+            openers: keyward_state::Openers::default(),
+        },
         Command::SetApprovalRule(Some(rule)),
         call("a"),
-        Command::DecideApproval { id: "a".to_owned(), by: arn(9), approved: true, proof: keyward_state::ApproverProof::default() },
+        Command::DecideApproval {
+            id: "a".to_owned(),
+            by: arn(9),
+            approved: true,
+            proof: keyward_state::ApproverProof::default(),
+        },
         Command::SetPrincipalDisabled { arn: arn(9), disabled: true },
     ] {
         region.run(command).expect("applied");
@@ -288,7 +298,8 @@ fn only_new_services_are_restricted_and_a_link_catches_up_with_their_limits() {
     let register = |home: &mut TestRegion, name: &str| {
         let arn = format!("{}{name}", keyward_model::SERVICE_ARN_PREFIX);
         let kinds = PrincipalKinds::default();
-        let create = Command::CreatePrincipal { arn: arn.parse().unwrap(), kinds, certificate: None };
+        let create =
+            Command::CreatePrincipal { arn: arn.parse().unwrap(), kinds, certificate: None };
         home.run(create).expect("created");
         arn
     };

@@ -246,7 +246,11 @@ impl TestRegion {
     fn set_authority(&mut self, number: u8, added: bool) -> Outcome {
         let fingerprint = [number; 32];
         self.run(match added {
-            true => Command::AddAuthority { fingerprint, certificate: vec![number], added_by: keyward_state::Holders::default() },
+            true => Command::AddAuthority {
+                fingerprint,
+                certificate: vec![number],
+                added_by: keyward_state::Holders::default(),
+            },
             false => Command::RemoveAuthority { fingerprint },
         })
     }

@@ -30,13 +30,24 @@ impl TestRegion {
         let user = PrincipalKinds { user: true, ..PrincipalKinds::default() };
         let create_as = self.state.principal(&arn(1)).is_none().then_some(user);
         let certificate = self.certificate(serial);
-        let command = Command::IssueCertificate { arn: arn(1), create_as, certificate, by: arn(9), holders: keyward_state::Holders::default() };
+        let command = Command::IssueCertificate {
+            arn: arn(1),
+            create_as,
+            certificate,
+            by: arn(9),
+            holders: keyward_state::Holders::default(),
+        };
         self.run(command).expect("issued");
     }
 
     fn renew(&mut self, renewed: u8, serial: u8) -> Outcome {
         let certificate = self.certificate(serial);
-        self.run(Command::RenewCertificate { arn: arn(1), renewed: vec![renewed], certificate, lifetime_seconds: None })
+        self.run(Command::RenewCertificate {
+            arn: arn(1),
+            renewed: vec![renewed],
+            certificate,
+            lifetime_seconds: None,
+        })
     }
 
     /// Renews as a Region of version 5 does.
@@ -48,14 +59,17 @@ impl TestRegion {
 
     fn with_guards(number: usize) -> Self {
         let mut region = Self::new(number);
-        let finalize = Command::FinalizeUpgrade { version: RegionVersion::GUARDS, nodes: [1].into() };
+        let finalize =
+            Command::FinalizeUpgrade { version: RegionVersion::GUARDS, nodes: [1].into() };
         region.run(finalize).expect("finalized");
         region
     }
 
     /// Makes it known that all linked Regions have version 5.
     fn upgrade_links(&mut self) {
-        for number in (0..super::NAMES.len()).filter(|number| *number != self.number).collect::<Vec<_>>() {
+        for number in
+            (0..super::NAMES.len()).filter(|number| *number != self.number).collect::<Vec<_>>()
+        {
             self.pull_in(RegionVersion::GUARDS, &Self::with_guards(number));
         }
     }
@@ -68,7 +82,10 @@ impl TestRegion {
     /// Returns the valid certificates of principal 1 of Region 0.
     fn valid(&self) -> Vec<u8> {
         let certificates = self.principal_of(0, 1).expect("a principal").certificates.into_iter();
-        certificates.filter(|(_, record)| !record.revoked && !record.superseded).map(|(serial, _)| serial[0]).collect()
+        certificates
+            .filter(|(_, record)| !record.revoked && !record.superseded)
+            .map(|(serial, _)| serial[0])
+            .collect()
     }
 
     /// Pulls the principals of another Region over a link of this version, until there is no change.

@@ -90,7 +90,8 @@ fn check(what: &str, margin: f64, commands: impl Fn(u32) -> Vec<Command>) {
 }
 
 fn create_key(number: u32, tags: usize, policy: Option<String>) -> Command {
-    let parse = |text: String| Document::parse(PolicyKind::Key, "key policy", &text).expect("valid");
+    let parse =
+        |text: String| Document::parse(PolicyKind::Key, "key policy", &text).expect("valid");
     Command::CreateKey {
         key: KeyId::from_random(bytes(number)),
         account: account(),
@@ -146,7 +147,14 @@ fn rows_take_less_memory_than_their_estimates() {
         let (id, principal) = (format!("AKIA{number:016}"), arn.clone());
         vec![
             Command::CreatePrincipal { arn, kinds, certificate },
-            Command::CreateAccessKey { ends_with: None, obtained_by: Default::default(), id, principal, secret: token(), replicated: true },
+            Command::CreateAccessKey {
+                ends_with: None,
+                obtained_by: Default::default(),
+                id,
+                principal,
+                secret: token(),
+                replicated: true,
+            },
         ]
     });
     check("role with small policies", 3.0, |number| {

@@ -609,7 +609,8 @@ fn a_principal_has_at_most_two_access_keys_and_they_survive_reloading() {
     }
     let create = |region: &mut TestRegion, id: &str, name: &str| {
         let (id, principal) = (id.to_owned(), arn(name));
-        let created = region.run(Command::CreateAccessKey { ends_with: None,
+        let created = region.run(Command::CreateAccessKey {
+            ends_with: None,
             obtained_by: keyward_state::Holders::default(),
             id,
             principal,

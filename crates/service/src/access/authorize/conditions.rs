@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use keyward_api::{ActionRequest, Request, Value as Member};
 use keyward_model::limits::{PENDING_WINDOW_DAYS_DEFAULT, ROTATION_PERIOD_DAYS_DEFAULT};
 use keyward_model::{EntityKind, KeyType, SERVICE_ARN_PREFIX};
-use keyward_policy::{ConditionKey, ConditionKey as C, Context, Value, eq_ignore_case, search_steps};
+use keyward_policy::{
+    ConditionKey, ConditionKey as C, Context, Value, eq_ignore_case, search_steps,
+};
 use keyward_state::{Entity, SessionKind};
 
 use super::Check;
@@ -33,7 +35,8 @@ fn named<T: AsRef<str>>(pairs: impl IntoIterator<Item = (T, T)>, name: &str, vis
 /// Like [`named`], for the tags of a key or a principal. Spellings with the same value count as one
 /// tag, because they are not ambiguous.
 fn stored_tag(tags: &BTreeMap<String, String>, name: &str, visit: Visit<'_>) {
-    let mut values = tags.iter().filter(|(key, _)| eq_ignore_case(key, name)).map(|(_, value)| value);
+    let mut values =
+        tags.iter().filter(|(key, _)| eq_ignore_case(key, name)).map(|(_, value)| value);
     let first = values.next();
     texts(first.into_iter().chain(values.filter(|value| Some(*value) != first)), visit);
 }

@@ -90,7 +90,9 @@ impl Requester<'_> {
         env: &impl Env,
         costly: &CostlyDecisions,
         decisions: &Decisions,
-        decide: impl FnOnce(&Arc<State>, Requester<'_>, &Decisions) -> Result<T, KmsError> + Send + 'static,
+        decide: impl FnOnce(&Arc<State>, Requester<'_>, &Decisions) -> Result<T, KmsError>
+        + Send
+        + 'static,
     ) -> Result<T, KmsError> {
         let owner = decisions.reasons.lock().other_owner.unwrap_or(self.account());
         let parties = Parties { caller: self.payer(), owner };
@@ -102,7 +104,11 @@ impl Requester<'_> {
             own.steps_left.set(CALL_STEPS_MAX);
             let result = identity.find(&state).and_then(|identity| {
                 let client = client.as_ref();
-                decide(&state, Requester { state: &state, identity, region: &region, now, client }, &own)
+                decide(
+                    &state,
+                    Requester { state: &state, identity, region: &region, now, client },
+                    &own,
+                )
             });
             let result = if own.are_too_costly() { Err(too_costly()) } else { result };
             ((result, own.reasons.into_inner()), CALL_STEPS_MAX - own.steps_left.get())
@@ -134,7 +140,8 @@ impl IdentityKey {
     fn find<'a>(&'a self, state: &'a State) -> Result<Identity<'a>, KmsError> {
         let (home, arn) = (self.principal.home, &self.principal.arn);
         let missing = || internal_error("a caller is missing in a copy of the state", arn);
-        let access_key = self.access_key.as_ref().map(|id| state.access_key(id).ok_or_else(missing));
+        let access_key =
+            self.access_key.as_ref().map(|id| state.access_key(id).ok_or_else(missing));
         Ok(Identity {
             principal: state.principal_of(&home, arn).ok_or_else(missing)?,
             home,

@@ -22,7 +22,10 @@ impl Check<'_> {
         let Requester { state, identity, .. } = self.requester;
         self.requester.narrow_links().find_map(|(region, trust)| {
             if !trust.accounts.contains(&self.account) {
-                return Some(format!("the link with {region} does not name account {}", self.account));
+                return Some(format!(
+                    "the link with {region} does not name account {}",
+                    self.account
+                ));
             }
             let is_other_key = match self.key {
                 Some(key) => !state.is_replicated_in(&key.id, region),
@@ -34,7 +37,9 @@ impl Check<'_> {
                 ));
             }
             // A session keeps only its role and its source, so the next one would lose this link.
-            let is_borrowed_role = state.narrow_link(&identity.home).is_some_and(|(of, _)| of == region)
+            let is_borrowed_role = state
+                .narrow_link(&identity.home)
+                .is_some_and(|(of, _)| of == region)
                 && identity.session().is_some_and(|session| session.source.home != identity.home);
             (is_borrowed_role && self.action == "sts:AssumeRole").then(|| {
                 format!(

@@ -114,7 +114,11 @@ impl<E: Env> Keys<E> {
     }
 
     /// Returns a new public key and its private key.
-    async fn new_key_pair(&self, ctx: &CallContext<'_>, spec: KeySpec) -> Result<(Vec<u8>, SecretVec), KmsError> {
+    async fn new_key_pair(
+        &self,
+        ctx: &CallContext<'_>,
+        spec: KeySpec,
+    ) -> Result<(Vec<u8>, SecretVec), KmsError> {
         let material = self.generate(ctx, spec).await?;
         let pair = self.compute(ctx, spec, move || material.into_data_key_pair());
         pair.await.map_err(|e| hsm_error(&e))
