@@ -1,6 +1,7 @@
 //! Counts of what happened in a run.
 
 use crate::invariants::AccessKind;
+use crate::regions::SourceKind;
 
 /// Counts of what happened in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -119,6 +120,9 @@ pub struct Counters {
     pub principals_disabled: u64,
     /// Successful calls of the principals who call in all Regions.
     pub cross_region_calls: u64,
+    /// Calls that another Region rejected because their source was revoked, for each
+    /// [`SourceKind`].
+    pub derived_rejected: [u64; SourceKind::ALL.len()],
     /// Rotations of multi-Region keys.
     pub rotated: u64,
     /// Promotions that turned at least one replica into a primary.
@@ -220,6 +224,9 @@ impl Counters {
         self.primaries_moved += other.primaries_moved;
         self.principals_disabled += other.principals_disabled;
         self.cross_region_calls += other.cross_region_calls;
+        for kind in SourceKind::ALL {
+            self.derived_rejected[kind as usize] += other.derived_rejected[kind as usize];
+        }
         self.rotated += other.rotated;
         self.promoted += other.promoted;
         self.replicas_deleted += other.replicas_deleted;

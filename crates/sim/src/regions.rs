@@ -4,6 +4,7 @@
 
 mod callers;
 mod cross_region_callers;
+mod derived_access;
 mod faults;
 mod final_checks;
 mod inter_region_network;
@@ -22,7 +23,7 @@ use std::time::Duration;
 use keyward_api::{Request, Response};
 use keyward_model::{KeyId, KmsError, Region};
 use keyward_service::{Call, Caller, Pipeline};
-use keyward_state::State;
+use keyward_state::{LinkTrust, State};
 use parking_lot::Mutex;
 use tower::ServiceExt;
 
@@ -33,6 +34,7 @@ use crate::rng::{RngStream, SimRng};
 use crate::runtime::{HARNESS, JoinHandle, Limits, Stopped, World};
 use crate::{Options, Outcome, Scene};
 
+pub use derived_access::SourceKind;
 pub use inter_region_network::InterRegionNetwork;
 pub use plan::RegionsPlan;
 pub use reference_model::{MultiRegionModel, MultiRegionSample};
@@ -67,6 +69,8 @@ pub struct Regions {
     healed: AtomicBool,
     schedule: FaultSchedule,
     caller: Arc<Caller>,
+    /// What every link names. `None` if the links are wide.
+    trust: Option<LinkTrust>,
     rng: Mutex<SimRng>,
 }
 
@@ -78,6 +82,10 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         _ => (None, RegionsPlan::new(seed, options.faults)),
     };
     plan.regions.iter_mut().for_each(|(_, plan)| plan.upgrade = options.upgrade);
+    if options.upgrade {
+        // Both need the newest Region version.
+        (plan.derived_access, plan.narrow_links) = (false, None);
+    }
     let world = World::new(seed, plan.stall_permille);
     let regions =
         Regions::new(seed, &plan, &world, FaultSchedule::without(options.without.clone()));
@@ -118,6 +126,11 @@ impl Regions {
             healed: AtomicBool::new(false),
             schedule,
             caller: client(),
+            trust: plan.narrow_links.map(|keys| LinkTrust {
+                accounts: [client().principal.account()].into(),
+                keys,
+                narrowed: None,
+            }),
             rng: Mutex::new(SimRng::new(seed, RngStream::Client(0))),
         })
     }
@@ -151,13 +164,21 @@ impl Regions {
             return self
                 .add_violation(format!("CREATING PRINCIPALS FAILED without any fault: {why}"));
         }
+        let sources = if plan.derived_access { self.create_sources().await } else { Ok(vec![]) };
+        let sources = match sources {
+            Ok(sources) => sources,
+            Err(why) => {
+                return self.add_violation(format!("DERIVED ACCESS FAILS without any fault: {why}"));
+            }
+        };
         self.make_first_keys().await;
         drop(self.world.spawn_in(HARNESS, watch(Arc::clone(self))));
         if !self.schedule.excludes(FaultKind::Network) {
             self.inter_region.network.set_conditions(plan.conditions);
         }
         let ended = Arc::new(AtomicBool::new(false));
-        let mut callers: Vec<JoinHandle<()>> = Vec::new();
+        let rng = SimRng::new(seed, RngStream::AccessCallers);
+        let mut callers = self.start_revocations(&sources, rng, plan.faults, &ended);
         // A scene makes its own changes.
         let changing_callers = if scene.is_some() { 0 } else { CHANGING_CALLERS };
         for number in 1..=changing_callers {
@@ -260,12 +281,12 @@ impl Regions {
             let bundle = bundle.await?;
             self.inter_region.set_id(&bundle.region, bundle.region_id);
             for (_, other) in self.clusters.iter().enumerate().filter(|(at, _)| *at != number) {
-                let bundle = bundle.clone();
+                let (bundle, trust) = (bundle.clone(), self.trust.clone());
                 let added = other.operate(0, |kms| async move {
                     let (who, authority) = (operator(), bundle.ca_certificate);
                     let (attestation, endpoints) = (bundle.attestation, bundle.endpoints);
                     kms.operate("AddRegion", &who, SETUP_TIMEOUT, |call| {
-                        kms.links.add_region(call, authority, &attestation, endpoints, None)
+                        kms.links.add_region(call, authority, &attestation, endpoints, trust)
                     })
                     .await
                 });

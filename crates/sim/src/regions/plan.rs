@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use keyward_state::TrustedKeys;
+
 use crate::network::NetworkConditions;
 use crate::plan::{Deletions, Plan};
 use crate::rng::{RngStream, SimRng};
@@ -33,6 +35,10 @@ pub struct RegionsPlan {
     pub old_disks: bool,
     /// Whether callers of one Region call in the others, and operators disable them.
     pub cross_region_callers: bool,
+    /// Whether derived credentials are used in other Regions, and their sources are revoked.
+    pub derived_access: bool,
+    /// The keys that every link names. `None` if the links are wide.
+    pub narrow_links: Option<TrustedKeys>,
     /// How often time passes the end of waiting periods.
     pub dates: u64,
 }
@@ -72,6 +78,8 @@ impl RegionsPlan {
             promotions: false,
             old_disks: false,
             cross_region_callers: false,
+            derived_access: false,
+            narrow_links: None,
             dates: 0,
         }
     }
@@ -104,8 +112,14 @@ impl RegionsPlan {
             faults: faults.unwrap_or(Duration::from_secs(20 + rng.below(21))),
             promotions: rng.permille(400),
             old_disks: rng.permille(300),
-            // The seed decides this without a draw, so that all other draws stay the same.
+            // The seed decides these without a draw, so that all other draws stay the same.
             cross_region_callers: (5..=7).contains(&(seed % 10)),
+            derived_access: seed % 10 <= 2,
+            narrow_links: match seed % 7 {
+                1 | 5 => Some(TrustedKeys::Replicated),
+                2 => Some(TrustedKeys::All),
+                _ => None,
+            },
             dates: rng.pick(&[0, 1, 2]),
         }
     }

@@ -39,6 +39,7 @@ fn no_seed_violates_an_invariant_between_regions() {
     assert!(sum.kills + sum.power_cuts > 4 * SEEDS && sum.region_stops > SEEDS, "{sum:?}");
     assert!(sum.region_links_cut > 3 * SEEDS && sum.promoted > 15, "{sum:?}");
     assert!(sum.replicas_deleted > SEEDS / 3 && sum.old_copies > 10, "{sum:?}");
+    assert!(sum.derived_rejected.iter().all(|calls| *calls > SEEDS), "{sum:?}");
 }
 
 #[test]
