@@ -39,7 +39,7 @@ pub(crate) use links::must_serve;
 pub use members::change_members;
 pub(crate) use members::{MembershipStep, change_elsewhere};
 pub(crate) use operator::{Operator, replace};
-pub use planned_stops::stop_nodes;
+pub use planned_stops::{prepare_stops, stop_nodes};
 pub use roots::break_roots;
 pub use schedule::{ExcludedFaults, Fault, FaultKind, FaultSchedule};
 pub use streams::end_streams;

@@ -11,7 +11,7 @@ use crate::counters::Counters;
 use crate::faults::{
     ExcludedFaults, Fault, FaultKind, FaultSchedule, break_audit_disks, break_clocks, break_disks,
     break_links, break_roots, change_members, disrupt_transfers, end_streams, heal,
-    inject_numbered_faults, reach_dates, replace_disks, stop_nodes,
+    inject_numbered_faults, prepare_stops, reach_dates, replace_disks, stop_nodes,
 };
 use crate::final_checks;
 use crate::invalid_requests::{send_invalid_quotas, send_invalid_requests};
@@ -201,7 +201,7 @@ async fn run_scenario(sim: &Arc<Simulation>, seed: u64, plan: &Plan, options: &O
                 break_links(sim, SimRng::new(seed, RngStream::Links).fork()).await;
             }
             if plan.planned_stops && !sim.schedule.excludes(FaultKind::Stops) {
-                final_checks::must_heal(sim).await;
+                prepare_stops(sim).await;
                 stop_nodes(sim, SimRng::new(seed, RngStream::PlannedStops).fork()).await;
             }
         }

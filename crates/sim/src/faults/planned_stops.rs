@@ -23,8 +23,37 @@ const CHANGED_WITHIN: Duration = Duration::from_millis(600);
 /// How long a node neither votes nor becomes leader after its start (lease rule 6). The next node
 /// is stopped only after this time. Otherwise, the Region might have to wait for a leader.
 const SILENT_AFTER_START: Duration = Duration::from_millis(Timers::DEFAULT.election_ms_max);
+/// How soon after the last fault every node must make changes. It probes its roots every second.
+const WORKS_WITHIN: Duration = Duration::from_secs(10);
 /// The pause between two checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Waits until nothing is left of earlier faults, because their effects would be blamed on a stop.
+/// A node may not have probed its repaired root yet. And after a long outage one clock stays behind,
+/// so that its node gives up leadership by itself.
+pub async fn prepare_stops(sim: &Arc<Simulation>) {
+    let cluster = &sim.cluster;
+    cluster.machines().for_each(|index| cluster.wall_clocks.set_offset(index, 0));
+    must_heal(sim).await;
+    sleep(SILENT_AFTER_START).await;
+    let end = cluster.world.now() + WORKS_WITHIN;
+    for index in cluster.members() {
+        while !creates_key(sim, index).await {
+            if cluster.world.now() > end {
+                let nodes = cluster.describe();
+                return sim.model.lock().add_violation(format!(
+                    "NO RECOVERY within {WORKS_WITHIN:?}: machine {index} creates no key; {nodes}"
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+async fn creates_key(sim: &Arc<Simulation>, index: usize) -> bool {
+    let Some(running) = sim.cluster.running(index) else { return false };
+    sim.try_change((index, running), &Change::Create, CHANGED_WITHIN).await == ChangeOutcome::Done
+}
 
 /// Stops a node and starts it again, once or twice.
 pub async fn stop_nodes(sim: &Arc<Simulation>, mut rng: SimRng) {
