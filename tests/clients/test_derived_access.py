@@ -5,7 +5,6 @@ import hashlib
 import itertools
 
 import pytest
-
 import stubs
 from parity.access import DEV, Caller, allow, name_of, new_name, policy, root, trust
 from parity.client import error_name
@@ -137,7 +136,7 @@ class TestChains:
     def test_a_session_does_not_outlast_its_certificate(self, dev, operator, regions):
         user = dev.user(allow("*"))
         operator(f"principal renew {user.arn} --out {user.name} --days 1")
-        files = dict(KEYWARD_CERT=regions.data / f"{user.name}.pem", KEYWARD_KEY=regions.data / f"{user.name}.key")
+        files = {"KEYWARD_CERT": regions.data / f"{user.name}.pem", "KEYWARD_KEY": regions.data / f"{user.name}.key"}
         session = dev._copy(_protocol="grpc", _variables=files).session(DurationSeconds=36 * 3600)
         left = session.credentials["Expiration"] - regions.time_in()
         assert datetime.timedelta(hours=23) < left <= datetime.timedelta(hours=24, minutes=1)
@@ -167,8 +166,8 @@ class TestServices:
         forwarded = dev.user(allow("*")).through(dev.service())
         assert forwarded.can_encrypt(key) and forwarded.can("DescribeKey", KeyId=key)
         for operation, request in [
-            ("CreateGrant", dict(GranteePrincipal=DEV, Operations=["Decrypt"])),
-            ("PutKeyPolicy", dict(Policy=policy(allow("kms:*", to=root())))),
+            ("CreateGrant", {"GranteePrincipal": DEV, "Operations": ["Decrypt"]}),
+            ("PutKeyPolicy", {"Policy": policy(allow("kms:*", to=root()))}),
             ("ScheduleKeyDeletion", {}),
             ("ListGrants", {}),
         ]:
@@ -279,7 +278,7 @@ class TestBreakGlass:
         ]
         stubs.access_services.AccessServiceStub(channel).CallAction(
             stubs.access_messages.CallActionRequest(
-                Action="SealBreakGlass", Parameters=dict(SecretSha256=digest.hexdigest(), Account=account.split()[1])
+                Action="SealBreakGlass", Parameters={"SecretSha256": digest.hexdigest(), "Account": account.split()[1]}
             )
         )
         assert "--keeper" in operator.run("break-glass status").stderr

@@ -5,7 +5,6 @@ import os
 import subprocess
 
 import pytest
-
 from parity.access import BUILT_IN, OTHER_ACCOUNT, Caller, allow, key_policy, name_of, new_name, root, trust
 from parity.client import error_name
 from parity.table import Evidence
@@ -85,7 +84,7 @@ def test_principals_of_other_accounts_do_not_count(regions, dev, tmp_path):
         region=OTHER_REGION,
     )
     certified = dev._copy(
-        _protocol="grpc", _variables=dict(KEYWARD_CERT=tmp_path / "user.pem", KEYWARD_KEY=tmp_path / "user.key")
+        _protocol="grpc", _variables={"KEYWARD_CERT": tmp_path / "user.pem", "KEYWARD_KEY": tmp_path / "user.key"}
     )
     arn = "arn:aws:iam::000000000000:service/foreign.example"
     regions.keyward("service", "register", name_of(arn), region=OTHER_REGION)
@@ -150,7 +149,7 @@ def test_a_role_of_the_other_region_lends_nobody_more_than_the_link_names(region
     foreign, key = administrator(regions, dev, OTHER_REGION), dev.key()
     theirs = foreign.other.role(trust(root()))
     foreign.other.AttachRolePolicy(RoleName=name_of(theirs), PolicyArn=BUILT_IN + "AdministratorAccess")
-    request = dict(RoleArn=dev.role(trust(root()), allow("*")), RoleSessionName="session")
+    request = {"RoleArn": dev.role(trust(root()), allow("*")), "RoleSessionName": "session"}
     local = administrator(regions, dev, REGION)
     wait_until(lambda: local.can("AssumeRole", RoleArn=theirs, RoleSessionName="session"))
     session = local.assume(theirs)
@@ -187,7 +186,9 @@ def test_narrowing_names_the_access_keys_to_replace(regions, dev, tmp_path):
     foreign = administrator(regions, dev, OTHER_REGION).credentials["AccessKeyId"]
 
     listed = narrow(regions)["AccessKeysToReplace"]
-    assert dict(AccessKeyId=exposed, Arn=user.arn) in listed and local not in str(listed) and foreign not in str(listed)
+    assert (
+        {"AccessKeyId": exposed, "Arn": user.arn} in listed and local not in str(listed) and foreign not in str(listed)
+    )
     assert exposed in regions.keyward("region", "status")
     regions.keyward("access-key", "delete", exposed)
     command(regions, "access-key", "create", user.arn)
@@ -197,9 +198,9 @@ def test_narrowing_names_the_access_keys_to_replace(regions, dev, tmp_path):
     bundle, endpoints = tmp_path / "bundle", ",".join(status(regions)["Endpoints"])
     bundle.write_text(regions.keyward("region", "peer-bundle", region=OTHER_REGION))
     regions.keyward("region", "add", bundle, "--endpoints", endpoints)
-    assert status(regions)["Trust"] == dict(Accounts=[ACCOUNT], Keys="all")
+    assert status(regions)["Trust"] == {"Accounts": [ACCOUNT], "Keys": "all"}
     regions.keyward("region", "add", bundle, "--endpoints", endpoints, "--accounts", OTHER_ACCOUNT)
-    assert status(regions)["Trust"] == dict(Accounts=[OTHER_ACCOUNT], Keys="replicated")
+    assert status(regions)["Trust"] == {"Accounts": [OTHER_ACCOUNT], "Keys": "replicated"}
 
 
 @pytest.mark.parametrize(
@@ -238,5 +239,5 @@ def test_one_operator_cannot_change_a_link_under_the_two_person_rule(binary, tmp
         changes = [["trust", OTHER_REGION, "--wide"], ["trust", OTHER_REGION, *options], ["add", bundle, *options]]
         for arguments in changes:
             assert "approv" in error_of(regions, "region", *arguments)
-        assert status(regions)["Trust"] == dict(Accounts=[ACCOUNT], Keys="replicated")
+        assert status(regions)["Trust"] == {"Accounts": [ACCOUNT], "Keys": "replicated"}
         assert ACCOUNT in regions.keyward("approval", "list", "--output", "json")

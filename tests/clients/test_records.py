@@ -8,7 +8,6 @@ import re
 
 import grpc
 import pytest
-
 import stubs
 from parity import actions
 from parity.access import OTHER_ACCOUNT, Caller, allow, new_name, policy, root, trust
@@ -60,7 +59,7 @@ def use_up_budget(caller):
 
 def test_a_large_request_that_is_rejected_names_its_target(regions, dev):
     stranger, name = dev.user(), new_name()
-    request = dict(UserName=name, PolicyName="padded", PolicyDocument=PADDED_POLICY)
+    request = {"UserName": name, "PolicyName": "padded", "PolicyDocument": PADDED_POLICY}
     stranger.denied("PutUserPolicy", **request)
     dev.fails("NotFound", "PutUserPolicy", **request)
     records = [record["requestParameters"] for record in query(regions, "--event", "PutUserPolicy")][-2:]
@@ -83,7 +82,7 @@ def test_a_change_is_recorded_in_full_if_its_caller_is_gone(regions, dev):
 
     def is_applied_with_unknown_outcome():
         for step in range(1, 20):
-            parameters = dict(UserName=user.name, PolicyName=f"p{step}", PolicyDocument=PADDED_POLICY)
+            parameters = {"UserName": user.name, "PolicyName": f"p{step}", "PolicyDocument": PADDED_POLICY}
             message = stubs.access_messages.CallActionRequest(Action="PutUserPolicy", Parameters=parameters)
             with contextlib.suppress(grpc.RpcError):
                 stub.CallAction(message, timeout=step / 2000)
@@ -179,23 +178,23 @@ def test_a_denial_is_the_same_whether_another_account_s_entity_exists_or_not(reg
     connection = Grpc(regions.env[REGION] | user_in(dev, OTHER_ACCOUNT)._variables)
 
     def denial(action, name, key, account):
-        values = dict(
-            UserName=name,
-            GroupName=name,
-            RoleName=name,
-            PolicyName=name,
-            AccessKeyId=key,
-            PolicyArn=f"arn:aws:iam::{ACCOUNT}:policy/{name}",
-            VersionId="v1",
-            Status="Active",
-            RoleArn=f"arn:aws:iam::{ACCOUNT}:role/secret/{name}",
-            RoleSessionName="session",
-            Description="",
-            PolicyDocument="{}",
-            AssumeRolePolicyDocument="{}",
-            Tags="",
-            TagKeys="",
-        )
+        values = {
+            "UserName": name,
+            "GroupName": name,
+            "RoleName": name,
+            "PolicyName": name,
+            "AccessKeyId": key,
+            "PolicyArn": f"arn:aws:iam::{ACCOUNT}:policy/{name}",
+            "VersionId": "v1",
+            "Status": "Active",
+            "RoleArn": f"arn:aws:iam::{ACCOUNT}:role/secret/{name}",
+            "RoleSessionName": "session",
+            "Description": "",
+            "PolicyDocument": "{}",
+            "AssumeRolePolicyDocument": "{}",
+            "Tags": "",
+            "TagKeys": "",
+        }
         values["PermissionsBoundary"] = values["PolicyArn"]
         declared = actions.ACTIONS[action]
         parameters = {one: values[one] for one in declared.required + list({"UserName"} & set(declared.optional))}

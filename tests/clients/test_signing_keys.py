@@ -4,7 +4,6 @@ import json
 from unittest import mock
 
 import pytest
-
 from parity.access import Caller, allow
 from parity.client import error_name
 from parity.table import Evidence
@@ -62,7 +61,7 @@ def test_access_keys_and_sessions_outlive_their_home_region(regions, dev):
     key = user.other.key()
     assert user.other.can_encrypt(key) and session.other.can_encrypt(key) and is_accepted(user.other)
     assert verifies(service, "backup.example", user, OTHER_REGION)
-    wrong = dev.with_credentials(user.credentials | dict(SecretAccessKey="wrong"))
+    wrong = dev.with_credentials(user.credentials | {"SecretAccessKey": "wrong"})
     wrong.other.fails("InvalidSignature", "ListKeys")
 
 
@@ -95,6 +94,6 @@ def test_the_home_region_verifies_what_the_other_one_cannot(regions, dev):
     forwarded = through_other_url(regions, user)
     assert forwarded.can_encrypt(key)
     assert user.other.GetUser()["User"]["Arn"] == user.arn
-    wrong = dev.with_credentials(user.credentials | dict(SecretAccessKey="wrong"))
+    wrong = dev.with_credentials(user.credentials | {"SecretAccessKey": "wrong"})
     through_other_url(regions, wrong).fails("InvalidSignature", "Encrypt", KeyId=key, Plaintext=b"x")
     assert "Signature" in error_name(wrong.other.outcome("GetUser", {}))

@@ -9,7 +9,6 @@ import shutil
 import subprocess
 
 import pytest
-
 from support import REGION, Regions
 from test_access_commands import FAILED, IAM, USAGE, Person
 
