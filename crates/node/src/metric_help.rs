@@ -11,7 +11,7 @@ const HELP: &[(&str, &str)] = &[
     ("keyward_break_glass_open", "1 while break-glass is open"),
     ("keyward_build_info", "1, with the version as a label"),
     ("keyward_call_seconds", "Duration of a call in seconds, by operation"),
-    ("keyward_calls_total", "Calls by operation and outcome"),
+    ("keyward_calls_total", "Calls by operation, such as Encrypt or iam:CreateUser, and outcome"),
     (
         "keyward_certificate_expiry_timestamp_seconds",
         "When a certificate expires, in seconds since the Unix epoch",
