@@ -205,7 +205,8 @@ impl OperatorService for OperatorServiceHandler {
         request: Request<v1::ClusterStatusRequest>,
     ) -> RpcResult<v1::ClusterStatusResponse> {
         self.serve(&request, Vec::new(), |call| async move {
-            self.kms.cluster.cluster_status(call).await.map(|cluster| v1::ClusterStatusResponse {
+            let cluster = self.kms.cluster.cluster_status(call).await?;
+            Ok(v1::ClusterStatusResponse {
                 region: cluster.region,
                 region_id: cluster.region_id,
                 leader_id: cluster.leader,
@@ -256,16 +257,15 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         self.serve(&request, Vec::new(), |call| async move {
             let seconds = r.valid_seconds.unwrap_or(INVITATION_SECONDS_DEFAULT);
-            self.kms.cluster.invite(call, i64::from(seconds) * 1000).await.map(|invited| {
-                v1::InviteResponse {
-                    region: invited.region,
-                    node_id: invited.node,
-                    expires: Some(date(invited.expires)),
-                    endpoints: invited.endpoints,
-                    ca_certificate: invited.authority,
-                    certificate: invited.certificate,
-                    private_key: invited.private_key.to_vec(),
-                }
+            let invited = self.kms.cluster.invite(call, i64::from(seconds) * 1000).await?;
+            Ok(v1::InviteResponse {
+                region: invited.region,
+                node_id: invited.node,
+                expires: Some(date(invited.expires)),
+                endpoints: invited.endpoints,
+                ca_certificate: invited.authority,
+                certificate: invited.certificate,
+                private_key: invited.private_key.to_vec(),
             })
         })
         .await
@@ -278,11 +278,8 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = vec![("nodeId", r.node_id.to_string()), ("address", r.address.clone())];
         self.serve(&request, parameters, |call| async move {
-            self.kms
-                .cluster
-                .add_node(call, r.node_id, r.address.clone(), r.learner)
-                .await
-                .map(|()| v1::AddNodeResponse {})
+            self.kms.cluster.add_node(call, r.node_id, r.address.clone(), r.learner).await?;
+            Ok(v1::AddNodeResponse {})
         })
         .await
     }
@@ -294,7 +291,8 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = vec![("nodeId", r.node_id.to_string())];
         self.serve(&request, parameters, |call| async move {
-            self.kms.cluster.remove_node(call, r.node_id).await.map(|()| v1::RemoveNodeResponse {})
+            self.kms.cluster.remove_node(call, r.node_id).await?;
+            Ok(v1::RemoveNodeResponse {})
         })
         .await
     }
@@ -306,12 +304,8 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = r.to.iter().map(|to| ("to", to.to_string())).collect();
         self.serve(&request, parameters, |call| async move {
-            let to = r.to;
-            self.kms
-                .cluster
-                .transfer_leadership(call, to)
-                .await
-                .map(|leader_id| v1::TransferLeadershipResponse { leader_id })
+            let leader_id = self.kms.cluster.transfer_leadership(call, r.to).await?;
+            Ok(v1::TransferLeadershipResponse { leader_id })
         })
         .await
     }
@@ -338,11 +332,8 @@ impl OperatorService for OperatorServiceHandler {
         request: Request<v1::RotateDomainKeyRequest>,
     ) -> RpcResult<v1::RotateDomainKeyResponse> {
         self.serve(&request, Vec::new(), |call| async move {
-            self.kms
-                .cluster
-                .rotate_domain_key(call)
-                .await
-                .map(|domain_key_id| v1::RotateDomainKeyResponse { domain_key_id })
+            let domain_key_id = self.kms.cluster.rotate_domain_key(call).await?;
+            Ok(v1::RotateDomainKeyResponse { domain_key_id })
         })
         .await
     }
@@ -394,11 +385,8 @@ impl OperatorService for OperatorServiceHandler {
             parameters.push(("keepers", r.keepers.join(",")));
         }
         self.serve(&request, parameters, |call| async move {
-            self.kms
-                .cluster
-                .add_root(call, r.node_id, r.spec.clone(), &r.keepers)
-                .await
-                .map(|id| v1::AddRootResponse { root_id: id.to_string() })
+            let id = self.kms.cluster.add_root(call, r.node_id, r.spec.clone(), &r.keepers).await?;
+            Ok(v1::AddRootResponse { root_id: id.to_string() })
         })
         .await
     }
@@ -410,12 +398,8 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = vec![("nodeId", r.node_id.to_string()), ("rootId", r.root_id.clone())];
         self.serve(&request, parameters, |call| async move {
-            let root_id = match parse_root_id(&r.root_id) {
-                Ok(id) => id,
-                Err(error) => return Err(error),
-            };
+            let root_id = parse_root_id(&r.root_id)?;
             let command = RootCommand::Remove { root: root_id };
-
             match self.kms.cluster.send_root_command(call, r.node_id, command).await {
                 Ok(RootResponse::Done) => Ok(v1::RemoveRootResponse {}),
                 other => root_error(other),
@@ -431,12 +415,8 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = vec![("nodeId", r.node_id.to_string()), ("rootId", r.root_id.clone())];
         self.serve(&request, parameters, |call| async move {
-            let root_id = match parse_root_id(&r.root_id) {
-                Ok(id) => id,
-                Err(error) => return Err(error),
-            };
+            let root_id = parse_root_id(&r.root_id)?;
             let command = RootCommand::SubmitShare { root: root_id, share: r.share.clone() };
-
             match self.kms.cluster.send_root_command(call, r.node_id, command).await {
                 Ok(RootResponse::Progress(given, needed)) => Ok(v1::SubmitShareResponse {
                     given: u32::from(given),
@@ -455,17 +435,10 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = vec![("nodeId", r.node_id.to_string()), ("rootId", r.root_id.clone())];
         self.serve(&request, parameters, |call| async move {
-            let root_id = match parse_root_id(&r.root_id) {
-                Ok(id) => id,
-                Err(error) => return Err(error),
-            };
-            self.kms.cluster.take_share(call, r.node_id, root_id).await.map(
-                |(index, share, left)| v1::TakeShareResponse {
-                    index: u32::from(index),
-                    share,
-                    left: u32::from(left),
-                },
-            )
+            let root_id = parse_root_id(&r.root_id)?;
+            let (index, share, left) =
+                self.kms.cluster.take_share(call, r.node_id, root_id).await?;
+            Ok(v1::TakeShareResponse { index: u32::from(index), share, left: u32::from(left) })
         })
         .await
     }
@@ -477,12 +450,8 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = vec![("milliseconds", r.milliseconds.to_string())];
         self.serve(&request, parameters, |call| async move {
-            let milliseconds = r.milliseconds;
-            self.kms
-                .cluster
-                .advance_clock(call, milliseconds)
-                .await
-                .map(|offset| v1::AdvanceClockResponse { offset_milliseconds: offset })
+            let offset = self.kms.cluster.advance_clock(call, r.milliseconds).await?;
+            Ok(v1::AdvanceClockResponse { offset_milliseconds: offset })
         })
         .await
     }
@@ -498,7 +467,8 @@ impl OperatorService for OperatorServiceHandler {
             ("validityInDays", r.validity_in_days.unwrap_or(CERTIFICATE_DAYS_DEFAULT).to_string()),
         ];
         self.serve(&request, parameters, |call| async move {
-            self.kms
+            let (created, certificate) = self
+                .kms
                 .identities
                 .create_principal(
                     call,
@@ -507,11 +477,11 @@ impl OperatorService for OperatorServiceHandler {
                     r.certificate_signing_request.as_deref(),
                     r.validity_in_days,
                 )
-                .await
-                .map(|(created, certificate)| v1::CreatePrincipalResponse {
-                    principal: Some(principal_message(&created, None)),
-                    certificate,
-                })
+                .await?;
+            Ok(v1::CreatePrincipalResponse {
+                principal: Some(principal_message(&created, None)),
+                certificate,
+            })
         })
         .await
     }
@@ -527,14 +497,15 @@ impl OperatorService for OperatorServiceHandler {
         ];
         self.serve(&request, parameters, |call| async move {
             let signing_request = &r.certificate_signing_request;
-            self.kms
+            let issued = self
+                .kms
                 .identities
                 .issue_certificate(call, &r.arn, signing_request, r.validity_in_days)
-                .await
-                .map(|issued| v1::IssueCertificateResponse {
-                    serial_number: hex::encode(&issued.serial),
-                    certificate: issued.certificate,
-                })
+                .await?;
+            Ok(v1::IssueCertificateResponse {
+                serial_number: hex::encode(&issued.serial),
+                certificate: issued.certificate,
+            })
         })
         .await
     }
@@ -548,13 +519,13 @@ impl OperatorService for OperatorServiceHandler {
             let seconds = r.validity_in_seconds.unwrap_or(CERTIFICATE_DAYS_DEFAULT * 86_400);
             let validity = Duration::from_secs(seconds.into());
             let signing_request = &r.certificate_signing_request;
-            self.kms.certificates.renew_certificate(call, signing_request, validity).await.map(
-                |(issued, ca_certificate)| v1::RenewCertificateResponse {
-                    certificate: issued.certificate,
-                    not_after: Some(date(issued.not_after)),
-                    ca_certificate,
-                },
-            )
+            let (issued, ca_certificate) =
+                self.kms.certificates.renew_certificate(call, signing_request, validity).await?;
+            Ok(v1::RenewCertificateResponse {
+                certificate: issued.certificate,
+                not_after: Some(date(issued.not_after)),
+                ca_certificate,
+            })
         })
         .await
     }
@@ -576,19 +547,19 @@ impl OperatorService for OperatorServiceHandler {
     ) -> RpcResult<v1::ListPrincipalsResponse> {
         let r = request.get_ref();
         self.serve(&request, Vec::new(), |call| async move {
-            self.kms.identities.list_principals(call, r.limit, r.marker.as_deref()).await.map(
-                |(principals, next_marker)| v1::ListPrincipalsResponse {
-                    principals: principals
-                        .iter()
-                        .map(|listed| {
-                            let home = listed.home.as_ref().map(|(home, _)| home);
-                            principal_message(&listed.principal, home)
-                        })
-                        .collect(),
-                    truncated: next_marker.is_some(),
-                    next_marker,
-                },
-            )
+            let (principals, next_marker) =
+                self.kms.identities.list_principals(call, r.limit, r.marker.as_deref()).await?;
+            Ok(v1::ListPrincipalsResponse {
+                principals: principals
+                    .iter()
+                    .map(|listed| {
+                        let home = listed.home.as_ref().map(|(home, _)| home);
+                        principal_message(&listed.principal, home)
+                    })
+                    .collect(),
+                truncated: next_marker.is_some(),
+                next_marker,
+            })
         })
         .await
     }
@@ -600,12 +571,8 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = vec![("arn", r.arn.clone())];
         self.serve(&request, parameters, |call| async move {
-            let arn = r.arn.clone();
-            self.kms
-                .identities
-                .set_principal_disabled(call, &arn, true)
-                .await
-                .map(|change| v1::DisablePrincipalResponse { change })
+            let change = self.kms.identities.set_principal_disabled(call, &r.arn, true).await?;
+            Ok(v1::DisablePrincipalResponse { change })
         })
         .await
     }
@@ -617,12 +584,8 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = vec![("arn", r.arn.clone())];
         self.serve(&request, parameters, |call| async move {
-            let arn = r.arn.clone();
-            self.kms
-                .identities
-                .set_principal_disabled(call, &arn, false)
-                .await
-                .map(|change| v1::EnablePrincipalResponse { change })
+            let change = self.kms.identities.set_principal_disabled(call, &r.arn, false).await?;
+            Ok(v1::EnablePrincipalResponse { change })
         })
         .await
     }
@@ -635,10 +598,9 @@ impl OperatorService for OperatorServiceHandler {
         let arn = &r.arn;
         let parameters = vec![("arn", arn.clone())];
         self.serve(&request, parameters, |call| async move {
-            self.kms.certificates.list_certificate_families(call, arn).await.map(|families| {
-                v1::ListCertificateFamiliesResponse {
-                    families: families.iter().map(family_message).collect(),
-                }
+            let families = self.kms.certificates.list_certificate_families(call, arn).await?;
+            Ok(v1::ListCertificateFamiliesResponse {
+                families: families.iter().map(family_message).collect(),
             })
         })
         .await
@@ -651,11 +613,9 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = vec![("arn", r.arn.clone()), ("serialNumber", r.serial_number.clone())];
         self.serve(&request, parameters, |call| async move {
-            self.kms
-                .identities
-                .revoke_certificate(call, &r.arn, &r.serial_number)
-                .await
-                .map(|change| v1::RevokeCertificateResponse { change })
+            let change =
+                self.kms.identities.revoke_certificate(call, &r.arn, &r.serial_number).await?;
+            Ok(v1::RevokeCertificateResponse { change })
         })
         .await
     }
@@ -669,12 +629,11 @@ impl OperatorService for OperatorServiceHandler {
         let parameters = vec![("arn", arn.clone()), ("local", local.to_string())];
         self.serve(&request, parameters, |call| async move {
             let scope = if local { AccessKeyScope::Local } else { AccessKeyScope::LinkedRegions };
-            self.kms.identities.create_access_key(call, &arn, scope).await.map(
-                |(id, mut secret)| v1::CreateAccessKeyResponse {
-                    access_key_id: id,
-                    secret_access_key: std::mem::take(&mut *secret),
-                },
-            )
+            let (id, mut secret) = self.kms.identities.create_access_key(call, &arn, scope).await?;
+            Ok(v1::CreateAccessKeyResponse {
+                access_key_id: id,
+                secret_access_key: std::mem::take(&mut *secret),
+            })
         })
         .await
     }
@@ -686,12 +645,12 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         self.serve(&request, Vec::new(), |call| async move {
             let (arn, marker) = (r.arn.as_deref(), r.marker.as_deref());
-            self.kms.identities.list_access_keys(call, arn, marker).await.map(
-                |(keys, next_marker)| v1::ListAccessKeysResponse {
-                    access_keys: keys.iter().map(|key| access_key_message(key)).collect(),
-                    next_marker,
-                },
-            )
+            let (keys, next_marker) =
+                self.kms.identities.list_access_keys(call, arn, marker).await?;
+            Ok(v1::ListAccessKeysResponse {
+                access_keys: keys.iter().map(|key| access_key_message(key)).collect(),
+                next_marker,
+            })
         })
         .await
     }
@@ -707,8 +666,8 @@ impl OperatorService for OperatorServiceHandler {
             self.kms
                 .identities
                 .set_access_key_status(call, r.access_key_id.clone(), &r.status)
-                .await
-                .map(|()| v1::SetAccessKeyStatusResponse {})
+                .await?;
+            Ok(v1::SetAccessKeyStatusResponse {})
         })
         .await
     }
@@ -721,11 +680,8 @@ impl OperatorService for OperatorServiceHandler {
         let parameters = vec![("accessKeyId", r.access_key_id.clone())];
         self.serve(&request, parameters, |call| async move {
             let id = r.access_key_id.clone();
-            self.kms
-                .identities
-                .delete_access_key(call, id)
-                .await
-                .map(|()| v1::DeleteAccessKeyResponse {})
+            self.kms.identities.delete_access_key(call, id).await?;
+            Ok(v1::DeleteAccessKeyResponse {})
         })
         .await
     }
@@ -739,12 +695,12 @@ impl OperatorService for OperatorServiceHandler {
         let parameters = vec![("fingerprint", fingerprint)];
         self.serve(&request, parameters, |call| async move {
             let certificate = r.certificate.clone();
-            self.kms.certificates.add_authority(call, certificate).await.map(
-                |(fingerprint, change_token)| v1::AddAuthorityResponse {
-                    fingerprint: hex::encode(fingerprint),
-                    change: change_token,
-                },
-            )
+            let (fingerprint, change_token) =
+                self.kms.certificates.add_authority(call, certificate).await?;
+            Ok(v1::AddAuthorityResponse {
+                fingerprint: hex::encode(fingerprint),
+                change: change_token,
+            })
         })
         .await
     }
@@ -756,12 +712,8 @@ impl OperatorService for OperatorServiceHandler {
         let r = request.get_ref();
         let parameters = vec![("fingerprint", r.fingerprint.clone())];
         self.serve(&request, parameters, |call| async move {
-            let fingerprint = r.fingerprint.clone();
-            self.kms
-                .certificates
-                .remove_authority(call, &fingerprint)
-                .await
-                .map(|change| v1::RemoveAuthorityResponse { change })
+            let change = self.kms.certificates.remove_authority(call, &r.fingerprint).await?;
+            Ok(v1::RemoveAuthorityResponse { change })
         })
         .await
     }
@@ -771,10 +723,9 @@ impl OperatorService for OperatorServiceHandler {
         request: Request<v1::ListAuthoritiesRequest>,
     ) -> RpcResult<v1::ListAuthoritiesResponse> {
         self.serve(&request, Vec::new(), |call| async move {
-            self.kms.certificates.list_authorities(call).await.map(|authorities| {
-                v1::ListAuthoritiesResponse {
-                    authorities: authorities.iter().map(authority_message).collect(),
-                }
+            let authorities = self.kms.certificates.list_authorities(call).await?;
+            Ok(v1::ListAuthoritiesResponse {
+                authorities: authorities.iter().map(authority_message).collect(),
             })
         })
         .await

@@ -137,12 +137,8 @@ pub(crate) fn run<E: Env, K: Kind<E>>(
                 let result = match place {
                     // 4. Deadline.
                     Ok(_place) => {
-                        within_deadline(
-                            kms,
-                            call.properties(),
-                            pin!(under_lease(kms, call, &record.progress, began)),
-                        )
-                        .await
+                        let steps = pin!(under_lease(kms, call, &record.progress, began));
+                        within_deadline(kms, call.properties(), steps).await
                     }
                     Err(error) => Err(error),
                 };
@@ -152,11 +148,8 @@ pub(crate) fn run<E: Env, K: Kind<E>>(
         };
         // 1. Metrics, around all other steps.
         let error = result.as_ref().err().map(|error| error.code);
-        kms.metrics.record(
-            call.properties().name,
-            error,
-            kms.host.boot_now().saturating_sub(began),
-        );
+        let duration = kms.host.boot_now().saturating_sub(began);
+        kms.metrics.record(call.properties().name, error, duration);
         result
     }
 }

@@ -168,7 +168,8 @@ impl Regions {
         let sources = match sources {
             Ok(sources) => sources,
             Err(why) => {
-                return self.add_violation(format!("DERIVED ACCESS FAILS without any fault: {why}"));
+                return self
+                    .add_violation(format!("DERIVED ACCESS FAILS without any fault: {why}"));
             }
         };
         self.make_first_keys().await;

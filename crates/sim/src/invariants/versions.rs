@@ -123,7 +123,8 @@ pub fn link_differences(
                 }
                 // The home Region removes spare records, and the others then supersede them.
                 let kept = at_home.principal(&holder.arn).map(|own| &own.certificates)?;
-                certificates.retain(|serial, record| !record.superseded || kept.contains_key(serial));
+                certificates
+                    .retain(|serial, record| !record.superseded || kept.contains_key(serial));
                 Some(certificates)
             };
             let sent = certificates(at_home, expected >= RegionVersion::CERTIFICATE_FAMILIES);

@@ -93,7 +93,8 @@ async fn assume_new_role(
     caller: Arc<Caller>,
     name: &str,
 ) -> Result<Arc<Caller>, String> {
-    let (role, arn) = (("RoleName", name), access_caller(&format!("role/{name}")).principal.clone());
+    let (role, arn) =
+        (("RoleName", name), access_caller(&format!("role/{name}")).principal.clone());
     let trust = format!(
         r#"{{"Statement":{{"Effect":"Allow","Principal":{{"AWS":"{}"}},"Action":"sts:AssumeRole"}}}}"#,
         caller.principal
@@ -346,7 +347,8 @@ impl Regions {
         region: usize,
     ) -> Result<(), Option<KmsError>> {
         let request = GenerateRandomRequest { number_of_bytes: Some(8) };
-        let result = self.call_region_as(caller, region, request.into(), TIMEOUT).await.ok_or(None)?;
+        let result =
+            self.call_region_as(caller, region, request.into(), TIMEOUT).await.ok_or(None)?;
         if let Err(error) = &result
             && error.code == ErrorCode::KMSInternalException
         {
