@@ -179,18 +179,25 @@ def identities(k: Shell, key: str) -> None:
         role delete r
         user delete ada
         policy delete p
-        service register backup.example
+        service register backup.example --operation Decrypt --context-name backup:vault
+        service register other.example
+        service restrict other.example --unrestricted
         service list
         break-glass seal --shares 2 --threshold 2 --out shares
         break-glass open shares/share-1 shares/share-2 --reason test
         break-glass status
         break-glass close
+        break-glass seal --threshold 2 --keeper user/operator --keeper user/dev
+        break-glass open --reason test
+        break-glass status
     """)
 
 
 def credentials(k: Shell) -> None:
     serial = k(f"principal create {USER}/bob --kind user --out first")["Certificates"][0]["SerialNumber"]
     k(f"principal renew {USER}/bob --out bob")
+    k("certificate request --out carol")
+    k(f"principal create {USER}/carol --kind user --csr carol.csr --out carol")
     access_key = k(f"access-key create {USER}/bob")["AccessKeyId"]
     k("certificate renew --force", **signed_by("bob"))
     run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=ca",
@@ -222,6 +229,9 @@ def quotas(k: Shell, key: str) -> None:
         quota usage
         quota plan
         quota delete --each-account
+        quota budget set --account {ACCOUNT} --limit 1GiB
+        quota budget list
+        quota budget reset --account {ACCOUNT}
         quota profile list
         quota profile apply aws-us-east-1
     """)
@@ -286,7 +296,6 @@ def replication(k: Shell, regions: Regions) -> None:
     k(f"region fail-over --to {REGION}")
     k.write("bundle", k("region peer-bundle", **other)["Card"])
     k("region card")
-    k("region add bundle")
 
     # A promotion overrides a change that the other Region has not seen.
     regions.fault("cut", REGION, OTHER_REGION)
@@ -297,6 +306,12 @@ def replication(k: Shell, regions: Regions) -> None:
     wait_until(lambda: k("region report")["Reconciliations"])
     k(f"region reconcile {key} separate")
     k("region admit")
+    # Only now, because the bundle has the nodes' own addresses, past the proxies that cut the link.
+    k(f"region add bundle --accounts {ACCOUNT} --keys all")
+    k(f"region trust {OTHER_REGION} --accounts {ACCOUNT} --keys replicated")
+    k("region status")
+    k(f"region trust {OTHER_REGION} --wide")
+    k("region add bundle")
     k(f"region promote --lost {OTHER_REGION} --force")
     k(f"region forget {OTHER_REGION}")
 
@@ -334,6 +349,8 @@ def cluster(k: Shell) -> None:
                 wait_for_voters(2)
                 k.script("""
                     cluster status
+                    cluster ca
+                    cluster ca --out new-ca.pem
                     cluster upgrade status
                     cluster upgrade finalize --yes
                     cluster transfer --to 1
