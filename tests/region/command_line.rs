@@ -74,9 +74,13 @@ async fn files_of_any_size_decrypt_and_damaged_files_are_rejected() {
     let ready = http_get(region.port_base + 101, "/readyz");
     assert!(ready.starts_with("HTTP/1.1 200") && ready.ends_with("ready\n"), "{ready}");
     assert!(http_get(region.port_base + 101, "/livez").starts_with("HTTP/1.1 200"));
+    region.run_ok(&["cluster", "status"]);
+    region.run_ok(&["user", "list"]);
     let metrics = http_get(region.port_base + 101, "/metrics");
     for name in [
         "keyward_calls_total",
+        "keyward_calls_total{operation=\"operator:ClusterStatus\"",
+        "keyward_calls_total{operation=\"iam:ListUsers\"",
         "keyward_call_seconds_bucket",
         "keyward_raft_term",
         "keyward_raft_is_leader 1",
