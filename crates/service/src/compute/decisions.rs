@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use super::queues::Pool;
 
-/// The rate at which a budget refills: 100 million steps a second.
-const NANOSECONDS_PER_STEP: u64 = 10;
+/// The rate at which a budget refills: 50 million steps a second.
+const NANOSECONDS_PER_STEP: u64 = 20;
 /// A full budget has the steps of this time.
 const BURST: Duration = Duration::from_secs(2);
 /// How long a call waits for its budget. The wait also slows down callers that retry at once.
