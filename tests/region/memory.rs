@@ -15,8 +15,9 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 use crate::support::{Region, code, create_key, encrypt, sealed_token, wait_until};
 
 const KEY_BYTES: usize = 32;
-/// Number of keys that evicts all others from a cache of 16 entries.
-const EVICTING_KEYS: usize = 80;
+/// Number of keys that evicts all others from a cache of 16 entries. Each entry is a shard of its own,
+/// and the random keys miss a given shard once in five million runs.
+const EVICTING_KEYS: usize = 240;
 
 type Key = [u8; KEY_BYTES];
 
