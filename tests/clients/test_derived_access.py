@@ -218,7 +218,9 @@ class TestServices:
         assert "outlive" in operator.fails(f"{restrict} --operation CreateGrant", status=None)
         assert "Dcrypt" in operator.fails(f"{restrict} --operation Dcrypt", status=None)
         assert "no encryption context" in operator.fails(f"{restrict} --operation Sign --context-name a", status=None)
-        assert "NotFound" in operator.fails("service restrict missing.example", status=None)
+        assert "no limit is named" in operator.fails(restrict, status=None)
+        assert "outlive" in operator.fails("service register missing.example --operation CreateGrant", status=None)
+        assert "NotFound" in operator.fails("service restrict missing.example --unrestricted", status=None)
         assert "not an operator" in operator.new_user().fails(f"{restrict} --unrestricted")
 
     def test_sessions_end_with_the_access_key_of_the_service(self, dev, regions):

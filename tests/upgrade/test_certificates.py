@@ -167,6 +167,9 @@ def test_a_caller_replaces_the_ca_file_that_it_connects_with(empty):  # noqa: F8
     written = node("cluster", "ca", "--ca", ca, "--out", ca, caller=f"{REGION}/admin")
     assert written == {"File": str(ca), "Fingerprint": fingerprint}
     assert ca.read_text() == current
+    key = shutil.copy(empty.directory / f"{REGION}/admin.key", empty.directory / "copy.key")
+    assert "is not a CA file" in node.run("cluster", "ca", "--out", key).stderr
+    assert "PRIVATE KEY" in key.read_text()
     assert "cannot write missing/ca.pem" in node.run("cluster", "ca", "--out", "missing/ca.pem").stderr
 
 

@@ -9,6 +9,8 @@ use keyward_console::{Failure, pem, replace_file};
 use keyward_proto::v1;
 use serde_json::json;
 
+const CA_FILE_BYTES_MAX: u64 = 1 << 20;
+
 /// What clients should do after a node was removed.
 pub const AFTER_REMOVAL: [&str; 4] = [
     "The Region has a new certificate authority, because that node knows the key of the former one.",
@@ -17,12 +19,28 @@ pub const AFTER_REMOVAL: [&str; 4] = [
     "Until then a client still connects, but the removed node could pose as the Region to it.",
 ];
 
+/// Returns whether replacing the file would lose more than certificates.
+fn holds_something_else(path: &Path) -> bool {
+    let Ok(file) = std::fs::metadata(path) else { return false };
+    if !file.is_file() || file.len() > CA_FILE_BYTES_MAX {
+        return true;
+    }
+    let bytes = std::fs::read(path).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    let blocks = text.matches("-----BEGIN ").count();
+    file.len() > 0 && (blocks == 0 || blocks != text.matches("-----BEGIN CERTIFICATE-----").count())
+}
+
 /// Prints the Region's current authority, or writes it to `out`.
 pub async fn current_authority(
     client: &Client,
     format: Format,
     out: Option<&Path>,
 ) -> Result<(), Failure> {
+    if let Some(path) = out.filter(|path| holds_something_else(path)) {
+        return Err(Failure::new(format!("{} exists, and is not a CA file", path.display()))
+            .next("pass --out a new file, or one that holds only certificates"));
+    }
     let request = v1::GetCaCertificateRequest {};
     let response = client
         .operator(Retry::Safe, request, |mut c, r| async move { c.get_ca_certificate(r).await })

@@ -154,8 +154,8 @@ async fn open(actions: &Actions, files: &[PathBuf], reason: &str) -> Result<(), 
     match actions.format {
         Format::Json => print_json(response),
         Format::Table => outln!(
-            "not open yet: {} of the keepers have asked, and {} separate people are needed. Others \
-             must run `keyward break-glass open` before {}",
+            "not open yet: {} of the keepers have asked, and {} separate people are needed. Keepers \
+             whose certificates one person could hold count once. Others must run `keyward break-glass open` before {}",
             items(&response["Consents"]).len(),
             response["Threshold"],
             text(&response["ConsentExpiration"])

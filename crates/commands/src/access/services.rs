@@ -29,7 +29,7 @@ Under the two-person rule, this command needs two approvals, and a third with op
         #[command(flatten)]
         scope: Scope,
     },
-    /// Replace the limits of a service's sessions, also of those that have begun
+    /// Replace all limits of a service's sessions, also of those that have begun
     #[command(after_help = "Example:
   keyward service restrict s3.amazonaws.com --operation GenerateDataKey,Decrypt --context-name aws:s3:arn")]
     Restrict {
@@ -93,6 +93,12 @@ impl ServiceCommand {
         let arn = match self {
             Self::List => return list(actions).await,
             Self::Register { arn, scope } => register(actions, &arn, &scope).await.map(|()| arn)?,
+            Self::Restrict { scope, .. } if scope == Scope::default() => {
+                return Err(Failure::usage(
+                    "no limit is named, and the present ones would be lost",
+                )
+                .next("pass --operation, --context-name, both, or --unrestricted"));
+            }
             Self::Restrict { arn, scope } => {
                 actions
                     .change(scope.request(&arn), "changed, on every node of this Region")
@@ -176,6 +182,13 @@ async fn register(actions: &Actions, arn: &str, scope: &Scope) -> Result<(), Fai
     let client = &actions.client;
     check_secret_output()?;
     if principals::all_principals(client).await?.iter().all(|principal| principal.arn != arn) {
+        // The Region checks the limits before it looks for the service. So invalid ones create nothing.
+        if *scope != Scope::default()
+            && let Err(error) = actions.call(scope.request(arn)).await
+            && error.code() != Some(ErrorCode::NotFoundException.name())
+        {
+            return Err(error);
+        }
         let request = v1::CreatePrincipalRequest {
             arn: arn.to_owned(),
             kinds: vec!["service".to_owned()],
