@@ -110,7 +110,13 @@ def test_data_directories_keep_their_contents_before_and_after_finalizing(old, c
     for node in old.nodes.values():
         status = node("cluster", "upgrade", "status")
         assert status["RegionVersion"] == status["AvailableRegionVersion"] > VERSIONS[commit]
-    assert_same_responses(old, calls_of(commit))
+    calls, newest = calls_of(commit), status["RegionVersion"]
+    for call in calls:
+        # The links rise with their Regions.
+        for link in call.response["Links"] if call.arguments == ["region", "status"] else []:
+            if "LinkVersion" in link:
+                link["LinkVersion"] = newest
+    assert_same_responses(old, calls)
     assert_same_files(old)
     assert_same_audit_trails(old)
     families = old.eu("principal", "certificates", user("revoked"))["Families"]
