@@ -109,9 +109,9 @@ def test_a_flood_is_summarized_and_hides_no_permitted_call_and_no_other_account(
         neighbor.denied("CreateKey")
         flooder.GenerateRandom(NumberOfBytes=1)
         administrator.fails("MalformedPolicyDocument", "CreateKey", Policy="{}" + " " * 9000)
+    wait_until(lambda: sum(part.total() for part in trail_of(regions, flooder, "CreateKey")) == calls)
     recorded, summarized = trail_of(regions, flooder, "CreateKey")
     assert 900 < recorded.total() < calls and summarized
-    wait_until(lambda: sum(part.total() for part in trail_of(regions, flooder, "CreateKey")) == calls)
     wait_until(lambda: sum(part.total() for part in trail_of(regions, flooder, "GetCallerIdentity")) == 200)
     assert trail_of(regions, flooder, "GetCallerIdentity")[1]
     assert trail_of(regions, flooder, "GenerateRandom") == ({None: 30}, {})
