@@ -128,7 +128,7 @@ impl ShamirRoot {
     /// exists.
     ///
     /// # Errors
-    /// [`RootError::ShareCounts`] unless 2 <= `needed` <= `shares` <= [`SHARES_MAX`].
+    /// [`RootError::ShareCounts`] unless 2 <= `needed` <= `shares` <= [`SHARES_MAX`](crate::SHARES_MAX).
     /// [`RootError::Exists`] if the file exists.
     pub fn create(
         path: &Path,
