@@ -5,6 +5,7 @@ use std::sync::Arc;
 use keyward_api::actions::Action;
 use keyward_api::{ActionRequest, CreateKeyRequest, WaitForChangeRequest};
 use keyward_authority::Issuer;
+use keyward_env::{Env, RealEnv};
 use keyward_model::ErrorCode;
 use keyward_model::limits::CALLS_IN_FLIGHT_MAX;
 use keyward_service::{Call, Pipeline, Trace};
@@ -55,6 +56,9 @@ async fn only_status_and_repair_work_without_a_lease() {
     let directory = tempfile::tempdir().unwrap();
     let kms = region_of_one(directory.path()).await;
     kms.node().stop().await;
+    while kms.node().admit_now().is_ok() {
+        RealEnv.sleep(TIMEOUT / 1000).await;
+    }
     let (operator, timeout) = (caller(OPERATOR, Issuer::Own), TIMEOUT / 100);
     for (rpc, is_served) in
         [("ClusterStatus", true), ("ListRoots", true), ("SubmitShare", true), ("ListQuotas", false)]
