@@ -734,9 +734,9 @@ async fn invalid_multi_region_requests_are_rejected() {
     let bundle = regions.run_ok(VIRGINIA, &["region", "peer-bundle"]);
     let bundle = bundle.trim();
     assert!(add(VIRGINIA, bundle).contains("own name"));
-    for damaged in
-        ["", "keyward-region-1.", &bundle[..bundle.len() - 3], &bundle.replacen('A', "B", 1)]
-    {
+    let (head, tail) = bundle.split_at(bundle.len() / 2);
+    let changed = [head, if tail.starts_with('A') { "B" } else { "A" }, &tail[1..]].concat();
+    for damaged in ["", "keyward-region-1.", &bundle[..bundle.len() - 3], &changed] {
         let error = add(IRELAND, damaged);
         assert!(error.contains("not a valid peer bundle"), "{damaged:.40}: {error}");
     }

@@ -301,9 +301,8 @@ async fn a_snapshot_opens_with_enough_shares_of_a_root() {
     assert!(!verified && output.contains("1 of 2 shares were given"), "{output}");
     let damaged = region.dir.path().join("damaged");
     let good = fs::read_to_string(&shares[0]).expect("a share");
-    let other =
-        if good.contains('7') { good.replacen('7', "8", 1) } else { good.replacen('8', "7", 1) };
-    fs::write(&damaged, other).expect("written");
+    let (rest, last) = good.split_at(good.len() - 1);
+    fs::write(&damaged, [rest, if last == "7" { "8" } else { "7" }].concat()).expect("written");
     fs::set_permissions(&damaged, fs::Permissions::from_mode(0o600)).expect("permissions");
     let (verified, output) = verify(&[&shares[1], &damaged]);
     assert!(!verified && output.contains("damaged is not accepted"), "{output}");

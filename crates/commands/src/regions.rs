@@ -623,7 +623,10 @@ mod tests {
         for cut in [0, 5, BUNDLE_PREFIX.len(), BUNDLE_PREFIX.len() + 3, text.len() - 1] {
             assert!(decode_bundle(&text[..cut]).is_err(), "cut at {cut}");
         }
-        let changed = text.replacen("keyward-region-1.A", "keyward-region-1.B", 1);
-        assert!(changed == text || decode_bundle(&changed).is_err());
+        for at in BUNDLE_PREFIX.len()..text.len() {
+            let other = if text[at..].starts_with('A') { "B" } else { "A" };
+            let changed = [&text[..at], other, &text[at + 1..]].concat();
+            assert!(decode_bundle(&changed).is_err(), "changed at {at}");
+        }
     }
 }
