@@ -9,7 +9,7 @@ import stubs
 from parity.access import DEV, Caller, allow, name_of, new_name, policy, root, trust
 from parity.client import error_name
 from parity.table import Evidence
-from support import ACCOUNT, OTHER_REGION, REGION, Regions, run, wait_until
+from support import ACCOUNT, OTHER_REGION, REGION, Regions, reserve_ports, run, wait_until
 from test_access_commands import FAILED, IAM, USAGE, Person, column
 
 ACCOUNTS = (str(number) for number in itertools.count(500000000000))
@@ -40,6 +40,14 @@ def works(client):
     error = error_of(client)
     assert error in [None, "UnrecognizedClient", "ExpiredToken"]
     return error is None
+
+
+def error_of_joining(operator, token):
+    name = new_name()
+    with reserve_ports() as ports:
+        address = f"127.0.0.1:{ports.getsockname()[1] + 1}"
+        join = f"cluster join --config {name}/keyward.toml --data {name}/data --address {address} --listen {address}"
+        return operator.fails(join, stdin=token)
 
 
 def key_id(client):
@@ -87,6 +95,14 @@ class TestChains:
         assert not any(map(works, clients))
         operator(f"access-key enable {key_id(user)}")
         assert list(map(works, clients)) == [True, False, False, False] and works(user.session())
+
+    def test_the_list_shows_that_a_session_has_ended(self, dev, operator):
+        _, clients = chain(dev, dev.user(allow("*")))
+        operator(f"access-key disable {key_id(clients[1])}")
+        listed = {one["AccessKeyId"]: one for one in operator("access-key list")["AccessKeys"]}
+        rows = [listed[key_id(client)] for client in clients]
+        assert column(rows, "Status") == ["Active", "Inactive", "Inactive", "Inactive"]
+        assert ["revoked" in (row["EndReason"] or "") for row in rows] == [False, False, True, True]
 
     def test_revoking_the_certificate(self, dev, operator):
         name = new_name()
@@ -155,6 +171,19 @@ class TestChains:
         command = ["principal", "disable", roles[1]] if what == "role" else ["access-key", "delete", key_id(clients[0])]
         regions.keyward(*command, region=where)
         wait_until(lambda: not works(clients[3]) and not works(clients[3].other))
+
+
+@pytest.mark.parametrize("how", ["disable", "revoke"])
+def test_an_invitation_ends_with_its_operator(operator, how):
+    inviter = operator.person(new_name())
+    [certificate] = operator(f"principal create {inviter.arn} --kind operator --out {inviter.name}")["Certificates"]
+    token = inviter("cluster invite")["Token"]
+    if how == "disable":
+        for command in ["disable", "enable"]:
+            operator("principal", command, inviter.arn)
+    else:
+        operator("principal revoke", inviter.arn, certificate["SerialNumber"])
+    assert "does not know the invitation" in error_of_joining(operator, token)
 
 
 class TestServices:
@@ -250,7 +279,7 @@ class TestBreakGlass:
             waiting = keepers[0](opening)
             assert (waiting["Consents"], waiting["Threshold"]) == ([keepers[0].arn], 2)
         assert keepers[2](opening)["SessionToken"]
-        assert "seal" in keepers[1].fails(opening, status=None)
+        assert "already opened" in keepers[1].fails(opening)
         closed = keepers[0](f"break-glass close {account}")
         assert closed["Changes"] == []
 

@@ -1,11 +1,13 @@
 """The access that a restore ends (docs/operate/backups.md)."""
 
+import shutil
 import types
 
 import pytest
 from botocore.exceptions import ClientError
 from support import ACCOUNT, REGION, Regions
 from test_access_commands import IAM, Person, column, find, key_policy, statement
+from test_derived_access import error_of_joining
 
 OPEN = "break-glass open seal/share-1 seal/share-2 --reason test"
 
@@ -13,7 +15,8 @@ OPEN = "break-glass open seal/share-1 seal/share-2 --reason test"
 def works(dev, credentials):
     try:
         return bool(dev.aws("sts", credentials).get_caller_identity())
-    except ClientError:
+    except ClientError as error:
+        assert error.response["Error"]["Code"] == "InvalidClientTokenId"
         return False
 
 
@@ -32,6 +35,7 @@ def lost(binary):
         session = dev.aws("sts", kept_key).get_session_token()["Credentials"]
         dev("break-glass seal --shares 2 --threshold 2 --out seal")
         assert all(works(dev, one) for one in [session, deleted_key, disabled_key, local_key])
+        invitation = dev("cluster invite --valid 86400")["Token"]
         dev("snapshot save backup.snapshot")
 
         dev(f"principal disable {disabled.arn}")
@@ -47,14 +51,16 @@ def lost(binary):
         dev("approval require ScheduleKeyDeletion")
         dev.asks(f"key schedule-deletion {key}")
         dev("snapshot save later.snapshot")
+        regions._stop()
+        shutil.copytree(regions.data / REGION / "node-1/data", regions.data / "directory")
         yield types.SimpleNamespace(**locals(), revoked_keys=[deleted_key, disabled_key, local_key])
 
 
-def restore(lost, name, *sources, backup="backup.snapshot"):
-    """Moves the data directory to `name`, and restores the backup. Returns the command's output."""
+def restore(lost, *sources, backup="backup.snapshot"):
+    """Replaces the data directory by the backup. Returns the command's output."""
     node = lost.regions.data / REGION / "node-1"
     lost.regions._stop()
-    (node / "data").rename(lost.regions.data / name)
+    shutil.rmtree(node / "data")
     options = "".join(f" --tombstones {source}" for source in sources)
     restored = lost.dev(f"snapshot restore {backup} --config {node}/keyward.toml{options}")
     lost.regions._start()
@@ -63,7 +69,7 @@ def restore(lost, name, *sources, backup="backup.snapshot"):
 
 @pytest.mark.parametrize("source", ["directory", "later.snapshot"])
 def test_tombstones_carry_revocations(lost, source):
-    restored, dev = restore(lost, source.replace(".", "-"), source), lost.dev
+    restored, dev = restore(lost, source), lost.dev
     assert "disabled" in lost.disabled.fails("key list", status=None)
     assert "revoked" in lost.revoked.fails("key list", status=None)
     assert not any(works(dev, one) for one in lost.revoked_keys)
@@ -80,15 +86,16 @@ def test_tombstones_carry_revocations(lost, source):
     assert any("The two-person rule" in warning for warning in restored["Warnings"])
 
 
-def test_a_restore_ends_approvals(lost):
-    restored = restore(lost, "third", backup="later.snapshot")
+def test_a_restore_ends_approvals_and_invitations(lost):
+    restored = restore(lost, backup="later.snapshot")
     assert lost.dev("approval list")["Approvals"] == []
     assert restored["ApprovalsEnded"] == 1
+    assert "does not know the invitation" in error_of_joining(lost.dev, lost.invitation)
 
 
 def test_a_restore_ends_sessions_and_seals_and_warns(lost):
     # What the earlier snapshot lacks was not revoked.
-    restored, dev = restore(lost, "fourth", "earlier.snapshot"), lost.dev
+    restored, dev = restore(lost, "earlier.snapshot"), lost.dev
     assert not works(dev, lost.session)
     assert "already used" in lost.kept.fails(OPEN)
     dev("break-glass seal --shares 2 --threshold 2 --out again")

@@ -9,8 +9,8 @@ import shutil
 import subprocess
 
 import pytest
-from support import REGION, Regions
-from test_access_commands import FAILED, IAM, USAGE, Person
+from support import REGION, Regions, wait_until
+from test_access_commands import FAILED, IAM, USAGE, Person, find
 
 NUMBERS = itertools.count()
 SAME_PERSON = "could hold both"
@@ -35,7 +35,7 @@ def new_authority(person):
 
 
 def certify(person, authority, arn):
-    """Returns a caller with a certificate of an outside authority."""
+    """Returns an operator with a certificate of an outside authority."""
     name = new_name()
     openssl(
         person,
@@ -44,6 +44,8 @@ def certify(person, authority, arn):
         f"-addext subjectAltName=URI:{arn} -addext basicConstraints=critical,CA:FALSE "
         "-addext extendedKeyUsage=clientAuth",
     )
+    # A node's TLS learns of a new authority a moment after the change.
+    wait_until(lambda: person.person(name).run("cluster status", status=None).returncode == 0)
     return person.person(name)
 
 
@@ -194,7 +196,35 @@ def test_removing_an_authority_does_not_lock_out_another_operator(first, rule):
     rule()
     outsider = certify(first, authority, f"{IAM}:user/{name}")
     approved(first, outsider, f"authority remove {fingerprint.upper()}")
-    outsider.fails("cluster status")
+    # The call is rejected at once, and a moment later the handshake is.
+    find("(no longer trusted|rejected the certificate)", outsider.fails("cluster status", status=None))
+
+
+def test_an_authority_that_is_added_again_counts_as_the_operator_who_added_it(first, rule):
+    (authority, fingerprint), name = new_authority(first), new_name()
+    first(f"authority add {authority}.pem")
+    first(f"authority remove {fingerprint}")
+    first(f"principal create {IAM}:user/{name} --kind operator --outside")
+    approved(first, rule(), f"authority add {authority}.pem")
+    puppet = certify(first, authority, f"{IAM}:user/{name}")
+    assert SAME_PERSON in puppet.fails("approval approve", first.asks("approval off"))
+
+
+@pytest.mark.parametrize("how", ["disable", "revoke"])
+def test_an_approval_ends_with_its_approver(first, rule, how):
+    third, (ended, kept) = first.person(new_name()), (first("key create")["KeyId"] for _ in range(2))
+    [certificate] = first(f"principal create {third.arn} --kind operator --out {third.name}")["Certificates"]
+    second = rule()
+    third("approval approve", first.asks(f"key disable {ended}"))
+    second("approval approve", first.asks(f"key disable {kept}"))
+    if how == "disable":
+        second("approval approve", first.asks(f"principal enable {third.arn}"))
+        approved(first, second, f"principal disable {third.arn}")
+        first(f"principal enable {third.arn}")
+    else:
+        approved(first, second, f"principal revoke {third.arn} {certificate['SerialNumber']}")
+    first.asks(f"key disable {ended}")
+    first(f"key disable {kept}")
 
 
 def test_groups_name_calls_by_their_effect(first, rule):

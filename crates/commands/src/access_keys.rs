@@ -138,10 +138,12 @@ async fn list(client: &Client, format: Format, arn: Option<String>) -> Result<()
             json!(key.home_region.as_deref().unwrap_or("local")),
             json!(date(key.creation_date.as_ref())),
             json!(key.last_used_date.as_ref().map(|used| date(Some(used)))),
+            json!(key.end_reason),
         ]
     };
     let rows: Vec<Vec<Value>> = keys.iter().map(row).collect();
-    let columns = ["AccessKeyId", "Arn", "Status", "HomeRegion", "CreationDate", "LastUsedDate"];
+    let columns =
+        ["AccessKeyId", "Arn", "Status", "HomeRegion", "CreationDate", "LastUsedDate", "EndReason"];
     print_list(format, "AccessKeys", &columns, &rows);
     Ok(())
 }

@@ -161,11 +161,12 @@ fn principal_message(principal: &Principal, home: Option<&Region>) -> v1::Princi
     }
 }
 
-fn access_key_message(key: &AccessKey) -> v1::AccessKey {
+fn access_key_message((key, end_reason): (Arc<AccessKey>, Option<String>)) -> v1::AccessKey {
     v1::AccessKey {
         access_key_id: key.id.clone(),
         arn: key.principal.to_string(),
-        status: if key.active { "Active" } else { "Inactive" }.to_owned(),
+        status: if key.active && end_reason.is_none() { "Active" } else { "Inactive" }.to_owned(),
+        end_reason,
         creation_date: Some(date(key.created)),
         last_used_date: key.last_used.map(date),
         home_region: key.replication.as_ref().map(|replication| replication.home.to_string()),
@@ -648,7 +649,7 @@ impl OperatorService for OperatorServiceHandler {
             let (keys, next_marker) =
                 self.kms.identities.list_access_keys(call, arn, marker).await?;
             Ok(v1::ListAccessKeysResponse {
-                access_keys: keys.iter().map(|key| access_key_message(key)).collect(),
+                access_keys: keys.into_iter().map(access_key_message).collect(),
                 next_marker,
             })
         })

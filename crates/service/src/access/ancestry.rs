@@ -13,7 +13,7 @@ use super::authenticate::{Identity, enabled_identity, reject};
 use super::call::Caller;
 
 /// Checks that the sources of an active access key or session have not ended. `now` is Region time.
-pub(super) fn check(state: &State, key: &AccessKey, now: Timestamp) -> Result<(), KmsError> {
+pub(crate) fn check(state: &State, key: &AccessKey, now: Timestamp) -> Result<(), KmsError> {
     if let Some(session) = &key.session {
         return check_session(state, session, now);
     }

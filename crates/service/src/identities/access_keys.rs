@@ -20,6 +20,7 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 use super::Identities;
+use crate::access::ancestry;
 use crate::access::call::{Caller, OperatorCall};
 use crate::digest::sha256;
 use crate::errors::{hsm_error, internal_error};
@@ -276,13 +277,13 @@ impl<E: Env> Identities<E> {
     }
 
     /// Lists all access keys, or those of one principal. Returns a page, and the marker of the next
-    /// page.
+    /// page. An enabled access key that has ended with its source comes with the reason.
     pub async fn list_access_keys(
         &self,
         call: OperatorCall,
         arn: Option<&str>,
         marker: Option<&str>,
-    ) -> Result<(Vec<Arc<AccessKey>>, Option<String>), KmsError> {
+    ) -> Result<(Vec<(Arc<AccessKey>, Option<String>)>, Option<String>), KmsError> {
         let principal = arn.map(principal_arn).transpose()?;
         let after = resolve::marker::<String>('i', marker)?;
         let state = call.state;
@@ -290,7 +291,12 @@ impl<E: Env> Identities<E> {
             state.list_access_keys(principal.as_ref(), after.as_deref(), PAGE_PRINCIPALS.max);
         let last = page.items.last().filter(|_| page.truncated);
         let next_marker = last.map(|last| resolve::marker_of('i', &last.id));
-        Ok((page.items, next_marker))
+        let now = self.host.node.region_now();
+        let listed = page.items.into_iter().map(|key| {
+            let end = ancestry::check(&state, &key, now).err().filter(|_| key.active);
+            (key, end.map(|error| error.message.to_string()))
+        });
+        Ok((listed.collect(), next_marker))
     }
 
     /// Enables or disables an access key. `status` is `Active` or `Inactive`. Once this returns, no

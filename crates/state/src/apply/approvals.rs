@@ -22,11 +22,11 @@ impl Tx<'_> {
         if rule.is_some() && self.state.operators().filter(|one| !one.is_disabled()).count() < 2 {
             return invalid_state("the two-person rule needs two operators: create another one with `keyward principal create`".to_owned());
         }
-        if let Some(rule) = rule
-            && self.state.approval_rule.is_none()
-            && self.state.version() >= RegionVersion::GUARDS
-        {
-            self.separate_approvers(rule);
+        if let Some(rule) = rule.filter(|_| self.state.version() >= RegionVersion::GUARDS) {
+            match self.state.approval_rule.clone() {
+                Some(before) => self.record_new_approvers(&before, rule),
+                None => self.separate_approvers(rule),
+            }
         }
         self.batch.put(Table::Meta, META_APPROVAL_RULE, codec::encode(&rule));
         self.state.approval_rule = rule.cloned().map(Arc::new);
@@ -54,7 +54,7 @@ impl Tx<'_> {
     /// Stores `new` if the call has no approval yet.
     pub(super) fn use_approval(&mut self, new: &Approval) -> Outcome {
         let (now, approvals) = (self.now, Arc::clone(&self.state.approvals));
-        // An approval does not outlive its approver, who may have been disabled for giving it.
+        // Before Region version 5, disabling an approver does not remove their approvals.
         let is_open = |one: &&Arc<Approval>| {
             now < one.expires
                 && one

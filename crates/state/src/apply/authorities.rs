@@ -65,8 +65,9 @@ impl Tx<'_> {
             |known| OutsideAuthority::clone(&known),
         );
         row.removal_counts.values_mut().for_each(|count| count.lifted = count.total);
-        // Whoever added it before still has what they had.
-        row.holders.added_by = row.holders.added_by.with(added_by.iter());
+        // Whoever added it before still has what they had, and nobody is separate from them.
+        let added_by = row.holders.added_by.with(added_by.iter());
+        row.holders = AuthorityHolders { added_by, ..AuthorityHolders::default() };
         self.publish_authority(row);
         DONE
     }

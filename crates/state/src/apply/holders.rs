@@ -1,11 +1,11 @@
-//! Records who could hold credentials when the two-person rule begins.
+//! Records who could hold credentials when the two-person rule begins or changes.
 
 use std::collections::BTreeSet;
 
 use keyward_model::PrincipalArn;
 
 use super::Tx;
-use crate::access::ApprovalRule;
+use crate::access::{ApprovalRule, PrincipalRef};
 use crate::certificate_family::CertificateFamily;
 use crate::holders::Holders;
 use crate::rows::OutsideAuthority;
@@ -32,6 +32,20 @@ impl Tx<'_> {
         for mut row in own.map(|row| OutsideAuthority::clone(row)).collect::<Vec<_>>() {
             row.holders.separate.clone_from(&separate);
             self.put_authority(row);
+        }
+    }
+
+    /// Records the holders of new approvers' certificates from before finalizing. Without a record,
+    /// they would count as separate people, like those who were approvers at finalizing.
+    pub(super) fn record_new_approvers(&mut self, before: &ApprovalRule, rule: &ApprovalRule) {
+        let is_new = |one: &&PrincipalRef| {
+            !before.approvers.contains(one) && self.state.operators().all(|op| op.arn != one.arn)
+        };
+        let approvers = rule.approvers.iter().filter(is_new);
+        let families = approvers.flat_map(|one| self.state.certificate_families(&one.arn));
+        for family in families.filter(|one| one.holders.is_empty()).cloned().collect::<Vec<_>>() {
+            let holders = Holders::default().with([&family.principal, &family.issued_by]);
+            self.put_family(CertificateFamily { holders, ..CertificateFamily::clone(&family) });
         }
     }
 }

@@ -76,11 +76,25 @@ impl Tx<'_> {
         if principal.is_disabled() {
             self.remove_sessions_of(self.state.region_id(), &principal.arn);
         }
+        self.end_approvals_and_invitations(&principal);
         if !principal.kinds.operator {
             principal.feed_index = self.state.feed_head() + 1;
             principal.changed_at = self.now;
         }
         self.put_principal(principal);
+    }
+
+    /// Ends the approvals and invitations that a principal has given, if this row disables it or
+    /// revokes one of its certificates. They may be the reason for that.
+    fn end_approvals_and_invitations(&mut self, row: &Principal) {
+        let known = self.state.principal(&row.arn).into_iter().flat_map(|one| &one.certificates);
+        let mut valid = known.filter(|(_, record)| !record.revoked);
+        let revokes =
+            valid.any(|(serial, _)| row.certificates.get(serial).is_some_and(|one| one.revoked));
+        if (revokes || row.is_disabled()) && self.state.version() >= crate::RegionVersion::GUARDS {
+            self.remove_approvals(|one| one.status.approver() == Some(&row.arn));
+            self.remove_invitations(|one| one.by == row.arn);
+        }
     }
 
     fn publish_foreign_principal(&mut self, mut row: ForeignPrincipal) {

@@ -85,7 +85,8 @@ impl Tx<'_> {
     }
 
     pub(super) fn invite(&mut self, id: InvitationId, valid_ms: i64, by: &PrincipalArn) -> Outcome {
-        self.remove_old_invitations();
+        let oldest_expiry = self.now.0 - INVITATION_KEPT_MS;
+        self.remove_invitations(|one| one.expires.0 < oldest_expiry);
         if self.state.invitations.len() >= INVITATIONS_MAX {
             return Err(KmsError::new(
                 ErrorCode::LimitExceededException,
@@ -114,16 +115,13 @@ impl Tx<'_> {
         Ok(Reply::Invited { node, expires })
     }
 
-    /// Removes old invitations. An invitation whose node was admitted is kept: it allows the node
+    /// Removes the invitations that match. One whose node was admitted is kept: it allows the node
     /// to vote, and the node may ask for that late.
-    fn remove_old_invitations(&mut self) {
-        let oldest_expiry = self.now.0 - INVITATION_KEPT_MS;
+    pub(super) fn remove_invitations(&mut self, matches: impl Fn(&Invitation) -> bool) {
         let is_admitted = |node| self.state.roots_of(node).next().is_some();
         let invitations = self.state.invitations.values();
         let old: Vec<Invitation> = invitations
-            .filter(|invitation| {
-                invitation.expires.0 < oldest_expiry && !is_admitted(invitation.node)
-            })
+            .filter(|invitation| matches(invitation) && !is_admitted(invitation.node))
             .cloned()
             .collect();
         if old.is_empty() {
@@ -149,7 +147,7 @@ impl Tx<'_> {
             ))
         };
         let Some(invitation) = self.state.invitations.get(id).cloned() else {
-            return reject("this Region does not know the invitation".to_owned());
+            return reject("this Region does not know the invitation, or has ended it".to_owned());
         };
         if let Some(other) = &invitation.used_by_address {
             return reject(format!("the invitation was already used by the node at {other}"));

@@ -36,8 +36,8 @@ pub struct RestorePlan {
     pub later: Vec<State>,
 }
 
-/// Changes `state` as the plan says, and adds the changed rows to `batch`. Sessions, approvals and
-/// break-glass seals always end.
+/// Changes `state` as the plan says, and adds the changed rows to `batch`. Sessions, approvals,
+/// invitations and break-glass seals always end.
 ///
 /// # Errors
 /// There is a domain key that none of the node's roots can open.
@@ -59,10 +59,12 @@ pub fn restore(
     tx.replace_roots(plan)?;
     // A node with a counter and without a root counts as removed (`State::was_removed`).
     let mut disk_counters = BTreeMap::clone(&tx.state.counters);
-    for node in plan.lost.keys() {
+    // An invitation may have been used since the backup.
+    for node in plan.lost.keys().chain(tx.state.invitations.values().map(|one| &one.node)) {
         disk_counters.entry(*node).or_default();
     }
     tx.put_counters(disk_counters);
+    tx.remove_invitations(|_| true);
     let mut lost = BTreeMap::clone(&tx.state.lost);
     lost.extend(plan.lost.iter().map(|(node, address)| (*node, address.clone())));
     tx.put_recovery(plan.history, lost);

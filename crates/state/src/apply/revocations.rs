@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use keyward_model::{AccountId, EntityKind, KeyId, KeyState, KmsError, PrincipalArn};
+use keyward_model::{AccountId, EntityKind, KeyId, KeyState, KmsError, PrincipalArn, Timestamp};
 
 use super::Tx;
 use super::principals::disable;
@@ -57,8 +57,14 @@ fn keep_disabled(
 }
 
 impl EndedAccess {
-    /// Returns the principal with the revocations of its later row, if that changes it.
-    fn restrict(&mut self, known: &Principal, later: &Principal) -> Option<Principal> {
+    /// Returns the principal with the revocations of its later row, if that changes it. `time` is
+    /// that of the later state.
+    fn restrict(
+        &mut self,
+        known: &Principal,
+        later: &Principal,
+        time: Timestamp,
+    ) -> Option<Principal> {
         let mut principal = known.clone();
         keep_disabled(&mut principal.disable_counts, &later.disable_counts);
         // A revoked renewal names its family, even if the backup has only earlier certificates.
@@ -66,7 +72,10 @@ impl EndedAccess {
             principal.revoke_family(record.family_or(serial));
         }
         for (serial, record) in &mut principal.certificates {
-            record.superseded |= later.certificates.get(serial).is_some_and(|one| one.superseded);
+            // A record that has gone before its expiry was a spare one of a superseded certificate.
+            let was_removed = !record.revoked && time < record.not_after;
+            record.superseded |=
+                later.certificates.get(serial).map_or(was_removed, |one| one.superseded);
             if known.certificates.get(serial) != Some(&*record) {
                 self.certificates.insert((known.arn.clone(), serial.clone()));
             }
@@ -179,13 +188,14 @@ impl Tx<'_> {
                 disable(&mut deleted.disable_counts, self.state.history_id());
                 deleted.certificates.values_mut().for_each(|record| record.revoked = true);
             }
-            if let Some(principal) = row.and_then(|row| ended.restrict(known, &row)) {
+            if let Some(principal) = row.and_then(|row| ended.restrict(known, &row, later.time)) {
                 self.put_principal(principal);
             }
         }
         for known in backup.foreign.values() {
             let row = later.foreign_principal(&known.principal.arn, &known.home_id);
-            let restricted = row.and_then(|row| ended.restrict(&known.principal, &row.principal));
+            let restricted =
+                row.and_then(|row| ended.restrict(&known.principal, &row.principal, later.time));
             if let Some(principal) = restricted {
                 let row = ForeignPrincipal { principal, ..ForeignPrincipal::clone(known) };
                 self.put_foreign_principal(row);

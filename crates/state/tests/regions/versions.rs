@@ -2,7 +2,8 @@
 
 use keyward_model::{ErrorCode, Timestamp};
 use keyward_state::{
-    Command, Cursor, FeedEntry, Outcome, PrincipalKinds, RegionVersion, State, codec,
+    ApprovalRule, Batch, Command, Cursor, FeedEntry, Outcome, PrincipalKinds, PrincipalRef,
+    RegionVersion, RestorePlan, State, codec, restore,
 };
 
 use super::{DAY, TestRegion, arn, error_code, region_name};
@@ -231,4 +232,42 @@ fn renewals_leave_room_for_operators_while_a_link_has_an_earlier_version() {
     assert!(refused.expect("a limit").message.contains("finalize"));
     home.issue(255);
     assert_eq!(home.valid().len(), 3);
+}
+
+#[test]
+fn a_restore_ends_a_superseded_certificate_whose_record_was_removed() {
+    let mut home = TestRegion::with_guards(0);
+    home.upgrade_links();
+    home.issue(1);
+    home.issue(255);
+    let backup = home.state.clone();
+    for serial in 2..=150 {
+        home.supersede(serial - 1, serial).expect("renewed");
+    }
+    let later = vec![std::mem::replace(&mut home.state, backup)];
+    let roots = home.state.roots_of(1).map(|root| root.id.clone()).collect();
+    let plan = RestorePlan { node: 2, roots, later, ..RestorePlan::default() };
+    restore(&mut home.state, &mut Batch::default(), &plan).expect("restored");
+    assert_eq!(home.valid(), [255]);
+}
+
+#[test]
+fn an_approver_who_is_named_after_finalizing_still_counts_as_the_issuer_of_an_old_certificate() {
+    let mut home = TestRegion::finalized(0);
+    let kinds = PrincipalKinds { operator: true, ..PrincipalKinds::default() };
+    home.run(Command::CreatePrincipal { arn: arn(9), kinds, certificate: None }).expect("created");
+    home.issue(1);
+    let created = home.state.principal(&arn(1)).expect("a principal").created;
+    let approver = PrincipalRef { arn: arn(1), home: home.state.region_id(), created };
+    let rule = |approvers| {
+        let operations = ["DisableKey".to_owned()].into();
+        Command::SetApprovalRule(Some(ApprovalRule { operations, approvers, valid_seconds: 60 }))
+    };
+    let finalize = Command::FinalizeUpgrade { version: RegionVersion::GUARDS, nodes: [1].into() };
+    for command in [rule(Vec::new()), finalize, rule(vec![approver])] {
+        home.run(command).expect("applied");
+    }
+    let family = home.state.certificate_families(&arn(1)).next().cloned();
+    let holders: Vec<_> = family.expect("a family").holders.iter().cloned().collect();
+    assert_eq!(holders, [arn(1), arn(9)]);
 }
