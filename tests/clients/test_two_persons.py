@@ -227,6 +227,17 @@ def test_an_approval_ends_with_its_approver(first, rule, how):
     first(f"key disable {kept}")
 
 
+def test_approvals_end_with_an_outside_authority(first, rule):
+    (authority, fingerprint), name, key = new_authority(first), new_name(), first("key create")["KeyId"]
+    first(f"authority add {authority}.pem")
+    first(f"principal create {IAM}:user/{name} --kind operator --outside")
+    second = rule()
+    outsider = certify(first, authority, f"{IAM}:user/{name}")
+    outsider("approval approve", first.asks(f"key disable {key}"))
+    approved(first, second, f"authority remove {fingerprint}")
+    first.asks(f"key disable {key}")
+
+
 def test_groups_name_calls_by_their_effect(first, rule):
     alias, own = f"alias/{new_name()}", first("key create")["KeyId"]
     first(f"alias create {alias} {own}")

@@ -12,6 +12,7 @@ use keyward_model::{ErrorCode, KmsError};
 
 use super::principals::disable;
 use super::{DONE, Tx};
+use crate::RegionVersion;
 use crate::access::HomeId;
 use crate::command::Outcome;
 use crate::holders::{AuthorityHolders, Holders};
@@ -20,6 +21,13 @@ use crate::rows::{Fingerprint, OutsideAuthority};
 impl Tx<'_> {
     /// Stores the authority as the latest change in this Region's feed.
     fn publish_authority(&mut self, mut row: OutsideAuthority) {
+        let known = self.state.authority(&row.fingerprint, &self.state.region_id());
+        let was_trusted = known.is_some_and(|it| it.home_id == row.home_id && it.is_trusted());
+        if was_trusted && !row.is_trusted() && self.state.version() >= RegionVersion::GUARDS {
+            // Any of them may have been given with a certificate of this authority.
+            self.remove_approvals(|one| one.status.approver().is_some());
+            self.remove_invitations(|_| true);
+        }
         row.feed_index = self.state.feed_head() + 1;
         row.changed_at = self.now;
         self.put_authority(row);
