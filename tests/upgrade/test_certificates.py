@@ -15,6 +15,8 @@ from test_stored_data import empty, old  # noqa: F401 (fixtures)
 
 LATER_REGION = "ap-south-1"
 REMOVALS = 5
+# The default of jdk.tls.maxCertificateChainLength.
+JAVA_CHAIN_MAX = 10
 PYTHON = """
 import socket, ssl, sys
 host, port, ca, certificate, key = sys.argv[1:]
@@ -37,7 +39,7 @@ def run(node, *command):
     return subprocess.run(list(map(str, command)), check=False, input="", capture_output=True, text=True, **options)
 
 
-def failing_clients(node, ca):
+def failing_clients(node, ca, timeout=60):
     """Returns the TLS libraries that do not accept the node with this CA file, and their errors."""
     certificate, key = f"{REGION}/admin.pem", f"{REGION}/admin.key"
     arguments = [*node.address.split(":"), ca, certificate, key]
@@ -48,7 +50,7 @@ def failing_clients(node, ca):
         ),
         "python": run(node, sys.executable, "-c", PYTHON, *arguments),
         "node": run(node, "node", "-e", JAVASCRIPT, *arguments),
-        "rustls": node.run("key", "list", "--ca", ca, "--timeout", 5),
+        "rustls": node.run("key", "list", "--ca", ca, "--timeout", timeout),
     }
     return {name: result.stderr[-300:] for name, result in results.items() if result.returncode}
 
@@ -136,11 +138,14 @@ def test_every_ca_file_and_every_caller_outlives_five_removals(region):
         if removal == 2 and node("cluster", "upgrade", "status")["UpgradePending"]:
             node.approved("cluster", "upgrade", "finalize", "--yes")
     assert len({file.read_text() for file in files[1:]}) == REMOVALS + 1
+    presented = run(node, "openssl", "s_client", "-connect", node.address, "-showcerts").stdout
+    assert REMOVALS < presented.count("BEGIN CERTIFICATE") <= JAVA_CHAIN_MAX
     assert stat.S_IMODE((node.directory / "ca.pem").stat().st_mode) == 0o604
     assert {file.name: failing_clients(node, file) for file in files} == {file.name: {} for file in files}
 
     later = Node(deployment, LATER_REGION, LATER_REGION, deployment.port + 8)
     initialize(later)
+    assert set(failing_clients(node, later.directory / "ca.pem", timeout=1)) == {"openssl", "python", "node", "rustls"}
     for here, there in [(node, later), (later, node)]:
         here("region", "add", "-", stdin=there.text("region", "peer-bundle", "--output", "table"))
     wait_until(lambda: later.succeeds("key", "list", caller=callers[-1]))

@@ -13,7 +13,7 @@ use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
-use crate::succession::{has_path_limit, name_of, new_name};
+use crate::succession::{name_of, new_name, path_limit};
 use crate::{Subject, subject_of};
 
 /// Lifetime of a Region's certificate, in days. It is renewed long before it expires.
@@ -160,7 +160,8 @@ impl Authority {
     ///
     /// A path limit is inherited, and with it the name: [`crate::succession_chain`] says why. The
     /// limit leaves room for one new name. The first successor takes it, because nodes of earlier
-    /// releases may still run, whose clients can tell authorities apart only by name.
+    /// releases may still run, whose clients can tell authorities apart only by name. A
+    /// successor allows two intermediate authorities, so that the chain needs fewer shortcuts.
     pub fn generate_successor(
         region: &str,
         former: &[u8],
@@ -169,10 +170,10 @@ impl Authority {
         now: Timestamp,
     ) -> Result<Self, AuthorityError> {
         let former = parse(former)?;
-        match (has_path_limit(&former), is_first) {
-            (false, _) => Self::generate(region, entropy, now),
-            (true, true) => Self::generate_with_path_limit(region, entropy, now),
-            (true, false) => Self::with_name(name_of(&former), Some(1), entropy, now),
+        match (path_limit(&former), is_first) {
+            (None, _) => Self::generate(region, entropy, now),
+            (Some(_), true) => Self::with_name(&new_name(region, entropy), Some(2), entropy, now),
+            (Some(_), false) => Self::with_name(name_of(&former), Some(2), entropy, now),
         }
     }
 
@@ -245,13 +246,11 @@ impl Authority {
     pub fn certify_successor(
         &self,
         successor: &Self,
+        path_limit: Option<u8>,
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Vec<u8>, AuthorityError> {
         let later = parse(&successor.certificate)?;
-        // Among authorities of one name, the limit keeps rustls from trying every order of them,
-        // which would exceed the number of signatures that it checks.
-        let path_limit = has_path_limit(&later).then_some(0);
         let mut params = authority_params(name_of(&later), path_limit, entropy, now);
         params.not_after = date(Timestamp(later.validity().not_after.timestamp() * 1000));
         // The successor's certificates name their issuer by the identifier in its own certificate.
@@ -568,7 +567,7 @@ mod tests {
     fn a_replaced_authority_certifies_its_successor() {
         let now = Timestamp(1_800_000_000_000);
         let [old, new] = [0, 1].map(|_| Authority::generate("eu-west-1", &OsEntropy, now).unwrap());
-        let successor = old.certify_successor(&new, &OsEntropy, now).unwrap();
+        let successor = old.certify_successor(&new, None, &OsEntropy, now).unwrap();
         let (_, successor) = X509Certificate::from_der(&successor).unwrap();
         let (_, old) = X509Certificate::from_der(old.certificate()).unwrap();
         let (_, new) = X509Certificate::from_der(new.certificate()).unwrap();

@@ -162,14 +162,19 @@ mod tests {
 
     /// rustls limits the length of a path, and the number of signatures that it checks.
     #[test]
-    fn the_longest_chain_verifies_with_each_authority_and_not_for_a_removed_node() {
+    fn every_chain_verifies_with_each_authority_and_not_for_a_removed_node() {
         for generate in [Authority::generate, Authority::generate_with_path_limit] {
             let mut all = vec![generate("eu-west-1", &OsEntropy, NOW).unwrap()];
             for last in 0..FORMER_AUTHORITIES_MAX {
                 let former = all[last].certificate();
                 let next =
-                    Authority::generate_successor("eu-west-1", former, false, &OsEntropy, NOW);
+                    Authority::generate_successor("eu-west-1", former, last == 0, &OsEntropy, NOW);
                 all.push(next.unwrap());
+            }
+            // The longest chains of each shape, also once the original authority has been dropped.
+            for count in [6, 7, 8, 9, 10, 11, 16] {
+                check_chain(&all[..count]);
+                check_chain(&all[1..=count]);
             }
             check_chain(&all);
         }

@@ -104,7 +104,7 @@ mod tests {
         let (entropy, now) = (RealEnv.entropy(), Timestamp(1_800_000_000_000));
         let [old, new, other] =
             [(); 3].map(|()| Authority::generate("eu-west-1", &*entropy, now).unwrap());
-        let successor = old.certify_successor(&new, &*entropy, now).unwrap();
+        let successor = old.certify_successor(&new, None, &*entropy, now).unwrap();
         let (_, request) = signing_request().unwrap();
         let node = new.issue_node(&request, 1, &[], &*entropy, now).unwrap().certificate;
         let first = [old.issue_node(&request, 1, &[], &*entropy, now).unwrap().certificate];

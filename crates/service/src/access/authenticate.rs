@@ -199,7 +199,8 @@ fn authenticate_access_key<'a>(
 /// this Region.
 ///
 /// If several Regions have such a principal, this Region's own takes precedence. If only other
-/// Regions have it, a disabled one takes precedence over an enabled one.
+/// Regions have it, those count whose links name its account, and a disabled one takes precedence
+/// over an enabled one.
 fn home_by_outside_authority(
     state: &State,
     arn: &PrincipalArn,
@@ -208,7 +209,8 @@ fn home_by_outside_authority(
     let homes =
         state.authorities_of(authority).filter(|row| state.trusts(row)).map(|row| row.home_id);
     let precedence = |home: &HomeId| {
-        state.principal_of(home, arn).map(|one| (*home == state.region_id(), one.is_disabled()))
+        let (is_own, counts) = (*home == state.region_id(), state.counts_for(home, arn.account()));
+        state.principal_of(home, arn).map(|one| (is_own, counts, one.is_disabled()))
     };
     homes.max_by_key(precedence).ok_or_else(|| {
         reject(format!(
