@@ -154,9 +154,11 @@ def test_a_role_of_the_other_region_lends_nobody_more_than_the_link_names(region
     wait_until(lambda: local.can("AssumeRole", RoleArn=theirs, RoleSessionName="session"))
     session = local.assume(theirs)
     wait_until(lambda: session.can_encrypt(key))
-    assert session.can("AssumeRole", **request)
+    chained = session.assume(request["RoleArn"])
+    assert chained.can_encrypt(key)
 
     narrow(regions)
+    assert not chained.can_encrypt(key)
     assert not session.can_encrypt(key) and not session.can("AssumeRole", **request)
 
 
@@ -235,9 +237,9 @@ def test_one_operator_cannot_change_a_link_under_the_two_person_rule(binary, tmp
         regions.keyward("approval", "require", "ScheduleKeyDeletion")
         bundle = tmp_path / "bundle"
         bundle.write_text(regions.keyward("region", "peer-bundle", region=OTHER_REGION))
-        options = ["--accounts", ACCOUNT, "--keys", "all"]
+        options = ["--accounts", OTHER_ACCOUNT, "--keys", "all"]
         changes = [["trust", OTHER_REGION, "--wide"], ["trust", OTHER_REGION, *options], ["add", bundle, *options]]
         for arguments in changes:
             assert "approv" in error_of(regions, "region", *arguments)
         assert status(regions)["Trust"] == {"Accounts": [ACCOUNT], "Keys": "replicated"}
-        assert ACCOUNT in regions.keyward("approval", "list", "--output", "json")
+        assert OTHER_ACCOUNT in regions.keyward("approval", "list", "--output", "json")

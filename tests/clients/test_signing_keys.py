@@ -4,7 +4,7 @@ import json
 from unittest import mock
 
 import pytest
-from parity.access import Caller, allow
+from parity.access import Caller, allow, root, trust
 from parity.client import error_name
 from parity.table import Evidence
 from support import ACCOUNT, OTHER_REGION, REGION, Regions, wait_until
@@ -97,3 +97,23 @@ def test_the_home_region_verifies_what_the_other_one_cannot(regions, dev):
     wrong = dev.with_credentials(user.credentials | {"SecretAccessKey": "wrong"})
     through_other_url(regions, wrong).fails("InvalidSignature", "Encrypt", KeyId=key, Plaintext=b"x")
     assert "Signature" in error_name(wrong.other.outcome("GetUser", {}))
+
+
+def test_no_new_secret_passes_through_a_region_with_a_narrow_link(regions, dev):
+    user, role = new_user(dev), dev.role(trust(root()))
+    forwarded, assume = through_other_url(regions, user), {"RoleArn": role, "RoleSessionName": "session"}
+    assert f"{OTHER_REGION} would see" in user.other.denied("CreateAccessKey")
+    forwarded.denied("GetSessionToken")
+    forwarded.denied("AssumeRole", **assume)
+    assert len(user.ListAccessKeys()["AccessKeyMetadata"]) == 1
+
+    # The other Region knows the secrets of its own principals anyway.
+    regions.keyward("user", "create", "theirs", region=OTHER_REGION)
+    arn = f"arn:aws:iam::{ACCOUNT}:user/theirs"
+    key = json.loads(regions.keyward("access-key", "create", arn, "--output", "json", region=OTHER_REGION))
+    theirs = dev.with_credentials(key, arn)
+    wait_until(lambda: is_accepted(theirs))
+    assert through_other_url(regions, theirs).can("GetSessionToken")
+
+    regions.keyward("region", "trust", OTHER_REGION, "--wide")
+    assert forwarded.can("AssumeRole", **assume)

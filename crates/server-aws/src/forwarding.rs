@@ -63,7 +63,7 @@ impl ForwardedHandler for Services {
             let trace = Trace { client: Some(Arc::new(details)), request_id };
             // The other Region can claim any address, so all of its requests share one limit.
             let limits = self.limits.of(format!("forwarded by {from}"));
-            let client = Client::new(self, source, limits);
+            let client = Client::new(self, source, limits).forwarded_by(from);
             let result =
                 client.call(&head, RequestBody::Forwarded(body), trace, &mut request_id).await;
             ForwardedResponse { request_id, result }

@@ -49,6 +49,8 @@ pub(crate) struct Client {
     address: IpAddr,
     /// The limits of the client's address, or of the Region that has forwarded the request.
     limits: Arc<IdentityLimits>,
+    /// The Region that has forwarded the request.
+    forwarded_by: Option<Region>,
     /// The signer of the latest request. Most connections have only one.
     signer: ArcSwapOption<Signer>,
     /// Notified when a valid signature has proved who the client is.
@@ -122,7 +124,12 @@ impl Client {
         limits: Arc<IdentityLimits>,
     ) -> Self {
         let signer = ArcSwapOption::empty();
-        Self { services, address, limits, signer, identified: Notify::new() }
+        Self { services, address, limits, forwarded_by: None, signer, identified: Notify::new() }
+    }
+
+    /// Marks the client as one whose request the Region `from` has forwarded.
+    pub(crate) fn forwarded_by(self, from: Region) -> Self {
+        Self { forwarded_by: Some(from), ..self }
     }
 
     /// Completes once a valid signature has proved who the client is.
@@ -336,7 +343,9 @@ impl Client {
             Err(error) => return Err(self.reject(event, Some(caller), trace, error).await),
         };
         let action = message.action;
-        if let Err(error) = kms.check_caller(caller) {
+        let check_link = |from| kms.links.check_forwarded_action(from, caller, action);
+        let link = self.forwarded_by.as_ref().map_or(Ok(()), check_link);
+        if let Err(error) = kms.check_caller(caller).and(link) {
             let event = Event { name: action.name(), changes: action.changes(), ..event };
             return Err(self.reject(event, Some(caller), trace, error).await);
         }

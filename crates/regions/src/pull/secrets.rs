@@ -20,6 +20,8 @@ pub const SIGNING_KEYS_PER_REQUEST: usize = 16;
 const RENEWALS_PER_PULL: usize = 64;
 /// The pause between two passes, unless the day, the services or the link change.
 const PASS_INTERVAL: Duration = Duration::from_secs(600);
+/// The pause after a failure, which may be no more than an election in the other Region.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The services to ask signing keys for. `None` to ask for secrets.
 type Services = Option<BTreeSet<String>>;
@@ -78,7 +80,22 @@ impl<L: LocalRegion> Puller<L> {
         let views: Vec<_> = due.filter_map(|key| key.view()).take(RENEWALS_PER_PULL).collect();
         // After a failure, the pass goes on, so that one access key cannot hold up the others.
         pass.after = views.last().map(|view| view.id.clone());
-        let mut renewals = self.fetch(peer, &views, &services).await?;
+        let renewed = self.renew(peer, &views, &services, today).await;
+        if renewed.is_err() {
+            self.renewal.next = self.renewal.next.min(boot_now + RETRY_INTERVAL);
+        }
+        renewed
+    }
+
+    /// Replaces what this Region has stored for these access keys.
+    async fn renew(
+        &mut self,
+        peer: &Arc<PeerRegion>,
+        views: &[AccessKeyView],
+        services: &Services,
+        today: u32,
+    ) -> Result<(), PullError> {
+        let mut renewals = self.fetch(peer, views, services).await?;
         // One wrong clock must not replace signing keys that work.
         renewals.retain(|one| one.signing_scopes.as_ref().is_none_or(|new| new.has_day(today)));
         if renewals.is_empty() {

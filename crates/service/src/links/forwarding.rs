@@ -2,12 +2,15 @@
 
 use std::sync::{Arc, Weak};
 
+use keyward_api::actions::{Action, Handler, Write};
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, Region};
 use keyward_raft::BoxFuture;
 use keyward_regions::{ForwardedRequest, ForwardedResponse, LocalRegion, forward};
+use keyward_state::PeerRegion;
 
 use super::RegionLinks;
+use crate::access::call::Caller;
 
 /// Serves the requests that other Regions forward. The server for AWS's protocols implements it.
 pub trait ForwardedHandler: Send + Sync + 'static {
@@ -33,6 +36,41 @@ impl<E: Env> RegionLinks<E> {
             let message = "the node does not serve AWS's protocols (aws.listen)";
             KmsError::new(ErrorCode::DependencyTimeoutException, message)
         })
+    }
+
+    /// Checks that the Region `from` may see the response to an action that it has forwarded.
+    ///
+    /// # Errors
+    /// The response would have a new secret, the link is narrow, and the caller's access key is not
+    /// one of that Region.
+    pub fn check_forwarded_action(
+        &self,
+        from: &Region,
+        caller: &Caller,
+        action: &Action,
+    ) -> Result<(), KmsError> {
+        let returns_secret = matches!(
+            action.handler,
+            Handler::Write(_, Write::CreateAccessKey)
+                | Handler::AssumeRole
+                | Handler::GetSessionToken
+                | Handler::CreateForwardAccessSession
+                | Handler::CreateServiceSession
+                | Handler::OpenBreakGlass
+        );
+        let state = self.host.node.state();
+        let key = caller.access_key_id().and_then(|id| state.access_key(id));
+        let home = key.and_then(|key| key.replication.as_ref()).map(|of| of.home_id);
+        let knows_secrets =
+            |peer: &Arc<PeerRegion>| peer.trust.is_none() || home == Some(peer.region_id);
+        if !returns_secret || state.peer_region(from).is_some_and(knows_secrets) {
+            return Ok(());
+        }
+        Err(KmsError::access_denied(format!(
+            "{from} would see the secret that {} returns, and its link is narrow: call the endpoint \
+             of the Region that issues the credentials",
+            action.name()
+        )))
     }
 
     /// Returns the linked Region with that name, if there is one.

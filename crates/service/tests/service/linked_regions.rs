@@ -1,6 +1,7 @@
 //! The feed and the export of key material, between two Regions of one node each.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keyward_api::{CreateKeyRequest, ReplicateKeyRequest, Response};
@@ -90,10 +91,16 @@ impl LinkedRegions {
         RegionRequest::Materials { key, materials, version: shared.version.clone() }
     }
 
-    /// Requests all materials of a key. Retries if the lease expires on a busy machine.
+    /// Requests all materials of a key.
     async fn export(&self, key: KeyId) -> RegionResponse {
+        self.ask(&self.materials_request(key)).await
+    }
+
+    /// Like [`Self::send`], but retries if the lease expires on a busy machine.
+    async fn ask(&self, request: &RegionRequest) -> RegionResponse {
         for _ in 0..1000 {
-            match self.send(&self.materials_request(key)).await {
+            match self.send(request).await {
+                Ok(RegionResponse::NotLeader) => {}
                 Err(error) if error.code == ErrorCode::DependencyTimeoutException => {}
                 Ok(RegionResponse::Rejected(reason)) if reason.contains("lost its lease") => {}
                 response => return response.unwrap(),
@@ -185,10 +192,12 @@ async fn a_leader_without_a_lease_serves_neither_the_feed_nor_key_material() {
     }
 }
 
-/// A transport to the primary Region that rejects requests for the materials of one key.
-struct RejectingTransport(Arc<LinkedRegions>, KeyId);
+/// A transport to the primary Region that rejects the requests which a function selects.
+struct RejectingTransport<F>(Arc<LinkedRegions>, F);
 
-impl RegionTransport for RejectingTransport {
+impl<F: Fn(RegionRequest) -> bool + Send + Sync + 'static> RegionTransport
+    for RejectingTransport<F>
+{
     fn call(
         &self,
         _: Arc<PeerRegion>,
@@ -197,8 +206,7 @@ impl RegionTransport for RejectingTransport {
         _: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, String>> {
         Box::pin(async move {
-            if matches!(decode(&body).unwrap(), RegionRequest::Materials { key, .. } if key == self.1)
-            {
+            if self.1(decode(&body).unwrap()) {
                 return Ok(encode(&RegionResponse::Rejected("the material is damaged".to_owned())));
             }
             // The bytes are passed on as they are, because their schema is the version of the link.
@@ -217,22 +225,32 @@ impl RegionTransport for RejectingTransport {
     }
 }
 
+/// Lets the replica Region pull until the test ends.
+fn start_pulling(
+    regions: &Arc<LinkedRegions>,
+    rejects: impl Fn(RegionRequest) -> bool + Send + Sync + 'static,
+) {
+    let transport: Arc<dyn RegionTransport> =
+        Arc::new(RejectingTransport(Arc::clone(regions), rejects));
+    let links = Arc::clone(&regions.replica.links);
+    RealEnv.spawn(async move {
+        // `pull` returns if the lease expires on a busy machine.
+        loop {
+            pull(Arc::clone(&links), Arc::clone(&transport), PRIMARY.parse().unwrap()).await;
+            RealEnv.sleep(Duration::from_millis(10)).await;
+        }
+    });
+}
+
 #[tokio::test]
 async fn a_rejected_material_does_not_stop_later_changes() {
     let regions = Arc::new(LinkedRegions::start().await);
     let rejected = regions.replicated_key("AWS_KMS").await;
     let later = regions.replicated_key("AWS_KMS").await;
-    let transport: Arc<dyn RegionTransport> =
-        Arc::new(RejectingTransport(Arc::clone(&regions), rejected));
-    let replica = Arc::clone(&regions.replica);
-    RealEnv.spawn(async move {
-        // `pull` returns if the lease expires on a busy machine.
-        loop {
-            pull(Arc::clone(&replica.links), Arc::clone(&transport), PRIMARY.parse().unwrap())
-                .await;
-            RealEnv.sleep(Duration::from_millis(10)).await;
-        }
-    });
+    start_pulling(
+        &regions,
+        move |request| matches!(request, RegionRequest::Materials { key, .. } if key == rejected),
+    );
 
     let node = regions.replica.node();
     let state = eventually(|| Some(node.state()).filter(|state| state.key(&later).is_some()));
@@ -262,20 +280,20 @@ async fn access_key_behind_a_narrow_link(kms: &Arc<Kms<RealEnv>>) -> (String, St
 async fn a_region_with_a_narrow_link_gets_no_secret_and_no_signing_key_for_iam() {
     let regions = LinkedRegions::start().await;
     let (id, _) = access_key_behind_a_narrow_link(&regions.primary).await;
-    let secrets = regions.send(&RegionRequest::AccessKeySecrets(vec![id.clone()])).await;
-    assert_eq!(secrets.unwrap(), RegionResponse::AccessKeySecrets(Vec::new()));
+    let secrets = regions.ask(&RegionRequest::AccessKeySecrets(vec![id.clone()])).await;
+    assert_eq!(secrets, RegionResponse::AccessKeySecrets(Vec::new()));
 
     let request = |count, services: &[&str]| RegionRequest::SigningKeys {
         ids: vec![id.clone(); count],
         services: services.iter().map(ToString::to_string).collect(),
     };
-    let response = regions.send(&request(1, &["kms"])).await.unwrap();
+    let response = regions.ask(&request(1, &["kms"])).await;
     let RegionResponse::AccessKeySecrets(sealed) = response else { panic!("{response:?}") };
     assert!(sealed[0].signing_scopes.is_some());
     for invalid in
         [request(1, &["kms", "iam"]), request(1, &["a/b"]), request(1, &[]), request(17, &["kms"])]
     {
-        let response = regions.send(&invalid).await.unwrap();
+        let response = regions.ask(&invalid).await;
         assert!(matches!(response, RegionResponse::Rejected(_)), "{invalid:?}");
     }
 }
@@ -286,22 +304,11 @@ async fn signing_keys_reach_30_days_ahead_and_are_topped_up() {
     let today = day_of(Timestamp(RealEnv.wall_now_ms()));
     let (id, secret) = access_key_behind_a_narrow_link(&regions.primary).await;
     let replica = &regions.replica;
-    let start_pulling = || {
-        let transport: Arc<dyn RegionTransport> =
-            Arc::new(RejectingTransport(Arc::clone(&regions), KeyId::from_parts(true, [0; 16])));
-        let links = Arc::clone(&replica.links);
-        RealEnv.spawn(async move {
-            loop {
-                pull(Arc::clone(&links), Arc::clone(&transport), PRIMARY.parse().unwrap()).await;
-                RealEnv.sleep(Duration::from_millis(10)).await;
-            }
-        });
-    };
     let topped_up = || {
         let row = replica.node().state().access_key(&id).cloned()?;
         row.signing_scopes.as_ref()?.has_day(today + 30).then_some(row)
     };
-    start_pulling();
+    start_pulling(&regions, |_| false);
     let row = eventually(topped_up).await.expect("the access key was not replicated");
 
     // As after a month without contact. A new puller stands for the next day's pass.
@@ -313,7 +320,12 @@ async fn signing_keys_reach_30_days_ahead_and_are_topped_up() {
     let renewal = SecretRenewal { id: id.clone(), secret: row.secret.clone(), signing_scopes: old };
     let command = Command::RenewSecrets { from: PRIMARY.parse().unwrap(), renewals: vec![renewal] };
     LocalRegion::change(&*replica.links, command).await.unwrap();
-    start_pulling();
+    // Its first request fails, as one does while the other Region elects a leader.
+    let is_first = AtomicBool::new(true);
+    start_pulling(&regions, move |request| {
+        matches!(request, RegionRequest::SigningKeys { .. })
+            && is_first.swap(false, Ordering::Relaxed)
+    });
     let renewed = eventually(topped_up).await.expect("the signing keys were not topped up");
     assert_ne!(renewed.secret, row.secret);
 

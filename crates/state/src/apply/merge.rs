@@ -197,8 +197,14 @@ impl Tx<'_> {
                 (Some(replication), _) => {
                     self.merge_shared_properties(&mut row, replication, from, update, shared)?;
                 }
-                (None, Some(generation)) if !self.linked_region(from)?.speaks_for(row.account) => {
-                    // The link with the primary Region may name the account. That link decides.
+                // The link with the primary Region must name the account too, whoever relays it.
+                (None, Some(generation))
+                    if [from, &shared.version.epoch.region]
+                        .into_iter()
+                        .filter_map(|region| self.state.peer_region(region))
+                        .any(|peer| !peer.speaks_for(row.account)) =>
+                {
+                    // Only that link makes the replica fail.
                     if shared.version.epoch.region == *from {
                         let reason = format!(
                             "the link of {own_region} with {from} does not name account {}: see \

@@ -1,5 +1,5 @@
 //! The limits of narrow links. They apply to every decision about a caller whose principal belongs
-//! to another Region, or whose session such a principal began. No policy lifts them.
+//! to another Region, or whose session derives from such a principal. No policy lifts them.
 
 use keyward_model::Region;
 use keyward_policy::{Explanation, Finding, Side};
@@ -10,8 +10,11 @@ use super::{Check, Requester};
 impl<'a> Requester<'a> {
     /// Returns the narrow links through which the caller counts here.
     pub(crate) fn narrow_links(&self) -> impl Iterator<Item = (&'a Region, &'a LinkTrust)> {
-        let source = self.identity.session().map(|session| session.source.home);
-        let (state, homes) = (self.state, std::iter::once(self.identity.home).chain(source));
+        let earlier = self.identity.session().into_iter().flat_map(|session| {
+            // A session from before Region version 5 records only its source.
+            session.ancestors.iter().map(|one| one.principal.home).chain([session.source.home])
+        });
+        let (state, homes) = (self.state, std::iter::once(self.identity.home).chain(earlier));
         homes.filter_map(move |home| state.narrow_link(&home))
     }
 }
@@ -36,7 +39,7 @@ impl Check<'_> {
                     "the link with {region} names only replicated keys, which that Region has too"
                 ));
             }
-            // A session keeps only its role and its source, so the next one would lose this link.
+            // Otherwise that Region would choose who gets sessions that count as local.
             let is_borrowed_role = state
                 .narrow_link(&identity.home)
                 .is_some_and(|(of, _)| of == region)
