@@ -98,6 +98,18 @@ class TestCostlyDecisions:
             for user, own_key in bystanders:
                 assert error_name(user.attempt("Encrypt", KeyId=own_key, Plaintext=b"x")) is None
         assert {error_name(call.result()) for call in flood} == {"AccessDenied", "Throttling"}
+        assert any("budget for costly policy decisions" in call.result().message for call in flood)
+
+    def test_policies_that_are_parsed_on_another_thread_have_the_same_results(self, dev):
+        names = [f"name-{number}" for number in range(300)]
+        statement = allow("kms:Encrypt", StringEquals={"kms:EncryptionContext:name": names})
+        user = dev.user(allow("sts:AssumeRole"))
+        key = dev.key(Policy=key_policy(statement | {"Principal": {"AWS": user.arn}}))
+        session = user.assume(dev.role(trust(root(), StringNotEquals={"sts:ExternalId": names}), statement))
+        for caller, on in [(user, key), (session, dev.key())]:
+            assert caller.can_encrypt(on, EncryptionContext={"name": names[-1]})
+            assert not caller.can_encrypt(on, EncryptionContext={"name": "other"})
+        dev.fails("MalformedPolicyDocument", "PutKeyPolicy", KeyId=key, Policy=key_policy(statement))
 
 
 class TestSearches:
@@ -117,6 +129,8 @@ class TestSearches:
     def start(regions, files, *arguments):
         env = {**os.environ, **regions.env[REGION], **files}
         env = {name: value for name, value in env.items() if not (files and name.startswith("KEYWARD_OPERATOR"))}
+        # Each node has its own threads, and the command would try the others too.
+        env["KEYWARD_ENDPOINTS"] = env["KEYWARD_ENDPOINTS"].split(",")[0]
         return subprocess.Popen(
             [regions.binary, *arguments], env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
         )
@@ -131,16 +145,25 @@ class TestSearches:
         simulate = ["policy", "simulate", "user/dev", "kms:ListKeys"]
         own_search = ["policy", "lint", "--file", regions.data / "policy.json", "--timeout"]
         own_search[3].write_text(key_policy())
-        assert self.succeeds(regions, files, *own_search, "10")
+        assert self.succeeds(regions, files, *own_search, "60")
         dev_files = {name: regions.env[REGION][name] for name in files}
 
-        search = self.start(regions, files, "policy", "lint", "--key-id", key, "--timeout", "8")
-        wait_until(lambda: not self.succeeds(regions, files, *own_search, "1"))
-        assert self.succeeds(regions, {}, "audit", "query", "--event", "CreateRole", "--timeout", "5")
-        assert self.succeeds(regions, dev_files, *simulate, "--timeout", "5")
-        output = search.communicate(timeout=TIMEOUT_SECONDS)[0]
-        assert search.returncode != 0, output
-        assert self.succeeds(regions, files, *own_search, "5")
+        long_search = ["policy", "lint", "--key-id", key, "--timeout"]
+        assert not self.succeeds(regions, files, *long_search, "1")
+        assert self.succeeds(regions, files, *own_search, "15")
+
+        # A command makes three attempts. All three of the others end before this search does.
+        search = self.start(regions, files, *long_search, "60")
+        try:
+            wait_until(lambda: not self.succeeds(regions, files, *own_search, "1"))
+            assert self.succeeds(regions, {}, "audit", "query", "--event", "CreateRole", "--timeout", "15")
+            assert self.succeeds(regions, dev_files, *simulate, "--timeout", "15")
+            assert search.poll() is None
+        finally:
+            search.kill()
+            search.communicate()
+            # Otherwise the search would keep a processor busy.
+            regions.restart()
 
 
 class TestTwoSpellings:

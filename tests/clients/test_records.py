@@ -19,9 +19,23 @@ from support import ACCOUNT, REGION, Regions, wait_until
 PADDED_POLICY = " " * 17_000 + policy(allow("kms:Decrypt"))
 
 
+@contextlib.contextmanager
+def region_with(binary, **settings):
+    """Starts a Region of one node with these settings in `[audit]`."""
+    with Regions(binary, names=[REGION], flag="--region") as regions:
+        [config] = regions.data.rglob("keyward.toml")
+        text = config.read_text()
+        for name, value in settings.items():
+            text = re.sub(rf"(?m)^{name} = .*", f"{name} = {value}", text)
+        config.write_text(text)
+        regions.restart()
+        yield regions
+
+
 @pytest.fixture(scope="module")
 def regions(binary):
-    with Regions(binary, names=[REGION], flag="--region") as regions:
+    # This budget refills by one ordinary record in 4 s.
+    with region_with(binary, budget_bytes=256 * 1024) as regions:
         yield regions
 
 
@@ -51,10 +65,10 @@ def trail_of(regions, caller, event):
 
 
 def use_up_budget(caller):
-    """Makes invalid calls whose records would have 24 MB. Returns their number."""
-    for _ in range(1500):
+    """Makes invalid calls whose records would have 640 kB. Returns their number."""
+    for _ in range(40):
         assert error_name(caller.attempt("CreateKey", Description="x" * 15_000)) == "Validation"
-    return 1500
+    return 40
 
 
 def test_a_large_request_that_is_rejected_names_its_target(regions, dev):
@@ -72,31 +86,40 @@ def test_a_large_request_that_is_rejected_names_its_target(regions, dev):
 
 
 def test_a_change_is_recorded_in_full_if_its_caller_is_gone(regions, dev):
-    user = dev.user()
     stub = stubs.access_services.AccessServiceStub(stubs.channels(regions.env[REGION])[0])
     stub.CallAction(stubs.access_messages.CallActionRequest(Action="GetCallerIdentity"), wait_for_ready=True)
 
-    def records():
-        found = query(regions, "--event", "PutUserPolicy")
-        return [record for record in found if record["requestParameters"].get("userName") == user.name]
+    def applied(user):
+        return set(dev.ListUserPolicies(UserName=user)["PolicyNames"])
 
-    def is_applied_with_unknown_outcome():
-        for step in range(1, 20):
-            parameters = {"UserName": user.name, "PolicyName": f"p{step}", "PolicyDocument": PADDED_POLICY}
+    def records(user):
+        found = query(regions, "--event", "PutUserPolicy")
+        return [record for record in found if record["requestParameters"].get("userName") == user]
+
+    def user_with_unknown_outcome():
+        user = dev.CreateUser(UserName=new_name())["User"]["UserName"]
+        # From 0.5 ms to 0.7 s, so that some timeouts end during the change on any machine.
+        for step in range(19):
+            parameters = {"UserName": user, "PolicyName": f"p{step}", "PolicyDocument": PADDED_POLICY}
             message = stubs.access_messages.CallActionRequest(Action="PutUserPolicy", Parameters=parameters)
             with contextlib.suppress(grpc.RpcError):
-                stub.CallAction(message, timeout=step / 2000)
-        applied = dev.ListUserPolicies(UserName=user.name)["PolicyNames"]
-        return any(
+                stub.CallAction(message, timeout=1.5**step / 2000)
+        names = applied(user)
+        is_found = any(
             record["additionalEventData"]["keyward"].get("outcomeUnknown")
             and record["requestParameters"]["policyDocument"] == PADDED_POLICY
-            and record["requestParameters"]["policyName"] in applied
-            for record in records()
+            and record["requestParameters"]["policyName"] in names
+            for record in records(user)
         )
+        return is_found and user
 
-    wait_until(is_applied_with_unknown_outcome)
-    applied = set(dev.ListUserPolicies(UserName=user.name)["PolicyNames"])
-    wait_until(lambda: applied <= {record["requestParameters"]["policyName"] for record in records()})
+    user = wait_until(user_with_unknown_outcome)
+
+    def recorded_in_full():
+        parameters = [record["requestParameters"] for record in records(user)]
+        return {one["policyName"] for one in parameters if one["policyDocument"] == PADDED_POLICY}
+
+    wait_until(lambda: applied(user) <= recorded_in_full())
 
 
 def test_a_flood_is_summarized_and_hides_no_permitted_call_and_no_other_account(regions, dev):
@@ -111,7 +134,7 @@ def test_a_flood_is_summarized_and_hides_no_permitted_call_and_no_other_account(
         administrator.fails("MalformedPolicyDocument", "CreateKey", Policy="{}" + " " * 9000)
     wait_until(lambda: sum(part.total() for part in trail_of(regions, flooder, "CreateKey")) == calls)
     recorded, summarized = trail_of(regions, flooder, "CreateKey")
-    assert 900 < recorded.total() < calls and summarized
+    assert 14 < recorded.total() < calls and summarized
     wait_until(lambda: sum(part.total() for part in trail_of(regions, flooder, "GetCallerIdentity")) == 200)
     assert trail_of(regions, flooder, "GetCallerIdentity")[1]
     assert trail_of(regions, flooder, "GenerateRandom") == ({None: 30}, {})
@@ -120,26 +143,32 @@ def test_a_flood_is_summarized_and_hides_no_permitted_call_and_no_other_account(
     regions.keyward("audit", "verify")
 
 
-@pytest.mark.parametrize("protocol", ["grpc", "aws"])
-def test_throttled_calls_of_sts_are_in_the_trail(regions, dev, protocol):
-    caller = user_in(dev, "100000000003")
-    if protocol == "aws":
-        caller = dev.with_access_key(caller.arn)
-    else:
-        stub = stubs.access_services.AccessServiceStub(stubs.channels(regions.env[REGION] | caller._variables)[0])
-    message = stubs.access_messages.CallActionRequest(Action="GetCallerIdentity")
-
-    def some_errors():
-        if protocol == "aws":
-            return [(name := error_name(caller.attempt("GetCallerIdentity"))) and f"{name}Exception"]
-        calls = [stub.CallAction.future(message, wait_for_ready=True) for _ in range(50)]
-        return [call.exception() and stubs.error_detail(call).Code for call in calls]
-
+def test_calls_of_sts_that_the_protocol_throttles_are_in_the_trail(regions, dev):
+    caller = dev.with_access_key(user_in(dev, "100000000003").arn)
     expected = collections.Counter()
     while expected["ThrottlingException"] < 20:
-        expected.update(some_errors())
+        expected[(name := error_name(caller.attempt("GetCallerIdentity"))) and f"{name}Exception"] += 1
         assert expected.total() < 20_000
     wait_until(lambda: sum(trail_of(regions, caller, "GetCallerIdentity"), collections.Counter()) == expected)
+
+
+def test_a_guest_s_flood_is_charged_to_its_own_account(regions, dev):
+    guest, host = (
+        dev.principal(f"arn:aws:iam::{account}:user/{new_name()}", "administrator")
+        for account in ["100000000007", "100000000008"]
+    )
+    regions.keyward("policy", "attach", "AdministratorAccess", f"user/{guest.name}", "--account", "100000000007")
+    regions.keyward("policy", "attach", "AdministratorAccess", f"user/{host.name}", "--account", "100000000008")
+    use_up_budget(guest.assume(host.role(trust(root("100000000007")))))
+    resident = user_in(dev, "100000000008")
+    for _ in range(30):
+        resident.denied("CreateKey")
+    assert trail_of(regions, resident, "CreateKey") == ({"AccessDenied": 30}, {})
+
+    def summarized_accounts():
+        return {one["serviceEventDetails"].get("accountId") for one in query(regions, "--event", "SummarizeCalls")}
+
+    wait_until(lambda: "100000000007" in summarized_accounts())
 
 
 def test_a_service_s_flood_is_charged_to_the_signer(regions, dev):
@@ -157,12 +186,12 @@ def test_a_service_s_flood_is_charged_to_the_signer(regions, dev):
 
     use_up_budget(signer)
     names = [f"{allowed}{number:0100}" for number in range(20)]
-    for _ in range(100):
+    for _ in range(50):
         assert ask(signer, denied) and ask(other, denied)
     assert len(ask(signer, *names, denied)) == 1
-    wait_until(lambda: sum(part.total() for part in trail_of(regions, signer, "AuthorizeRequest")) == 101)
+    wait_until(lambda: sum(part.total() for part in trail_of(regions, signer, "AuthorizeRequest")) == 51)
     assert trail_of(regions, signer, "AuthorizeRequest")[1]
-    assert trail_of(regions, other, "AuthorizeRequest") == ({"AccessDenied": 100}, {})
+    assert trail_of(regions, other, "AuthorizeRequest") == ({"AccessDenied": 50}, {})
     # The service goes on with the resources that are allowed.
     last = query(regions, "--principal", signer.arn, "--event", action)[-1]
     assert set(names) <= set(last["requestParameters"].values())
@@ -215,3 +244,71 @@ def test_a_node_that_stops_writes_its_summaries(regions, dev):
     regions.restart()
     recorded, summarized = trail_of(regions, flooder, "CreateKey")
     assert summarized and recorded.total() + summarized.total() == calls
+
+
+class TestPermittedCalls:
+    """Each budget has one byte. So the first record that is charged spends it for days."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def regions(cls, binary):
+        with region_with(binary, budget_bytes=1, permitted_budget_bytes=1) as regions:
+            yield regions
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def dev(cls, regions):
+        return Caller("grpc", regions, Evidence("records", "grpc", shown=set()))
+
+    @staticmethod
+    def key_user(dev, account):
+        """Returns a client of AWS's protocol, and a key that it may use."""
+        administrator = dev.principal(f"arn:aws:iam::{account}:user/{new_name()}", "administrator")
+        return dev.with_access_key(user_in(dev, account).arn), administrator.key()
+
+    @staticmethod
+    def assert_refused(caller, account, operation, **request):
+        error = caller.attempt(operation, **request)
+        assert error_name(error) == "Throttling", error
+        assert f"account {account} " in error.message and "audit.permitted_budget_bytes" in error.message
+
+    def test_large_records_spend_the_budget_of_their_account_alone(self, regions, dev):
+        (user, key), (neighbor, other_key) = self.key_user(dev, ACCOUNT), self.key_user(dev, OTHER_ACCOUNT)
+        for _ in range(20):
+            assert user.can_encrypt(key, EncryptionContext={"ordinary": "x" * 1000})
+        assert user.can_encrypt(key, EncryptionContext={"large": "x" * 8000})
+        for _ in range(20):
+            self.assert_refused(user, ACCOUNT, "Encrypt", KeyId=key, Plaintext=b"x")
+            self.assert_refused(dev, ACCOUNT, "GetCallerIdentity")
+        assert neighbor.can_encrypt(other_key)
+
+        # The operator belongs to the same account.
+        regions.keyward("cluster", "status")
+        regions.keyward("user", "create", new_name())
+        regions.keyward("principal", "disable", user.arn)
+        expected = ({None: 21, "ThrottlingException": 1}, {"ThrottlingException": 19})
+        wait_until(lambda: trail_of(regions, user, "Encrypt") == expected)
+        wait_until(lambda: trail_of(regions, dev, "GetCallerIdentity") == ({}, {"ThrottlingException": 20}))
+
+    def test_a_call_of_sts_has_no_free_bytes(self, dev):
+        user, key = self.key_user(dev, "100000000001")
+        session = user.session()
+        self.assert_refused(user, "100000000001", "GetSessionToken")
+        self.assert_refused(session, "100000000001", "Encrypt", KeyId=key, Plaintext=b"x")
+
+    def test_a_request_to_a_service_is_charged_to_the_signer(self, dev):
+        service = dev.service("shop.example")
+        signer, other = (dev.with_access_key(user_in(dev, one).arn) for one in ["100000000002", "100000000003"])
+
+        def request(caller, resources):
+            return dict(
+                caller.signature_for(service.name),
+                ActionName="shop:Buy",
+                Resources=[f"arn:aws:shop:::{number:0100}" for number in range(resources)],
+                ResourcePolicy=policy(allow("shop:Buy", to=caller.arn)),
+            )
+
+        for resources in [1, 1, 100]:
+            assert not service.AuthorizeRequest(**request(signer, resources)).get("Denials")
+        self.assert_refused(service, "100000000002", "AuthorizeRequest", **request(signer, 1))
+        assert not service.AuthorizeRequest(**request(other, 1)).get("Denials")

@@ -13,7 +13,7 @@ use crate::record::{Record, UserIdentity, error_code};
 /// The name of a summary's record.
 pub const SUMMARY_EVENT: &str = "SummarizeCalls";
 /// The time in which an empty budget fills up.
-const REFILL_TIME: Duration = Duration::from_secs(1000);
+pub const REFILL_TIME: Duration = Duration::from_secs(1000);
 /// The time from the first call of a summary until it is written.
 const SUMMARY_TIME: Duration = Duration::from_secs(1);
 /// The most combinations of caller, event and error that a summary lists.
@@ -26,8 +26,9 @@ const ACCOUNTS_PER_SHARD_MAX: usize = 1024;
 /// A call, as a summary describes it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CountedCall<'a> {
-    /// The caller, whose account pays. `None` if it could not be identified.
+    /// `None` if the caller could not be identified.
     principal: Option<&'a PrincipalArn>,
+    payer: Payer,
     name: &'a str,
     /// `None` if the call succeeded.
     error: Option<ErrorCode>,
@@ -35,11 +36,16 @@ pub(crate) struct CountedCall<'a> {
 
 impl<'a> CountedCall<'a> {
     pub(crate) fn of(record: &Record<'a>) -> Self {
-        let principal = match record.identity {
-            UserIdentity::Principal(actor) => Some(&actor.principal),
+        let actor = match record.identity {
+            UserIdentity::Principal(actor) => Some(actor),
             UserIdentity::Unknown | UserIdentity::Service => None,
         };
-        Self { principal, name: record.name, error: record.failure.map(|failure| failure.code) }
+        Self {
+            principal: actor.map(|actor| &actor.principal),
+            payer: actor.map(|actor| actor.payer),
+            name: record.name,
+            error: record.failure.map(|failure| failure.code),
+        }
     }
 
     /// Returns the index of the budget that pays. Busy applications are throttled a lot. That has
@@ -90,9 +96,8 @@ impl Budgets {
         now: Duration,
         work: impl FnOnce(&mut Spending) -> T,
     ) -> T {
-        let mut payer = call.principal.map(PrincipalArn::account);
-        let account = call.principal.and_then(|arn| crate::connection::account_in(arn.as_str()));
-        let hash = crc32fast::hash(account.unwrap_or_default().as_bytes());
+        let mut payer = call.payer;
+        let hash = crc32fast::hash(&payer.map_or(0, AccountId::number).to_le_bytes());
         let mut shard = self.shards[hash as usize % SHARDS].lock();
         if shard.len() >= ACCOUNTS_PER_SHARD_MAX && !shard.contains_key(&payer) {
             shard.retain(|_, one| one.summary.is_some() || one.full_at.iter().any(|at| *at > now));
@@ -117,7 +122,7 @@ impl Budgets {
 
     /// Adds a call to its account's summary. Returns true if this begins a summary.
     pub(crate) fn count(&self, call: &CountedCall<'_>, now: Duration, time: Timestamp) -> bool {
-        let CountedCall { principal, name, error } = *call;
+        let CountedCall { principal, name, error, .. } = *call;
         self.with_spending(call, now, |one| {
             let summary = one.summary.get_or_insert_with(|| Summary {
                 due: now + SUMMARY_TIME,
@@ -204,7 +209,8 @@ mod tests {
     }
 
     fn call(principal: &PrincipalArn, error: ErrorCode) -> CountedCall<'_> {
-        CountedCall { principal: Some(principal), name: "Decrypt", error: Some(error) }
+        let payer = Some(principal.account());
+        CountedCall { principal: Some(principal), payer, name: "Decrypt", error: Some(error) }
     }
 
     /// Returns how many records of 1,000 bytes the budget allows.

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use keyward_model::{EntityKind, PrincipalArn};
+use keyward_model::{AccountId, EntityKind, PrincipalArn};
 
 use crate::json::{self, Value};
 
@@ -53,6 +53,8 @@ impl ConnectionInfo {
 #[derive(Clone, Debug)]
 pub struct Actor {
     pub(crate) principal: PrincipalArn,
+    /// The account whose budgets the records use. By default, that of the principal.
+    pub payer: AccountId,
     /// `,"certificateSerial":"..."`. Empty for an access key.
     pub(crate) serial: Box<[u8]>,
     /// `{"type":...}`.
@@ -123,6 +125,12 @@ impl Actor {
         }
     }
 
+    /// Sets [`Self::payer`].
+    #[must_use]
+    pub fn paid_by(self, payer: AccountId) -> Self {
+        Self { payer, ..self }
+    }
+
     fn from_parts(arn: &PrincipalArn, access_key_id: Option<&str>, serial: Box<[u8]>) -> Self {
         let account = account_in(arn.as_str()).unwrap_or_default();
         let name = arn.as_str().rsplit('/').next().filter(|_| arn.kind() == EntityKind::User);
@@ -135,6 +143,7 @@ impl Actor {
         ];
         Self {
             principal: arn.clone(),
+            payer: arn.account(),
             serial,
             identity: serialize(|out| json::object(out, &identity)),
             account: serialize(|out| json::member(out, "recipientAccountId", account)),

@@ -55,7 +55,7 @@ mod trail;
 mod verify;
 mod writer;
 
-pub use budget::SUMMARY_EVENT;
+pub use budget::{REFILL_TIME as BUDGET_REFILL_TIME, SUMMARY_EVENT};
 pub use chain::{ChainHash, ChainHead};
 pub use config::{
     BUDGET_BYTES_DEFAULT, Retention, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MIN, SyncMode,

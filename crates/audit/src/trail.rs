@@ -358,18 +358,10 @@ impl TrailInner {
         self: &Arc<Self>,
         record: &Record<'_>,
     ) -> Result<AppendFuture, AuditError> {
-        self.append_measured(record).map(|(future, _)| future)
-    }
-
-    /// Also returns the size of the record in bytes.
-    fn append_measured(
-        self: &Arc<Self>,
-        record: &Record<'_>,
-    ) -> Result<(AppendFuture, usize), AuditError> {
         LINE.with_borrow_mut(|line| {
             line.resize(segment::BEFORE_BODY_BYTES, 0);
             record.write(line);
-            let future = self.enqueue(line).map(|future| (future, line.len()));
+            let future = self.enqueue(line);
             if line.capacity() > BUFFER_CAPACITY_MAX {
                 *line = Vec::new();
             }
@@ -410,7 +402,7 @@ impl TrailInner {
         if notify {
             self.work.notify_one();
         }
-        Ok(AppendFuture { trail: waits.then(|| Arc::clone(self)), sequence })
+        Ok(AppendFuture { trail: waits.then(|| Arc::clone(self)), sequence, bytes: line.len() })
     }
 
     fn begin_close(self: &Arc<Self>) {

@@ -239,12 +239,19 @@ pub struct AuditSection {
     /// Each account's budget for the records of calls that are rejected or need no permission, in
     /// bytes. Further calls are summarized. Each second refills a thousandth.
     pub budget_bytes: u64,
+    /// Each account's budget for the records of permitted calls, in bytes. Further calls are
+    /// throttled. Each second refills a thousandth.
+    pub permitted_budget_bytes: u64,
+    /// The bytes of a record that this budget does not count, for calls of KMS and requests to
+    /// services.
+    pub free_record_bytes: u64,
     /// Whether closed segments are compressed with gzip.
     pub compress: bool,
 }
 
 impl Default for AuditSection {
     fn default() -> Self {
+        let permitted = keyward_service::RecordBudget::default();
         Self {
             directory: None,
             sync: SyncMode::default(),
@@ -252,6 +259,8 @@ impl Default for AuditSection {
             keep_bytes: None,
             keep_days: None,
             budget_bytes: BUDGET_BYTES_DEFAULT,
+            permitted_budget_bytes: permitted.bytes,
+            free_record_bytes: permitted.free_record_bytes,
             compress: false,
         }
     }

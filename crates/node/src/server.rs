@@ -18,7 +18,7 @@ use keyward_model::{NodeId, Timestamp};
 use keyward_raft::{Node, NodeConfig, RocksStore, Transport};
 use keyward_server_aws::{AwsServer, AwsServerConfig};
 use keyward_server_grpc::{GrpcRegionTransport, GrpcServer, GrpcTransport, ServerConfig};
-use keyward_service::{Audit, Kms, RegionDelays};
+use keyward_service::{Audit, Kms, RecordBudget, RegionDelays};
 use keyward_state::{State, Table};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -378,7 +378,11 @@ async fn open_trail(config: &Config, id: NodeId) -> Result<Audit, Failure> {
     }
     let mut boot = [0; 8];
     RealEnv.entropy().fill(&mut boot);
-    Ok(Audit::new(Some(trail), config.node.region.clone(), boot))
+    let budget = RecordBudget {
+        bytes: config.audit.permitted_budget_bytes,
+        free_record_bytes: config.audit.free_record_bytes,
+    };
+    Ok(Audit::new(Some(trail), config.node.region.clone(), boot).with_budget(budget))
 }
 
 /// Returns the node's id from its certificate. Fails if the configuration names another id.

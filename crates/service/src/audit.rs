@@ -1,5 +1,6 @@
 //! Writes this node's audit trail.
 
+pub(crate) mod budgets;
 pub(crate) mod events;
 
 use std::sync::Arc;
@@ -9,6 +10,8 @@ use std::time::Duration;
 use keyward_audit::{AuditError, ClientDetails, Health, Pair, Record, Trail, Value};
 use keyward_env::{Env, LogLimit};
 use keyward_model::{ErrorCode, KmsError, Region, Timestamp};
+
+use budgets::{RecordBudget, Spending};
 
 /// Maximum time to close the audit trail when the node stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,6 +63,7 @@ pub struct Audit {
     requests: AtomicU64,
     /// Limits the records of requests that reach a service without a valid signature.
     pub(crate) strangers: LogLimit,
+    pub(crate) spending: Spending,
 }
 
 /// Returns whether a change with this error, or without one, may have taken effect.
@@ -86,7 +90,14 @@ impl Audit {
             boot,
             requests: AtomicU64::new(0),
             strangers: LogLimit::new(),
+            spending: Spending::default(),
         }
+    }
+
+    /// Replaces the default budget for the records of permitted calls.
+    #[must_use]
+    pub fn with_budget(self, budget: RecordBudget) -> Self {
+        Self { spending: Spending::new(budget), ..self }
     }
 
     /// Returns a new request id. It is unique, but not secret.

@@ -13,6 +13,7 @@ pub(crate) mod limits;
 pub(crate) mod permissions;
 pub(crate) mod principals;
 mod request_digest;
+mod resource_policies;
 mod service_scopes;
 pub(crate) mod services;
 pub(crate) mod sessions;
@@ -29,7 +30,7 @@ use crate::certificates::Certificates;
 use crate::host::Host;
 use access_keys::AccessKeys;
 use limits::ActionLimits;
-use services::ResourcePolicies;
+use resource_policies::ResourcePolicies;
 
 /// Identities and sessions on one node.
 pub struct Identities<E: Env> {

@@ -43,6 +43,7 @@ mod trails;
 mod usage;
 
 pub use access::call::{Call, CallRequest, Caller, OperatorCall};
+pub use audit::budgets::RecordBudget;
 pub use audit::{Audit, Trace, uuid};
 pub use buckets::bucket::BucketStats;
 pub use certificates::Certificates;

@@ -191,7 +191,10 @@ async fn under_lease<E: Env, K: Kind<E>>(
                 deadline,
                 is_holder_key,
             };
-            // 7. Quota.
+            // 7. Quota, and the account's budget for audit records.
+            if let (Some(identity), Some(caller), Some(_)) = (&identity, caller, lease) {
+                host.audit.spending.check(identity, caller.payer, began)?;
+            }
             call.take_quota(attempt).await?;
             // 8. Validation.
             call.validate(attempt)?;

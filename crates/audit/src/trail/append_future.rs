@@ -17,6 +17,7 @@ pub struct AppendFuture {
     /// `None` if the record is already safe.
     pub(super) trail: Option<Arc<TrailInner>>,
     pub(super) sequence: u64,
+    pub(super) bytes: usize,
 }
 
 impl AppendFuture {
@@ -24,6 +25,12 @@ impl AppendFuture {
     #[must_use]
     pub const fn sequence(&self) -> u64 {
         self.sequence
+    }
+
+    /// Returns the size of the record's line in bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Returns true if the record is already safe, and the call may complete.

@@ -36,9 +36,7 @@ impl Trail {
         if !budgets.allows(call, now) {
             return self.count(record);
         }
-        let (future, bytes) = self.0.append_measured(record)?;
-        budgets.charge(call, bytes, now);
-        Ok(future)
+        self.append(record).inspect(|future| budgets.charge(call, future.bytes, now))
     }
 
     /// Counts a call in the summary of its account, instead of recording it. The future is ready,
@@ -51,7 +49,7 @@ impl Trail {
         if self.0.budgets.count(&CountedCall::of(record), (self.0.boot_now)(), self.0.now()) {
             self.0.later.notify_one();
         }
-        Ok(AppendFuture { trail: None, sequence: 0 })
+        Ok(AppendFuture { trail: None, sequence: 0, bytes: 0 })
     }
 
     /// Appends the record of something that has happened, and that nobody waits for. If the ring is

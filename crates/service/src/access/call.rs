@@ -108,15 +108,17 @@ impl Caller {
             }
             _ => None,
         };
+        let payer = payer(&key.principal, Some(session));
         Self {
-            payer: payer(&key.principal, Some(session)),
+            payer,
             actor: Actor::of_session(
                 &key.principal,
                 &key.id,
                 session.arn.as_deref(),
                 &session.source.arn,
                 service,
-            ),
+            )
+            .paid_by(payer),
             ..caller
         }
     }

@@ -1,4 +1,5 @@
-//! The budgets and queues of decisions that are too costly for an async thread.
+//! The budgets and queues of decisions that are too costly for an async thread. Parsing a large
+//! policy uses the same threads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,6 +7,8 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KmsError};
+use keyward_policy::PolicyKind;
+use keyward_state::Document;
 use parking_lot::Mutex;
 
 use super::queues::Pool;
@@ -20,6 +23,8 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 const CALLS_OF_BUDGET_MAX: usize = 256;
 /// The most calls that wait for all budgets of an account.
 const CALLS_OF_ACCOUNT_MAX: usize = 2 * CALLS_OF_BUDGET_MAX;
+/// The largest policy that is parsed on an async thread, in bytes. A byte takes up to 200 ns.
+const INLINE_POLICY_BYTES_MAX: usize = 2048;
 
 /// Whose budget a decision uses. Each of the two accounts can make a decision costly. So each pair
 /// has a budget, and neither account can use up what the other needs for anything else.
@@ -78,6 +83,25 @@ impl CostlyDecisions {
         Ok(env.blocking(work).await)
     }
 
+    /// Like [`Document::parse`]. A large policy waits for the account's turn on a blocking thread.
+    pub(crate) async fn parse(
+        &self,
+        env: &impl Env,
+        payer: AccountId,
+        (kind, name, text): (PolicyKind, &str, &str),
+    ) -> Result<Document, KmsError> {
+        if text.len() <= INLINE_POLICY_BYTES_MAX {
+            return Document::parse(kind, name, text);
+        }
+        let turns = self.pool.enter(payer).await;
+        let (name, text) = (name.to_owned(), text.to_owned());
+        let work = move || {
+            let _turns = turns;
+            Document::parse(kind, &name, &text)
+        };
+        env.blocking(work).await
+    }
+
     /// Returns the budget, unless too many calls wait. A call counts while it holds the result.
     fn join_queue(&self, Parties { caller, owner }: Parties, now: Duration) -> Option<FullAt> {
         let calls = |budget: &FullAt| Arc::strong_count(budget) - 1;
@@ -108,6 +132,7 @@ fn refusal(Parties { caller, .. }: Parties) -> KmsError {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use keyward_env::RealEnv;
 
     use super::*;
@@ -128,6 +153,26 @@ mod tests {
         }
         let refused = run(parties("1", "2"), 1).await.unwrap_err();
         assert_eq!(refused.code, ErrorCode::ThrottlingException);
+    }
+
+    #[tokio::test]
+    async fn only_large_policies_wait_for_the_turn_of_their_account() {
+        let (decisions, Parties { caller: busy, owner: other }) =
+            (CostlyDecisions::default(), parties("1", "2"));
+        let [small, large] = [1, INLINE_POLICY_BYTES_MAX].map(|bytes| {
+            let id = "a".repeat(bytes);
+            format!(r#"{{"Id":"{id}","Statement":{{"Effect":"Deny","Principal":"*"}}}}"#)
+        });
+        let parse =
+            |payer, text| decisions.parse(&RealEnv, payer, (PolicyKind::Key, "policy", text));
+        let turns = decisions.pool.enter(busy).await;
+        parse(busy, &small).now_or_never().unwrap().unwrap();
+        let mut waiting = Box::pin(parse(busy, &large));
+        assert!((&mut waiting).now_or_never().is_none());
+        parse(other, &large).await.unwrap();
+        assert!((&mut waiting).now_or_never().is_none());
+        drop(turns);
+        assert_eq!(waiting.await.unwrap().text(), large);
     }
 
     #[test]

@@ -28,19 +28,6 @@ fn check_not_reserved(entity: &Entity) -> Result<(), KmsError> {
 }
 
 impl ActionContext<'_> {
-    fn identity_policy(&self, name: &str) -> Result<Document, KmsError> {
-        Document::parse(PolicyKind::Identity, name, self.request.text("PolicyDocument"))
-    }
-
-    fn trust_policy(&self, role: &Entity, parameter: &str) -> Result<BoundPolicy, KmsError> {
-        let name = format!("trust policy of role {}", role.name());
-        bind(
-            self.state,
-            Document::parse(PolicyKind::Trust, &name, self.request.text(parameter))?,
-            &[],
-        )
-    }
-
     /// Rejects an entity that this Region cannot change.
     fn check_changeable(&self, entity: &Entity) -> Result<(), KmsError> {
         if entity.home == self.state.region_id() {
@@ -59,6 +46,36 @@ impl ActionContext<'_> {
 }
 
 impl<E: Env> Identities<E> {
+    /// Compiles the policy in a parameter. Explanations call it `name`.
+    pub(super) async fn policy_in(
+        &self,
+        ctx: &ActionContext<'_>,
+        parameter: &str,
+        kind: PolicyKind,
+        name: &str,
+    ) -> Result<Document, KmsError> {
+        let source = (kind, name, ctx.request.text(parameter));
+        self.host.costly_decisions.parse(self.host.env(), ctx.requester.payer(), source).await
+    }
+
+    async fn identity_policy(
+        &self,
+        ctx: &ActionContext<'_>,
+        name: &str,
+    ) -> Result<Document, KmsError> {
+        self.policy_in(ctx, "PolicyDocument", PolicyKind::Identity, name).await
+    }
+
+    async fn trust_policy(
+        &self,
+        ctx: &ActionContext<'_>,
+        role: &Entity,
+        parameter: &str,
+    ) -> Result<BoundPolicy, KmsError> {
+        let name = format!("trust policy of role {}", role.name());
+        bind(ctx.state, self.policy_in(ctx, parameter, PolicyKind::Trust, &name).await?, &[])
+    }
+
     pub(crate) async fn create_entity(
         &self,
         ctx: &ActionContext<'_>,
@@ -74,10 +91,11 @@ impl<E: Env> Identities<E> {
             request.number("MaxSessionDuration").unwrap_or(entity.session_seconds_max);
         match kind {
             EntityKind::Role => {
-                entity.trust = Some(ctx.trust_policy(&entity, "AssumeRolePolicyDocument")?)
+                let trust = self.trust_policy(ctx, &entity, "AssumeRolePolicyDocument").await?;
+                entity.trust = Some(trust);
             }
             EntityKind::Policy => entity.add_version(
-                ctx.identity_policy(&format!("policy {}", entity.name()))?,
+                self.identity_policy(ctx, &format!("policy {}", entity.name())).await?,
                 ctx.requester.now,
                 true,
             ),
@@ -131,7 +149,7 @@ impl<E: Env> Identities<E> {
                     entity.kind.name(),
                     entity.name()
                 );
-                EntityChange::PutInline(text("PolicyName"), ctx.identity_policy(&name)?)
+                EntityChange::PutInline(text("PolicyName"), self.identity_policy(ctx, &name).await?)
             }
             Write::DeleteInline => EntityChange::DeleteInline(text("PolicyName")),
             Write::Attach => EntityChange::Attach(text("PolicyArn")),
@@ -139,7 +157,9 @@ impl<E: Env> Identities<E> {
             Write::SetBoundary => {
                 EntityChange::SetBoundary(request.get("PermissionsBoundary").map(str::to_owned))
             }
-            Write::SetTrust => EntityChange::SetTrust(ctx.trust_policy(entity, "PolicyDocument")?),
+            Write::SetTrust => {
+                EntityChange::SetTrust(self.trust_policy(ctx, entity, "PolicyDocument").await?)
+            }
             // The user's row has the membership.
             Write::AddUser | Write::RemoveUser => {
                 let (group, name) = (entity.arn.clone(), request.text("UserName"));
@@ -154,7 +174,7 @@ impl<E: Env> Identities<E> {
                 }
             }
             Write::AddVersion => EntityChange::AddVersion {
-                document: ctx.identity_policy(&format!("policy {}", entity.name()))?,
+                document: self.identity_policy(ctx, &format!("policy {}", entity.name())).await?,
                 is_default,
             },
             Write::SetDefaultVersion => EntityChange::SetDefaultVersion(ctx.version_number()),

@@ -1,15 +1,13 @@
 //! The actions of services. A service passes on the signature of a request that it has received. It
 //! never learns the signer's secret.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_api::ActionRequest;
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
-use keyward_policy::{ConditionKey, PolicyKind, PrincipalName};
+use keyward_policy::{ConditionKey, PrincipalName};
 use keyward_state::{BoundPolicy, Command, Document, Session, SessionKind};
-use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use time::PlainDateTime;
 use time::macros::format_description;
@@ -33,31 +31,9 @@ const CLOCK_SKEW_SECONDS_MAX: i64 = 5 * 60;
 const PRESIGNED_SECONDS_MAX: i64 = 7 * 86_400;
 /// The services of Keyward itself. No other service can ask about their requests or actions.
 const OWN_SERVICES: [&str; 4] = ["kms", "iam", "sts", "keyward"];
-/// The number of compiled resource policies that a node keeps.
-const CACHED_POLICIES_MAX: usize = 1024;
 /// Stands in for a missing resource policy. It matches no request.
 const NO_POLICY: &str =
     r#"{"Statement":{"Effect":"Deny","Principal":"*","NotAction":"*","Resource":"*"}}"#;
-
-/// Compiled resource policies, by the hash of their text.
-#[derive(Default)]
-pub(crate) struct ResourcePolicies(Mutex<BTreeMap<[u8; 32], Document>>);
-
-impl ResourcePolicies {
-    fn compile(&self, text: &str) -> Result<Document, KmsError> {
-        let hash = sha256(text.as_bytes());
-        if let Some(document) = self.0.lock().get(&hash) {
-            return Ok(document.clone());
-        }
-        let document = Document::parse(PolicyKind::Resource, "resource policy", text)?;
-        let mut cached = self.0.lock();
-        if cached.len() >= CACHED_POLICIES_MAX {
-            cached.clear();
-        }
-        cached.insert(hash, document.clone());
-        Ok(document)
-    }
-}
 
 /// The reason why a signature proves nothing: a `Status` of AuthorizeRequest, and an error.
 struct Rejection(&'static str, KmsError);
@@ -246,9 +222,10 @@ impl<E: Env> Identities<E> {
             request.list("Resources").chain(request.list("Context")).map(str::len).sum();
         let (payer, tokens) = (identity.source().arn, 1 + recorded_bytes as u64 / 256);
         self.action_limits.service_requests.take(&payer, tokens, self.host.boot_now())?;
+        self.host.audit.spending.check(&identity, caller.payer, self.host.boot_now())?;
         let signer = Requester { identity, client: None, ..ctx.requester };
-        let document =
-            self.resource_policies.compile(request.get("ResourcePolicy").unwrap_or(NO_POLICY))?;
+        let policy = request.get("ResourcePolicy").unwrap_or(NO_POLICY);
+        let document = self.resource_policy(caller.payer, policy).await?;
         let inputs = (ctx.bind_to(&identity, document), ctx.stated_context()?);
         let (mut denials, mut last_denial) = (Vec::new(), None);
         let decided = self.decide_resources(signer, request, inputs, &notes.decisions);

@@ -110,11 +110,6 @@ impl<'a> ActionContext<'a> {
     }
 
     fn add_session_policies(&self, role: &Entity, session: &mut Session) -> Result<(), KmsError> {
-        session.policy = self
-            .request
-            .get("Policy")
-            .map(|text| Document::parse(PolicyKind::Identity, "session policy", text))
-            .transpose()?;
         session.policy_arns = self.request.list("PolicyArns").map(str::to_owned).collect();
         if session.policy.as_ref().map_or(0, Document::chars) > SESSION_POLICY_CHARS_MAX
             || session.policy_arns.len() > SESSION_POLICIES_MAX
@@ -210,6 +205,10 @@ impl<E: Env> Identities<E> {
             request.text("RoleSessionName"),
             ctx.role_session_seconds(role)?,
         )?;
+        if request.get("Policy").is_some() {
+            let policy = self.policy_in(ctx, "Policy", PolicyKind::Identity, "session policy");
+            session.policy = Some(policy.await?);
+        }
         ctx.add_session_policies(role, &mut session)?;
         // Sessions must not renew each other forever.
         if let Some((id, expires)) = ctx.first_session() {

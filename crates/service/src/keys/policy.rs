@@ -10,7 +10,7 @@ use keyward_api::{
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, Region, key_arn};
 use keyward_policy::PolicyKind;
-use keyward_state::{BoundPolicy, Command, Document};
+use keyward_state::{BoundPolicy, Command};
 
 use super::Keys;
 use super::context::CallContext;
@@ -58,7 +58,9 @@ impl<E: Env> Keys<E> {
         let requester = Requester { region, ..ctx.requester };
         let home = requester.identity.home;
         let homes = [home, ctx.state.peer_region(region).map_or(home, |peer| peer.region_id)];
-        let document = Document::parse(PolicyKind::Key, "key policy", text)?;
+        let (env, costly) = (self.host.env(), &self.host.costly_decisions);
+        let source = (PolicyKind::Key, "key policy", text);
+        let document = costly.parse(env, requester.payer(), source).await?;
         let policy = Arc::new(principals::bind(ctx.state, document, &homes)?);
         if bypass_lockout_check || requester.identity.is_break_glass() {
             return Ok(policy);
@@ -70,7 +72,6 @@ impl<E: Env> Keys<E> {
             return inline.map(|()| policy);
         }
         let (request, tags) = (Arc::clone(ctx.request), tags.clone());
-        let (env, costly) = (self.host.env(), &self.host.costly_decisions);
         let again =
             requester.decide_again(env, costly, decisions, move |_, requester, decisions| {
                 check_lockout(&requester, &request, (key, &tags), &policy, decisions)

@@ -2,7 +2,7 @@
 //! caller disconnects. If the record cannot be written, the call fails. If a change was already made
 //! by then, the error says that its outcome is unknown.
 //!
-//! No principal can fill the trail with calls that need no permission: see [`Coverage`].
+//! Each account has budgets for its records: see [`Coverage`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -34,11 +34,11 @@ pub(crate) enum Basis {
 /// How the trail covers a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Coverage {
-    /// A record with all parameters in full.
+    /// Like [`Self::Always`], with all parameters in full.
     Whole,
-    /// A record.
+    /// A record, which is charged to the account's budget for permitted calls.
     Always,
-    /// A record while the caller's account has budget left, and else a count in its summary.
+    /// A record while the account's budget for other calls lasts, and else a count in its summary.
     Budgeted,
     /// A count in the summary.
     Counted,
@@ -113,7 +113,7 @@ impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
             Basis::PolicyForService => Coverage::Whole,
             _ if is_change && may_have_changed(result.err()) => Coverage::Whole,
             _ if self.progress.is_of_operator.load(Ordering::Relaxed) => Coverage::Always,
-            // Quotas limit these calls. A change that fails may have asked for an approval.
+            // A change that fails may have asked for an approval.
             Basis::Policy if is_change || result.is_ok() => Coverage::Always,
             Basis::Stranger if host.audit.strangers.allow(host.boot_now()).is_none() => {
                 Coverage::Counted
@@ -137,11 +137,27 @@ impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
                 Coverage::Counted => trail.count(record),
             };
             let appended = appended.as_ref().ok()?;
+            if matches!(coverage, Coverage::Whole | Coverage::Always) {
+                self.charge(record, appended.bytes());
+            }
             Some((appended.sequence() > 0).then(|| trail.event_id(appended)))
         });
         // If the ring buffer is full, the record waits for room. The caller may disconnect meanwhile.
         self.recorded.store(appended.is_ok(), Ordering::Relaxed);
         appended
+    }
+
+    /// Charges the record of a permitted call, unless an operator has made it.
+    fn charge(&self, record: &Record<'_>, bytes: usize) {
+        let (UserIdentity::Principal(actor), host) = (record.identity, &self.kms.host) else {
+            return;
+        };
+        if !self.progress.is_of_operator.load(Ordering::Relaxed) {
+            // Applications make these calls at any rate that quotas and rate limits allow.
+            let has_free_bytes =
+                record.source == EventSource::Kms || record.name == "AuthorizeRequest";
+            host.audit.spending.charge(actor.payer, (bytes, has_free_bytes), || host.boot_now());
+        }
     }
 
     /// Leaves the record of a change to the trail, which writes it as soon as it can.

@@ -1,4 +1,4 @@
-//! Changes while the audit trail takes no records.
+//! Throttled calls, and changes while the audit trail takes no records.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use keyward_audit::Filter;
 use keyward_audit::testing::FaultyFiles;
 use keyward_authority::Issuer;
 use keyward_env::{Env, RealEnv};
+use keyward_model::ErrorCode;
 use keyward_state::RegionVersion;
 
 use crate::authorization::act;
@@ -21,6 +22,27 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool + Sync) {
         }
     };
     RealEnv.timeout(3 * TIMEOUT, holds).await.expect(what);
+}
+
+#[tokio::test]
+async fn a_call_beyond_the_rate_of_actions_is_throttled_and_recorded() {
+    let (directory, disk) = (Path::new("/audit"), FaultyFiles::new());
+    let files = Arc::new(disk.clone());
+    let kms = region_on_files(RegionVersion::NEWEST, "eu-west-1", directory, files).await;
+    let (user, mut refusal) = (caller(USER, Issuer::Own), None);
+    // The bucket can refill between its last token and the call.
+    for _ in 0..20 {
+        assert!((0..100_000).any(|_| kms.identities.check_action_rate(&user).is_err()));
+        refusal = act(&kms, USER, "GetCallerIdentity", &[]).await.err();
+        if refusal.is_some() {
+            break;
+        }
+    }
+    assert_eq!(refusal.map(|error| error.code), Some(ErrorCode::ThrottlingException));
+    kms.audit().close(&RealEnv).await;
+    let filter = Filter { name: Some("GetCallerIdentity".to_owned()), ..Filter::default() };
+    let records = keyward_audit::read(Arc::new(disk), directory, filter).unwrap();
+    assert_eq!(records.flatten().filter(|record| record.line.contains("Rate exceeded")).count(), 1);
 }
 
 #[tokio::test]

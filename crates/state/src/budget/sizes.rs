@@ -82,6 +82,14 @@ fn document(document: &Document) -> usize {
     256 + name.len() + text.len() + compiled.sum::<usize>()
 }
 
+impl Document {
+    /// Returns an upper estimate of the memory of the text and its compiled form, in bytes.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        document(self)
+    }
+}
+
 /// A key policy, which all keys of an account that have it share.
 pub(super) fn shared_policy_bytes(policy: &Document) -> u64 {
     (192 + document(policy)) as u64
