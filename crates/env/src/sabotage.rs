@@ -124,6 +124,16 @@ bugs! {
     /// A node that forwarded a change to a leader waits for the response although that leader has
     /// been replaced.
     WaitsForLostLeader "waits-for-lost-leader"
+    /// Nodes do not fetch a longer log from a node that cannot be elected.
+    LogNotFetched "log-not-fetched"
+    /// After a start, a node elects a candidate although it knows of a longer log.
+    ShorterLogElected "shorter-log-elected"
+    /// A leader transfers leadership to a node whose wall clock is wrong.
+    TransferToWrongClock "transfer-to-wrong-clock"
+    /// A leader takes its wall clock for wrong although no majority of the clocks agrees.
+    ClockJudgedByMinority "clock-judged-by-minority"
+    /// A leader that shuts down does not wait for a leadership transfer that has begun already.
+    StopIgnoresTransfer "stop-ignores-transfer"
 
     // The replicated state and the disks.
     /// The last applied index is written before the rows, not together with them.

@@ -20,7 +20,8 @@
 //! * A majority accepts the disk only if none of its nodes has heard from a leader lately. From
 //!   then on the node votes only for candidates whose log is at least as long as the longest log of
 //!   that majority. The reason: the disk may have lost writes since the node last sent its counter,
-//!   and one of these logs contains them.
+//!   and one of these logs contains them. The nodes fetch that log (`node/log_fetch.rs`), because
+//!   its own node may be unable to win.
 //! * A node with a **rejected** disk saves that it is excluded, and stops. It must join again under
 //!   a new id.
 //!
@@ -30,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use keyward_env::sabotage::{Bug, on};
 use keyward_model::NodeId;
 use keyward_state::DiskCounter;
 use parking_lot::Mutex;
@@ -203,7 +205,7 @@ impl DiskVerifier {
     /// Returns whether this node may help to elect a candidate whose log ends at `last_log`. The
     /// candidate can be this node itself.
     pub(crate) fn may_elect(&self, last_log: Option<LogId>) -> bool {
-        last_log >= self.inner.lock().min_last_log
+        last_log >= self.inner.lock().min_last_log || on(Bug::ShorterLogElected)
     }
 
     /// Decides on this node's disk by the other voters' verdicts:

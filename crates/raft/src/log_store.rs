@@ -19,9 +19,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KeyId, NodeId};
-use keyward_state::{Batch, DiskCounter, Store, Table, codec};
+use keyward_state::{Batch, Command, DiskCounter, Store, Table, codec};
 use openraft::entry::RaftEntry;
 use openraft::impls::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
@@ -252,6 +253,44 @@ impl<E: Env> LogStore<E> {
     pub(crate) fn last_id(&self) -> Option<LogId> {
         let cache = self.cache.lock();
         cache.entries.last_key_value().map(|(_, entry)| entry.log_id).or(cache.purged)
+    }
+
+    /// Returns whether this log has the entry `id`, or has purged the entry at its index.
+    pub(crate) fn contains(&self, id: LogId) -> bool {
+        let cache = self.cache.lock();
+        cache.purged.is_some_and(|purged| id.index <= purged.index)
+            || cache.entries.get(&id.index).is_some_and(|entry| entry.log_id == id)
+    }
+
+    /// Returns whether an entry in memory, after index `after`, has a command that `matches`.
+    pub(crate) fn has_command_after(&self, after: u64, matches: impl Fn(&Command) -> bool) -> bool {
+        self.cache.lock().entries.range(after + 1..).any(|(_, entry)| match &entry.payload {
+            EntryPayload::Normal(proposal) => matches(&proposal.0.command),
+            _ => false,
+        })
+    }
+
+    /// Returns up to `limit` entries after index `after`, or the oldest ones in memory. The request
+    /// is one that the author of the last entry could have sent, since its log began with this one.
+    pub(crate) fn entries_after(
+        &self,
+        after: u64,
+        limit: usize,
+    ) -> Option<AppendEntriesRequest<TypeConfig<E>>> {
+        let cache = self.cache.lock();
+        let author = cache.entries.last_key_value()?.1.log_id.leader_id;
+        let mut entries = cache.entries.range(after..).map(|(_, entry)| entry).peekable();
+        let first = entries.peek()?.log_id.index;
+        let previous = match cache.purged {
+            Some(purged) if after < first && purged.index + 1 == first => purged,
+            _ => entries.next()?.log_id,
+        };
+        Some(AppendEntriesRequest {
+            vote: Vote::new_committed(author.term, author.node_id),
+            prev_log_id: Some(previous),
+            entries: entries.take(limit).cloned().collect(),
+            leader_commit: None,
+        })
     }
 
     /// Returns the leader or candidate of the last vote that is on disk.

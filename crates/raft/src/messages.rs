@@ -136,6 +136,15 @@ pub enum PeerRequest<E: Env> {
     },
     /// Asks for the newest Region version that the receiver's binary can run.
     Versions(#[serde(with = "codec::Requires::<4>")] ()),
+    /// Asks for entries of the receiver's log, if that is longer (`node/log_fetch.rs`).
+    FetchLog {
+        /// The entries after this index are wanted.
+        #[serde(with = "codec::Requires::<5>")]
+        after: u64,
+        /// The last entry in the sender's log.
+        #[serde(with = "wire")]
+        last_log: Option<LogId>,
+    },
 }
 
 impl<E: Env> PeerRequest<E> {
@@ -153,6 +162,7 @@ impl<E: Env> PeerRequest<E> {
             | Self::AcceptDisk { .. }
             | Self::RejectDisk { .. }
             | Self::RejectLostNode { .. }
+            | Self::FetchLog { .. }
             | Self::Ping { .. } => PeerAction::Consensus,
             Self::Lease(_) | Self::Stopping { .. } => PeerAction::RenewLease,
             Self::Propose { .. } | Self::AddressChanged { .. } => PeerAction::Propose,
@@ -232,6 +242,11 @@ pub enum PeerResponse<E: Env> {
     Failed(String),
     /// Response to `Versions`. It is a plain number, because the asking binary may not know it.
     Versions(#[serde(with = "codec::Requires::<4>")] u8),
+    /// Response to `FetchLog`: the entries, as the author of the log's last entry would send them.
+    Log(
+        #[serde(with = "codec::Requires::<5>")] (),
+        #[serde(with = "wire")] AppendEntriesRequest<TypeConfig<E>>,
+    ),
 }
 
 /// The reason why a command was not acknowledged.

@@ -7,6 +7,7 @@
 mod config;
 mod disk_verification;
 mod elections;
+mod log_fetch;
 mod membership;
 mod peers;
 mod purge;
@@ -257,6 +258,7 @@ impl<E: Env> Node<E> {
             slow_call_logged_at: AtomicU64::new(0),
         });
         node.spawn(Self::verify_disk);
+        node.spawn(Self::fetch_longer_logs);
         node.spawn(Self::maintain_disk_counters);
         node.spawn(Self::reject_lost_nodes);
         node.spawn(Self::enable_elections);

@@ -192,16 +192,24 @@ impl RegionTime {
         nodes.filter_map(|node| Some((node, inner.clock(clocks, node)? - median))).collect()
     }
 
+    /// Returns the nodes whose clocks are close to the median. Empty unless they are a majority of
+    /// the voters: of two clocks that differ, either can be the wrong one.
+    pub(crate) fn right_clocks(&self, clocks: &LeaderClocks) -> BTreeSet<NodeId> {
+        let mut offsets = self.offsets(clocks);
+        offsets.retain(|_, offset| offset.abs() <= CLOCK_OFFSET_MAX_MS);
+        let right: BTreeSet<NodeId> = offsets.into_keys().collect();
+        let is_majority = |set: &BTreeSet<NodeId>| set.intersection(&right).count() > set.len() / 2;
+        let agree = clocks.voters.iter().all(is_majority) || on(Bug::ClockJudgedByMinority);
+        if agree { right } else { BTreeSet::new() }
+    }
+
     /// Returns a voter with a right clock, if this leader's own clock is wrong.
     pub(crate) fn better_clock(&self, clocks: &LeaderClocks) -> Option<NodeId> {
-        let offsets = self.offsets(clocks);
-        let is_right = |node: &NodeId| {
-            offsets.get(node).is_some_and(|offset| offset.abs() <= CLOCK_OFFSET_MAX_MS)
-        };
-        if offsets.is_empty() || is_right(&clocks.me) {
+        let right = self.right_clocks(clocks);
+        if right.contains(&clocks.me) {
             return None;
         }
-        clocks.voters.first()?.iter().copied().find(|voter| is_right(voter))
+        clocks.voters.first()?.intersection(&right).next().copied()
     }
 }
 
@@ -311,5 +319,14 @@ mod tests {
         assert_eq!(time.better_clock(&clocks(1, YEAR, 0)), Some(2));
         assert_eq!(time.better_clock(&clocks(1, -YEAR, 0)), Some(2));
         assert_eq!(time.offsets(&clocks(1, YEAR, 0)).get(&1), Some(&(YEAR - 5)));
+    }
+
+    #[test]
+    fn leader_keeps_leadership_while_two_clocks_disagree() {
+        let time = RegionTime::default();
+        record(&time, 1, 2, -YEAR, 0);
+        assert_eq!(time.better_clock(&clocks(1, 0, 0)), None);
+        record(&time, 1, 3, 5, 0);
+        assert_eq!(time.right_clocks(&clocks(1, 0, 0)), BTreeSet::from([1, 3]));
     }
 }

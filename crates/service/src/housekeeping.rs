@@ -66,7 +66,9 @@ impl<E: Env> Kms<E> {
         let is_drained =
             self.host.env().timeout(LEADER_DRAIN_TIMEOUT, &mut drained).await.is_some();
         let suspended = self.quotas.suspend_allocations(TRANSFER_TIMEOUT / 3).await;
-        if others && self.host.node.serving_term().is_some() {
+        let node = &self.host.node;
+        let is_transferring = !node.leads() && node.leader_id() == Some(node.id());
+        if others && node.leads() {
             match self.host.node.transfer_leadership(None, TRANSFER_TIMEOUT).await {
                 Ok(leader) => tracing::info!(leader, "transferred leadership"),
                 Err(why) => tracing::info!(%why, "failed to transfer leadership"),
@@ -82,7 +84,12 @@ impl<E: Env> Kms<E> {
             self.report_last_uses().await;
         }
         if others {
-            self.host.node.release_lease(TRANSFER_TIMEOUT / 3).await;
+            // Only the next leader can take the lease back, and an earlier transfer may be slow.
+            let timeout = match is_transferring && !on(Bug::StopIgnoresTransfer) {
+                true => Duration::from_millis(node.timers().lease_ttl_ms),
+                false => TRANSFER_TIMEOUT / 3,
+            };
+            node.release_lease(timeout).await;
             self.quotas.return_prepaid_tokens().await;
         }
         if works && self.serve {

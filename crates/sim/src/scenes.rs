@@ -6,6 +6,7 @@
 //! step waits. All invariants are checked as in any run.
 
 mod availability;
+mod cold_starts;
 mod disks;
 mod elections;
 mod leases;
@@ -96,13 +97,23 @@ pub enum Scene {
     RemovalWithoutMajority,
     /// Nodes receive a stop signal.
     PlannedStops,
+    /// Nodes receive a stop signal while one wall clock is wrong.
+    StopsWithWrongClock,
+    /// A leader receives a stop signal during a leadership transfer that does not succeed at once.
+    StopDuringTransfer,
+    /// All machines lose power, and the node with the longest log can open no connection.
+    LongestLog,
+    /// The same, in a Region whose version does not let nodes fetch a log.
+    LongestLogBeforeUpgrade,
+    /// The same, and the only other node that had the last change comes back with a stale disk.
+    OnlyCopy,
     /// A moment between three Regions.
     Regions(RegionsScene),
 }
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 34] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -126,6 +137,11 @@ impl Scene {
         Self::UnreachableLeader,
         Self::RemovalWithoutMajority,
         Self::PlannedStops,
+        Self::StopsWithWrongClock,
+        Self::StopDuringTransfer,
+        Self::LongestLog,
+        Self::LongestLogBeforeUpgrade,
+        Self::OnlyCopy,
         Self::Regions(RegionsScene::ReturningPrimary),
         Self::Regions(RegionsScene::LateEpoch),
         Self::Regions(RegionsScene::LateEnabling),
@@ -161,6 +177,11 @@ impl Scene {
             Self::UnreachableLeader => "unreachable-leader",
             Self::RemovalWithoutMajority => "removal-without-majority",
             Self::PlannedStops => "planned-stops",
+            Self::StopsWithWrongClock => "stops-with-wrong-clock",
+            Self::StopDuringTransfer => "stop-during-transfer",
+            Self::LongestLog => "longest-log",
+            Self::LongestLogBeforeUpgrade => "longest-log-before-upgrade",
+            Self::OnlyCopy => "only-copy",
             Self::Regions(RegionsScene::ReturningPrimary) => "returning-primary",
             Self::Regions(RegionsScene::LateEpoch) => "late-epoch",
             Self::Regions(RegionsScene::LateEnabling) => "late-enabling",
@@ -201,6 +222,7 @@ impl Scene {
                 snapshots: SnapshotConfig { logs_since_last: 10, logs_to_keep: 0 },
                 ..plan
             },
+            Self::LongestLogBeforeUpgrade => Plan { upgrade: true, ..plan },
             _ => plan,
         }
     }
@@ -237,6 +259,10 @@ impl Scene {
             (Self::UnreachableLeader, _) => context.an_unreachable_leader().await,
             (Self::RemovalWithoutMajority, _) => context.a_removal_without_a_majority().await,
             (Self::PlannedStops, _) => context.planned_stops().await,
+            (Self::StopsWithWrongClock, _) => context.stops_with_a_wrong_clock().await,
+            (Self::StopDuringTransfer, _) => context.a_stop_during_a_transfer().await,
+            (Self::LongestLog | Self::LongestLogBeforeUpgrade, _) => context.a_longest_log().await,
+            (Self::OnlyCopy, _) => context.an_only_copy().await,
             (Self::UnreachableHolder, Some(quota_callers)) => {
                 context.an_unreachable_holder(quota_callers).await
             }

@@ -329,6 +329,11 @@ impl<E: Env> Node<E> {
                     .map(|member| member.node)
                     .collect(),
             };
+            // A node with a wrong clock would transfer leadership again, perhaps back to this one.
+            if let Some(clocks) = self.leader_clocks().filter(|_| !on(Bug::TransferToWrongClock)) {
+                let right = self.time.right_clocks(&clocks);
+                candidates.sort_by_key(|node| !right.contains(node));
+            }
             if let Some((_, silent)) = self.leases.silent_voters(self.env.boot_now()) {
                 candidates.sort_by_key(|node| silent.contains(node));
             }

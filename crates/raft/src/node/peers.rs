@@ -313,6 +313,7 @@ impl<E: Env> Node<E> {
                 or_failed(self.register_address(from, node, &address).await, |()| PeerResponse::Ok)
             }
             PeerRequest::Ping { leader } => self.handle_ping(leader),
+            PeerRequest::FetchLog { after, last_log } => self.offer_log(after, last_log),
             PeerRequest::Status => PeerResponse::Status(Box::new(self.status())),
             PeerRequest::Versions(()) => PeerResponse::Versions(codec::SCHEMA),
             PeerRequest::App(body) => match self.app_handler.get() {

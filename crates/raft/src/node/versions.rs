@@ -5,6 +5,11 @@ use keyward_state::RegionVersion;
 
 use super::*;
 
+/// Returns whether the command sets the Region's version. It has the schema of that version.
+pub(super) fn sets_version(command: &Command) -> bool {
+    matches!(command, Command::InitializeRegion(_) | Command::FinalizeUpgrade { .. })
+}
+
 impl<E: Env> Node<E> {
     /// Returns the latest version whose formats this node may propose.
     #[must_use]
@@ -18,9 +23,7 @@ impl<E: Env> Node<E> {
     /// Rejects a command that uses a format which is later than the Region's version.
     pub(super) fn check_format(&self, command: &Command) -> Result<(), KmsError> {
         let version = self.writable_version();
-        let sets_version =
-            matches!(command, Command::InitializeRegion(_) | Command::FinalizeUpgrade { .. });
-        if sets_version || version == RegionVersion::NEWEST {
+        if sets_version(command) || version == RegionVersion::NEWEST {
             return Ok(());
         }
         version.require(codec::version_of(&codec::encode(command)), "this change")

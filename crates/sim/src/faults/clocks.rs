@@ -16,7 +16,7 @@ const YEAR_MS: i64 = 365 * Timestamp::DAY_MS;
 const HOUR_MS: i64 = 3_600_000;
 /// The clock offsets to inject. A leader whose clock is wrong by more than 10 s transfers leadership.
 /// The last two values are just below and just above this limit.
-const OFFSETS_MS: &[i64] =
+pub(crate) const OFFSETS_MS: &[i64] =
     &[YEAR_MS, YEAR_MS, -YEAR_MS, -YEAR_MS, HOUR_MS, -HOUR_MS, 9_000, -11_000];
 
 /// Sets wall clocks wrong for `duration`.

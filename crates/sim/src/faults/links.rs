@@ -107,10 +107,7 @@ pub async fn break_links(sim: &Arc<Simulation>, mut rng: SimRng) {
             // One of the two nodes at the ends of the link need not serve.
             BrokenLinks::OneLink => must_serve(sim, &members, members.len() - 1, describe).await,
             BrokenLinks::Outbound if matches!(timing, Timing::ColdStart) => {
-                sleep(SERVES_WITHIN).await;
-                if !has_longest_log(sim, faulty, &healthy) {
-                    must_serve_now(sim, &healthy, healthy.len(), describe).await;
-                }
+                must_serve_after_cold_start(sim, faulty, describe).await;
             }
             _ => must_serve(sim, &healthy, healthy.len(), describe).await,
         }
@@ -119,15 +116,24 @@ pub async fn break_links(sim: &Arc<Simulation>, mut rng: SimRng) {
     }
 }
 
-/// Returns whether `faulty` has a longer log than all `healthy` nodes. After a start of all nodes,
-/// those that have learned this vote for no shorter log, because their own disks may be stale
-/// (`docs/faults.md`). If `faulty` cannot start an election, the Region waits for it.
-fn has_longest_log(sim: &Simulation, faulty: usize, healthy: &[usize]) -> bool {
-    let log = |index: usize| {
-        let status = sim.cluster.running(index)?.kms.node().status();
-        Some((status.term, status.last_log))
-    };
-    healthy.iter().all(|index| log(*index).is_some() && log(*index) < log(faulty))
+/// Checks that the others serve after a start of all nodes, while `faulty` can open no connection.
+/// Before Region version 5 they cannot fetch its log. If that is the longest one, an operator must
+/// stop it (`docs/faults.md`).
+pub(crate) async fn must_serve_after_cold_start(
+    sim: &Arc<Simulation>,
+    faulty: usize,
+    fault: impl Fn() -> String,
+) {
+    let (cluster, healthy) = (&sim.cluster, sim.cluster.others(faulty));
+    sleep(SERVES_WITHIN).await;
+    let is_old = cluster.upgrade.as_ref().is_some_and(|old| old.lock().finalized_at.is_none());
+    let last_log = |index: usize| Some(cluster.running(index)?.kms.node().status().last_log);
+    let is_shorter = |index: &usize| (Some(0)..last_log(faulty)).contains(&last_log(*index));
+    if is_old && healthy.iter().all(is_shorter) {
+        cluster.kill(faulty, CrashKind::Kill);
+        sleep(SERVES_WITHIN).await;
+    }
+    must_serve_now(sim, &healthy, healthy.len(), fault).await;
 }
 
 fn cut(sim: &Simulation, fault: BrokenLinks, faulty: usize, healthy: &[usize]) {

@@ -3,14 +3,17 @@
 
 use std::time::Duration;
 
-use super::SceneContext;
-use crate::faults::{must_serve, stop_nodes};
+use super::{POLL_INTERVAL, SceneContext, TRANSFER_TIMEOUT};
+use crate::faults::{OFFSETS_MS, must_serve, prepare_stops, stop_node, stop_nodes};
+use crate::final_checks::must_heal;
 use crate::sleep;
 
 /// After this, the leader knows that an isolated node does not respond.
 const KNOWN_SILENT_AFTER: Duration = Duration::from_secs(3);
 /// How often nodes are stopped. The seed draws the leader for only some of the stops.
 const STOP_ROUNDS: usize = 2;
+/// How many leaders are stopped in a row.
+const STOPPED_LEADERS: usize = 5;
 
 impl SceneContext {
     /// The followers cannot connect to the leader, which still reaches them. They get no leases
@@ -43,6 +46,40 @@ impl SceneContext {
         for _ in 0..STOP_ROUNDS {
             stop_nodes(&self.sim, self.rng.fork()).await;
         }
+        Some(())
+    }
+
+    /// Leaders receive a stop signal while one wall clock is wrong. A leader with a wrong clock
+    /// transfers leadership, which must not add a second election to a stop.
+    pub(super) async fn stops_with_a_wrong_clock(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let cluster = &self.sim.cluster;
+        // Of equally good nodes, a leader chooses the first.
+        let wrong = cluster.others(leader).into_iter().min()?;
+        cluster.wall_clocks.set_offset(wrong, self.rng.pick(OFFSETS_MS));
+        prepare_stops(&self.sim).await;
+        for _ in 0..STOPPED_LEADERS {
+            let leader = self.until(|sim| sim.cluster.leader()).await?;
+            stop_node(&self.sim, leader, &mut self.rng, async {}).await;
+        }
+        Some(())
+    }
+
+    /// A stopping leader has begun a transfer for another reason, such as its clock. The target has
+    /// just started, and ignores the request. The leader must stay until another node leads.
+    pub(super) async fn a_stop_during_a_transfer(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (restarted, _) = self.others(leader)?;
+        self.restart(restarted).await;
+        must_heal(&self.sim).await;
+        let cluster = &self.sim.cluster;
+        let (kms, to) = (cluster.running(leader)?.kms, cluster.id(restarted));
+        let transfer = async move {
+            let transfer = kms.node().transfer_leadership(Some(to), TRANSFER_TIMEOUT);
+            // The transfer has begun, and this node's part in it ends with the request.
+            drop(crate::timeout(POLL_INTERVAL, transfer).await);
+        };
+        stop_node(&self.sim, leader, &mut self.rng, transfer).await;
         Some(())
     }
 }

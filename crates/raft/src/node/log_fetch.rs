@@ -1,0 +1,87 @@
+//! Fetches a longer log from another voter while there is no leader.
+//!
+//! After a start of all nodes, only the longest log can win an election (`disk.rs`). Its node may be
+//! unable to open connections, so the others fetch its entries over theirs. To Raft, these entries
+//! are a delayed append of the leader that wrote the last of them.
+//! `docs/decisions/0009-detecting-stale-disks.md` says why that is safe.
+
+use keyward_state::RegionVersion;
+use openraft::raft::AppendEntriesResponse;
+
+use super::versions::sets_version;
+use super::*;
+use crate::types::LogId;
+
+/// Pause between two rounds in which a node without a leader asks the other voters.
+const FETCH_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a voter may take to respond.
+const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
+/// The most entries in one response.
+const ENTRIES_MAX: usize = 32;
+
+impl<E: Env> Node<E> {
+    /// Asks the other voters for longer logs whenever this node has no leader.
+    pub(super) async fn fetch_longer_logs(self: Arc<Self>) {
+        while !self.is_stopped() && !on(Bug::LogNotFetched) && !on(Bug::ShorterLogElected) {
+            if self.may_fetch() {
+                for member in self.members() {
+                    if member.voter && member.node != self.id() {
+                        self.fetch_log_of(&member).await;
+                    }
+                }
+            }
+            self.env.sleep(FETCH_INTERVAL).await;
+        }
+    }
+
+    fn may_fetch(&self) -> bool {
+        self.disks.is_verified() && !self.has_leader() && self.has_version(RegionVersion::GUARDS)
+    }
+
+    /// Returns whether the state or the log has reached `version`. A power cut can take the state
+    /// back, and it catches up only under a leader.
+    fn has_version(&self, version: RegionVersion) -> bool {
+        let state = self.visible.load();
+        let raises = |command: &Command| {
+            sets_version(command) && codec::version_of(&codec::encode(command)) >= version
+        };
+        state.version() >= version || self.log.has_command_after(state.applied, raises)
+    }
+
+    /// Appends entries of `member`'s log, until it offers no more or they do not fit.
+    async fn fetch_log_of(&self, member: &Member) -> Option<()> {
+        let node = BasicNode::new(member.address.clone());
+        // Applied entries are committed, so every longer log has them too.
+        let mut after = self.leases.cell().applied();
+        loop {
+            let request = PeerRequest::FetchLog { after, last_log: self.log.last_id() };
+            let response = self.call_peer(member.node, &node, &request, FETCH_TIMEOUT).await?;
+            let PeerResponse::Log((), rpc) = response else { return None };
+            let last =
+                rpc.entries.last().map(|entry| entry.log_id).filter(|id| id.index > after)?;
+            // An append with this node's own vote would make it the leader of its former term.
+            if rpc.vote.leader_id().node_id == self.id() || !self.may_fetch() {
+                return None;
+            }
+            // Each append delays elections like a heartbeat, so it must make the log longer.
+            if !self.log.contains(last) {
+                rpc.prev_log_id.filter(|previous| self.log.contains(*previous))?;
+                let appended = self.raft.append_entries(rpc).await.ok()?;
+                matches!(appended, AppendEntriesResponse::Success).then_some(())?;
+                tracing::info!(from = member.node, index = last.index, "fetched log entries");
+            }
+            after = last.index;
+        }
+    }
+
+    /// Handles the request of a node whose log ends at `last_log`. Only a node that has had no
+    /// leader since its start offers entries, so that they delay no election after a leader's crash.
+    pub(super) fn offer_log(&self, after: u64, last_log: Option<LogId>) -> PeerResponse<E> {
+        let never_followed = self.leader_contact_ns.load(Ordering::Relaxed) == 0;
+        let offers = never_followed && !self.has_leader() && self.log.last_id() > last_log;
+        match offers.then(|| self.log.entries_after(after, ENTRIES_MAX)).flatten() {
+            Some(rpc) => PeerResponse::Log((), rpc),
+            None => PeerResponse::Failed("this node offers no entries".to_owned()),
+        }
+    }
+}
