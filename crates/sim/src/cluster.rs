@@ -224,7 +224,7 @@ impl Cluster {
                 Arc::clone(world),
                 plan.clocks.iter().map(|(_, error_ms)| *error_ms),
             ),
-            upgrade: plan.upgrade.then(|| Upgrade::shared(plan.clocks.len())),
+            upgrade: plan.upgrade.then(|| Upgrade::shared(plan.clocks.len(), seed)),
             seed,
             region,
             inter_region,

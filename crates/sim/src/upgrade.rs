@@ -1,4 +1,4 @@
-//! Regions of mixed versions (`--upgrade`). A Region starts at the oldest Region version, on old
+//! Regions of mixed versions (`--upgrade`). A Region starts at an earlier Region version, on old
 //! binaries. An operator restarts its nodes on the new binary and back, and tries to finalize.
 
 mod certificates;
@@ -29,7 +29,7 @@ const VIOLATIONS_MAX: usize = 5;
 /// The binary that is installed on a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Binary {
-    /// Keyward 0.1.0, as [`Edge`] models it.
+    /// The release of the Region's first version, as [`Edge`] models it.
     Old,
     /// This build.
     New,
@@ -51,6 +51,8 @@ pub type SharedUpgrade = Arc<Mutex<Upgrade>>;
 /// What is known about the upgrade of a Region.
 #[derive(Debug, Default)]
 pub struct Upgrade {
+    /// The version that the Region starts at, which is the newest one of the old binary.
+    pub from: RegionVersion,
     /// The binary of each machine, and how often it has changed.
     binaries: Vec<(Binary, u32)>,
     /// The nodes that have ever started on the new binary.
@@ -76,11 +78,16 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// Returns the upgrade of a Region whose machines all have the old binary.
+    /// Returns the upgrade of a Region whose machines all have the old binary. The seed decides
+    /// which release that is.
     #[must_use]
-    pub fn shared(machines: usize) -> SharedUpgrade {
+    pub fn shared(machines: usize, seed: u64) -> SharedUpgrade {
+        let from = match seed.is_multiple_of(2) {
+            true => RegionVersion::OLDEST,
+            false => RegionVersion::CERTIFICATE_FAMILIES,
+        };
         let binaries = vec![(Binary::Old, 0); machines];
-        Arc::new(Mutex::new(Self { binaries, ..Self::default() }))
+        Arc::new(Mutex::new(Self { from, binaries, ..Self::default() }))
     }
 
     /// Returns the binary of machine `index`.
@@ -128,10 +135,9 @@ impl Cluster {
     /// Returns the newest Region version that the binary of machine `index` can run.
     #[must_use]
     pub fn newest_version(&self, index: usize) -> RegionVersion {
-        match self.upgrade.as_ref().map(|upgrade| upgrade.lock().binary(index)) {
-            Some(Binary::Old) => RegionVersion::OLDEST,
-            Some(Binary::New) | None => RegionVersion::NEWEST,
-        }
+        let upgrade = self.upgrade.as_ref().map(|upgrade| upgrade.lock());
+        let old = upgrade.filter(|upgrade| upgrade.binary(index) == Binary::Old);
+        old.map_or(RegionVersion::NEWEST, |upgrade| upgrade.from)
     }
 
     /// Adds what happened in the Region's upgrade to the results of the run.

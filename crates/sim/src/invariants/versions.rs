@@ -15,15 +15,9 @@ use crate::upgrade::{SharedUpgrade, holder_of};
 /// The pause between two checks of all rows.
 const ROWS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns true if an old binary cannot read the record.
+/// Describes a row of machine `index` that a binary of version `old` cannot read, if there is one.
 #[must_use]
-pub fn is_new(record: &[u8]) -> bool {
-    codec::version_of(record) > RegionVersion::OLDEST
-}
-
-/// Describes a row of machine `index` that an old binary cannot read, if there is one.
-#[must_use]
-pub fn new_row(cluster: &Cluster, index: usize) -> Option<String> {
+pub fn new_row(cluster: &Cluster, index: usize, old: RegionVersion) -> Option<String> {
     let (state, log) = (cluster.state_store(index), cluster.log_store(index));
     // Sealed tokens have no schema.
     let in_state = Table::STATE.into_iter().filter(|table| *table != Table::Tokens);
@@ -31,7 +25,7 @@ pub fn new_row(cluster: &Cluster, index: usize) -> Option<String> {
     let (_, table) = tables.find(|(store, table)| {
         let mut found = false;
         let scanned = store.scan(*table, &mut |_, row| {
-            found |= is_new(row);
+            found |= codec::version_of(row) > old;
             Ok(())
         });
         scanned.is_ok() && found
@@ -44,7 +38,8 @@ pub fn check_rows(cluster: &Cluster, upgrade: &SharedUpgrade) {
     if upgrade.lock().allows_new_formats() {
         return;
     }
-    if let Some(row) = cluster.machines().find_map(|index| new_row(cluster, index)) {
+    let old = upgrade.lock().from;
+    if let Some(row) = cluster.machines().find_map(|index| new_row(cluster, index, old)) {
         upgrade.lock().add_violation(format!("A NEW FORMAT BEFORE FINALIZING: {row}"));
     }
 }
@@ -59,7 +54,7 @@ fn check_node(cluster: &Arc<Cluster>, upgrade: &SharedUpgrade, index: usize) {
         cluster.restart_soon(index, CrashKind::Kill);
     }
     let mut upgrade = upgrade.lock();
-    if state.version() == RegionVersion::OLDEST {
+    if state.version() <= upgrade.from {
         if upgrade.finalized_at.is_some_and(|at| at <= state.applied) {
             upgrade.add_violation(format!("THE VERSION DECREASES on node {id}"));
         }

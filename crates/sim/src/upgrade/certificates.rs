@@ -57,8 +57,8 @@ impl UpgradedRegion {
                 held = Held { restores, ..Held::default() };
             }
             let index = rng.pick(&self.cluster.members());
-            // The code behind the edge of an old binary has the bug too, but 0.1.0 does not.
-            let is_old = self.cluster.newest_version(index) == RegionVersion::OLDEST;
+            // The code behind the edge of an old binary has the bug too, but no release does.
+            let is_old = self.cluster.newest_version(index) < RegionVersion::NEWEST;
             if is_old && on(Bug::NewFormatBeforeFinalizing) {
                 continue;
             }

@@ -1,5 +1,5 @@
 //! The edge of a process in a Region of mixed versions. Every node runs the code of this build. The
-//! edge of an old binary rejects what Keyward 0.1.0 cannot read. Every edge checks what leaves.
+//! edge of an old binary rejects what its release cannot read. Every edge checks what leaves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use keyward_state::{PeerRegion, RegionVersion, codec};
 
 use super::{Binary, SharedUpgrade};
 use crate::cluster::{Cluster, Rejection};
-use crate::invariants::versions::{is_new, new_row};
+use crate::invariants::versions::new_row;
 use crate::network::RequestHandler;
 
 // The kinds of requests and responses between nodes: the byte after the schema.
@@ -23,16 +23,12 @@ const VERSIONS_RESPONSE: u8 = 11;
 /// Begins the response of another Region that is the text of an error. No record begins with it.
 const LINK_ERROR: u8 = 0;
 
-/// The error of Keyward 0.1.0.
-const SCHEMA_ERROR: &str =
-    "the record has schema 4, and this build knows schemas 1 to 3: start a newer keyward";
-
-/// Returns true if a message between nodes has a new schema, or the record has one that a message
-/// of the kind `app` contains.
-fn is_new_message(message: &[u8], app: u8) -> bool {
-    let has_new_record =
-        || codec::decode::<(u8, Vec<u8>)>(message).is_ok_and(|(_, inner)| is_new(&inner));
-    is_new(message) || (message.get(1) == Some(&app) && has_new_record())
+/// Returns the version of a message between nodes. That of a message of the kind `app` covers the
+/// record that it contains.
+fn version_of_message(message: &[u8], app: u8) -> RegionVersion {
+    let inner = (message.get(1) == Some(&app)).then(|| codec::decode::<(u8, Vec<u8>)>(message));
+    let inner = inner.and_then(Result::ok).map(|(_, inner)| codec::version_of(&inner));
+    codec::version_of(message).max(inner.unwrap_or_default())
 }
 
 /// The edge of one process. Without an upgrade, it leaves handlers and transports as they are.
@@ -43,24 +39,32 @@ pub struct Edge(Option<Filter>);
 struct Filter {
     upgrade: SharedUpgrade,
     binary: Binary,
+    /// The newest version of the old binary.
+    old: RegionVersion,
     node: NodeId,
 }
 
 impl Filter {
     /// Checks a message that leaves the process.
-    fn check_sent(&self, is_new: bool, what: &str) {
+    fn check_sent(&self, version: RegionVersion, what: &str) {
         let mut upgrade = self.upgrade.lock();
-        if is_new && !upgrade.allows_new_formats() {
+        if version > self.old && !upgrade.allows_new_formats() {
             let node = self.node;
             upgrade.add_violation(format!("A NEW FORMAT BEFORE FINALIZING: {what} of node {node}"));
         }
     }
 
-    /// Returns true if the binary cannot read a message that arrives.
-    fn rejects(&self, is_new: bool) -> bool {
-        let rejects = is_new && self.binary == Binary::Old;
+    /// Returns the binary's error if it cannot read a message that arrives.
+    fn rejection(&self, version: RegionVersion) -> Option<String> {
+        let rejects = version > self.old && self.binary == Binary::Old;
         self.upgrade.lock().counters.new_records_rejected += u64::from(rejects);
-        rejects
+        rejects.then(|| {
+            format!(
+                "the record has schema {version}, and this build knows schemas 1 to {}: start a \
+                 newer keyward",
+                self.old
+            )
+        })
     }
 }
 
@@ -69,7 +73,8 @@ impl Edge {
     /// on new rows, and the operator then installs the new one.
     pub fn start(cluster: &Cluster, index: usize) -> Result<Self, Rejection> {
         let Some(shared) = &cluster.upgrade else { return Ok(Self(None)) };
-        let (node, row) = (cluster.id(index), new_row(cluster, index));
+        let old = shared.lock().from;
+        let (node, row) = (cluster.id(index), new_row(cluster, index, old));
         let mut upgrade = shared.lock();
         let binary = upgrade.binary(index);
         match (binary, row) {
@@ -84,7 +89,7 @@ impl Edge {
                 return Err(Rejection::NewerSchema);
             }
         }
-        Ok(Self(Some(Filter { upgrade: Arc::clone(shared), binary, node })))
+        Ok(Self(Some(Filter { upgrade: Arc::clone(shared), binary, old, node })))
     }
 
     /// Puts the edge in front of the handler of other nodes' requests.
@@ -94,12 +99,14 @@ impl Edge {
         Arc::new(move |from, request| {
             let (filter, handler) = (filter.clone(), Arc::clone(&handler));
             Box::pin(async move {
-                if filter.rejects(is_new_message(&request, APP_REQUEST)) {
-                    return Some(codec::encode(&(FAILED_RESPONSE, SCHEMA_ERROR)));
+                if let Some(error) = filter.rejection(version_of_message(&request, APP_REQUEST)) {
+                    return Some(codec::encode(&(FAILED_RESPONSE, error)));
                 }
-                let response = handler(from, request).await?;
+                let mut response = handler(from, request).await?;
                 if response.get(1) != Some(&VERSIONS_RESPONSE) {
-                    filter.check_sent(is_new_message(&response, APP_RESPONSE), "a response");
+                    filter.check_sent(version_of_message(&response, APP_RESPONSE), "a response");
+                } else if filter.binary == Binary::Old {
+                    response[2] = filter.old.number();
                 }
                 Some(response)
             })
@@ -113,11 +120,11 @@ impl Edge {
         Arc::new(move |from, request| {
             let (filter, handler) = (filter.clone(), Arc::clone(&handler));
             Box::pin(async move {
-                if filter.rejects(is_new(&request)) {
-                    return Some([&[LINK_ERROR], SCHEMA_ERROR.as_bytes()].concat());
+                if let Some(error) = filter.rejection(codec::version_of(&request)) {
+                    return Some([&[LINK_ERROR], error.as_bytes()].concat());
                 }
                 let response = handler(from, request).await?;
-                filter.check_sent(is_new(&response), "a response to another Region");
+                filter.check_sent(codec::version_of(&response), "a response to another Region");
                 Some(response)
             })
         })
@@ -155,14 +162,15 @@ impl Transport for Behind<dyn Transport> {
         let node = node.clone();
         Box::pin(async move {
             if request.get(1) != Some(&VERSIONS_REQUEST) {
-                self.filter.check_sent(is_new_message(&request, APP_REQUEST), "a request");
-            } else if self.filter.binary == Binary::Old {
-                // An old leader adds a node without asking for its version.
+                self.filter.check_sent(version_of_message(&request, APP_REQUEST), "a request");
+            } else if self.filter.binary == Binary::Old && self.filter.old == RegionVersion::OLDEST
+            {
+                // A leader of 0.1.0 adds a node without asking for its version.
                 let newest = RegionVersion::NEWEST.number();
                 return Ok(vec![newest, VERSIONS_RESPONSE, newest]);
             }
             let mut response = self.inner.call(target, &node, request, timeout).await?;
-            if self.filter.rejects(is_new_message(&response, APP_RESPONSE)) {
+            if self.filter.rejection(version_of_message(&response, APP_RESPONSE)).is_some() {
                 // The code behind the edge cannot decode this schema either.
                 response[0] = u8::MAX;
             }
@@ -180,12 +188,11 @@ impl RegionTransport for Behind<dyn RegionTransport> {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, String>> {
         Box::pin(async move {
-            self.filter.check_sent(is_new(&request), "a request to another Region");
+            self.filter.check_sent(codec::version_of(&request), "a request to another Region");
             let response = self.inner.call(peer, endpoint, request, timeout).await?;
             match response.split_first() {
                 Some((&LINK_ERROR, text)) => Err(String::from_utf8_lossy(text).into_owned()),
-                _ if self.filter.rejects(is_new(&response)) => Err(SCHEMA_ERROR.to_owned()),
-                _ => Ok(response),
+                _ => self.filter.rejection(codec::version_of(&response)).map_or(Ok(response), Err),
             }
         })
     }
