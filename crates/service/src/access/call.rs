@@ -1,14 +1,14 @@
 //! A call on its way through the pipeline, and its caller.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keyward_api::actions::Handler;
 use keyward_api::{ActionRequest, Request};
 use keyward_audit::Actor;
 use keyward_authority::Issuer;
-use keyward_model::{AccountId, EntityKind, PrincipalArn, SERVICE_ARN_PREFIX, Timestamp};
+use keyward_model::{AccountId, EntityKind, KeyId, PrincipalArn, SERVICE_ARN_PREFIX, Timestamp};
 use keyward_state::{AccessKey, Session, SessionKind, State};
 
 use super::authorize::Decisions;
@@ -154,11 +154,13 @@ impl Caller {
     }
 }
 
-/// The request of a call, and the reasons for its authorization.
+/// The request of a call, and what its audit record needs beyond the result.
 #[derive(Debug)]
 pub struct CallRequest {
     request: Request,
     pub(crate) decisions: Decisions,
+    /// The key that the call has proposed to create.
+    pub(crate) new_key: OnceLock<KeyId>,
 }
 
 impl std::ops::Deref for CallRequest {
@@ -188,7 +190,11 @@ impl Call {
     pub fn new(caller: Arc<Caller>, request: Request, timeout: Duration) -> Self {
         Self {
             caller,
-            request: Arc::new(CallRequest { request, decisions: Decisions::default() }),
+            request: Arc::new(CallRequest {
+                request,
+                decisions: Decisions::default(),
+                new_key: OnceLock::new(),
+            }),
             timeout,
             trace: Trace::default(),
         }

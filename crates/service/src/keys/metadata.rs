@@ -80,6 +80,7 @@ impl<E: Env> Keys<E> {
                 }
             }
         };
+        ctx.request.new_key.get_or_init(|| key);
         self.host.change(ctx.deadline, command).await?;
         // The change is acknowledged, so this node has applied it, or will do so within a moment.
         let state = self.state_with(ctx, |state| state.key(&key).is_some()).await;

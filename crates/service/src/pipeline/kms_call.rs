@@ -8,7 +8,7 @@ use keyward_api::{Operation, Plane, Response, dispatch, time, validate};
 use keyward_audit::{Record, UserIdentity, Value};
 use keyward_env::sabotage::{Bug, on};
 use keyward_env::{Env, RealEnv};
-use keyward_model::{KeyArn, KmsError, Timestamp};
+use keyward_model::{KeyArn, KmsError, Timestamp, key_arn};
 use keyward_quota::Pool;
 use keyward_raft::BoxFuture;
 use keyward_state::{KeyUse, State};
@@ -225,7 +225,7 @@ impl<E: Env> Kind<E> for Call {
         let caller = &*self.caller;
         let operation = self.request.operation();
         let changes = operation.plane() == Plane::Manage;
-        let keys;
+        let (keys, new_key);
         let material: Value<'_> = result.ok().and_then(Response::used_material).into();
         let mut date = Value::Absent;
         let [first, second] = match result {
@@ -239,6 +239,13 @@ impl<E: Env> Kind<E> for Call {
                 [Some(r.key_id.as_str()), None]
             }
             Ok(Response::GetKeyDeletionStatus(r)) => [Some(r.key_id.as_str()), None],
+            Err(error)
+                if error.outcome_unknown
+                    && let Some(key) = self.request.new_key.get() =>
+            {
+                new_key = key_arn(&kms.host.audit.region, caller.principal.account(), *key);
+                [Some(new_key.as_str()), None]
+            }
             _ => {
                 keys = arns_of(&kms.host.node.state(), caller, &self.request);
                 keys.each_ref().map(|key| key.as_ref().map(KeyArn::as_str))

@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use keyward_api::CreateKeyRequest;
 use keyward_audit::Filter;
 use keyward_audit::testing::FaultyFiles;
 use keyward_authority::Issuer;
 use keyward_env::{Env, RealEnv};
 use keyward_model::ErrorCode;
+use keyward_service::{Call, Pipeline};
 use keyward_state::RegionVersion;
 
+use crate::access_keys::user;
 use crate::authorization::act;
 use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_one, region_on_files};
 
@@ -72,6 +75,33 @@ async fn a_change_is_recorded_once_the_trail_recovers_whether_its_caller_waits_o
             records.flatten().any(|record| record.line.contains(&format!(r#""userName":"{name}""#)))
         };
         wait_until(name, is_recorded).await;
+    }
+}
+
+#[tokio::test]
+async fn the_record_of_a_new_key_names_it_although_its_caller_has_disconnected() {
+    let (directory, disk) = (Path::new("/audit"), FaultyFiles::new());
+    let files = Arc::new(disk.clone());
+    let kms = region_on_files(RegionVersion::NEWEST, "eu-west-1", directory, files).await;
+    let pipeline = Pipeline::new(Arc::clone(&kms));
+    let create =
+        || pipeline.handle(Call::new(user(&kms), CreateKeyRequest::default().into(), TIMEOUT));
+    let keys = || kms.node().state().list_keys(user(&kms).principal.account(), None, 9).items;
+    // With the domain key open, a call first waits for Raft.
+    create().await.unwrap();
+    let mut disconnects = create();
+    assert!(disconnects.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    wait_until("the second key exists", || keys().len() == 2).await;
+    drop(disconnects);
+
+    kms.audit().close(&RealEnv).await;
+    let filter = Filter { name: Some("CreateKey".to_owned()), ..Filter::default() };
+    let records = keyward_audit::read(Arc::new(disk), directory, filter).unwrap();
+    let lines: Vec<_> = records.flatten().map(|record| record.line).collect();
+    assert!(lines[1].contains("disconnected"), "{lines:?}");
+    for key in keys() {
+        let naming = lines.iter().filter(|line| line.contains(&format!(":key/{key}")));
+        assert_eq!(naming.count(), 1, "{key}: {lines:?}");
     }
 }
 
