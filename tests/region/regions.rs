@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use keyward_authority::{Authority, signing_request};
-use keyward_client::{Client, FailoverConfig, RegionalClient, Retry};
+use keyward_client::{Client, ClientConfig, FailoverConfig, RegionalClient, Retry};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_proto::v1;
@@ -915,4 +915,20 @@ async fn the_replica_delay_setting_delays_replication() {
     assert!(RealEnv.boot_now() - began < Duration::from_secs(3), "Sydney was delayed, too");
     regions.wait(IRELAND, "Ireland has the key", is_there).await;
     assert!(RealEnv.boot_now() - began >= Duration::from_secs(3), "Ireland was not delayed");
+}
+
+/// A node that has missed a removal has such a certificate too, until it hears from a member.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_goes_to_the_next_node_if_a_certificate_is_of_another_authority() {
+    let regions = Regions::start(1);
+    let config = |region| regions.client_config(region, Duration::from_secs(10));
+    let (own, other) = (config(VIRGINIA), config(IRELAND));
+    let create = async |endpoints| {
+        let client = Client::new(&ClientConfig { endpoints, ..own.clone() }).expect("a client");
+        let request = v1::CreateKeyRequest::default();
+        client.key(Retry::IfUnsent, request, |mut c, r| async move { c.create_key(r).await }).await
+    };
+    create([&other.endpoints[..], &own.endpoints].concat()).await.expect("a key");
+    let error = create(other.endpoints).await.expect_err("no node of the Region");
+    assert!(error.message.contains("the right Region?") && !error.outcome_unknown, "{error}");
 }

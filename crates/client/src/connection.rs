@@ -505,10 +505,14 @@ fn may_retry(retry: Retry, error: &CallError) -> bool {
         // A call that timed out has no time left for a retry.
         (None, Retry::Safe) => error.retryable || !error.outcome_unknown,
         (None, Retry::IfUnsent) => {
-            error.retryable
-                && ["tcp connect error", "Connection refused", "connect timed out"]
-                    .iter()
-                    .any(|pattern| error.message.contains(pattern))
+            // The last one: a node that has missed a removal has a certificate of a former authority.
+            let unsent = [
+                "tcp connect error",
+                "Connection refused",
+                "connect timed out",
+                "invalid peer certificate",
+            ];
+            error.retryable && unsent.iter().any(|pattern| error.message.contains(pattern))
         }
     }
 }
