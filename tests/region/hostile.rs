@@ -149,7 +149,8 @@ async fn a_node_that_is_removed_while_it_runs_stops_and_says_why() {
     })
     .await;
     let reason = format!("node {removed} was removed from this Region");
-    assert!(region.log(removed).contains(&reason), "{}", region.log(removed));
+    let log = region.log(removed);
+    assert!(log.contains(&reason) && !log.contains("start the node again"), "{log}");
     region.wait_serving(2).await;
 }
 

@@ -62,7 +62,9 @@ pub fn tls_files(config: &Config) -> Result<TlsFiles, Failure> {
 pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
     let format_error =
         |e: &dyn std::fmt::Display| Failure::new(format!("cannot show the configuration: {e}"));
-    let mut shown = toml::Table::try_from(config).map_err(|e| format_error(&e))?;
+    let mut shown = toml::Table::try_from(config).map_err(|e| {
+        format_error(&e).next(format!("use no number above TOML's limit, {}", i64::MAX))
+    })?;
     // `root` only applies to the first start. Later starts read the node's own record of its roots.
     shown.extend(roots::recorded_roots(config)?);
     match format {
@@ -478,15 +480,20 @@ async fn serve(
     let fatal = async {
         loop {
             if let Some(why) = kms.node().fatal_error() {
-                return why;
+                let failure = Failure::new(format!("consensus stopped on this node: {why}"));
+                return match kms.node().is_excluded() {
+                    true => failure,
+                    false => {
+                        failure.next("check the disk and the log above, then start the node again")
+                    }
+                };
             }
             RealEnv.sleep(POLL_INTERVAL).await;
         }
     };
     let outcome = tokio::select! {
         () = stop => Ok(()),
-        why = fatal => Err(Failure::new(format!("consensus stopped on this node: {why}"))
-            .next("check the disk and the log above, then start the node again")),
+        failure = fatal => Err(failure),
         result = &mut end => return match result {
             Ok(Err(error)) => Err(Failure::from_error(error)),
             _ => Err(Failure::new("the gRPC server stopped unexpectedly")),

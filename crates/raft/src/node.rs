@@ -740,6 +740,13 @@ impl<E: Env> Node<E> {
         self.disks.exclusion().or(stopped)
     }
 
+    /// Returns whether the Region has excluded this node for good. [`Self::fatal_error`] then says
+    /// what to do.
+    #[must_use]
+    pub fn is_excluded(&self) -> bool {
+        self.disks.exclusion().is_some()
+    }
+
     /// Returns whether this node is a member of a Region.
     #[must_use]
     pub fn is_member(&self) -> bool {
