@@ -453,6 +453,11 @@ impl Config {
         if self.tls.certificate_seconds < 10 {
             return Err("tls.certificate_seconds must be 10 or more".to_owned());
         }
+        if self.audit.permitted_budget_bytes == 0 {
+            return Err("audit.permitted_budget_bytes is 0, so a budget would never refill: use \
+                        1_000_000_000_000_000 to turn it off"
+                .to_owned());
+        }
         let addresses = [
             ("node.listen", Some(self.node.listen)),
             ("observe.listen", self.observe.listen),
@@ -583,6 +588,8 @@ path = "root.key"
         assert!(same.contains("aws.listen and node.listen"), "{same}");
         let without_tls = error(format!("{VALID}[aws]\nlisten = \"0.0.0.0:7443\"\ntls = false\n"));
         assert!(without_tls.contains("aws.tls"), "{without_tls}");
+        let no_budget = error(format!("{VALID}[audit]\npermitted_budget_bytes = 0\n"));
+        assert!(no_budget.contains("audit.permitted_budget_bytes"), "{no_budget}");
     }
 
     #[test]

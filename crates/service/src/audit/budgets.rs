@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use keyward_audit::BUDGET_REFILL_TIME;
+use keyward_env::LogLimit;
 use keyward_model::{AccountId, ErrorCode, KmsError};
 
 use crate::access::authenticate::Identity;
@@ -36,6 +37,7 @@ pub(crate) struct Spending {
     budget: RecordBudget,
     /// When each budget is full again, in nanoseconds of boot time. Full ones can be missing.
     full_at: ArcSwap<BTreeMap<AccountId, Arc<AtomicU64>>>,
+    warnings: LogLimit,
 }
 
 fn nanoseconds(time: Duration) -> u64 {
@@ -44,7 +46,7 @@ fn nanoseconds(time: Duration) -> u64 {
 
 impl Spending {
     pub(crate) fn new(budget: RecordBudget) -> Self {
-        Self { budget, full_at: ArcSwap::default() }
+        Self { budget, ..Self::default() }
     }
 
     /// Fails if the account that pays for a caller has no budget left. Operators and break-glass
@@ -57,6 +59,9 @@ impl Spending {
     ) -> Result<(), KmsError> {
         if self.has_budget(payer, now) || identity.is_operator() || identity.is_break_glass() {
             return Ok(());
+        }
+        if let Some(suppressed) = self.warnings.allow(now) {
+            tracing::warn!(account = %payer, suppressed, "an account has used up its audit budget");
         }
         Err(KmsError::new(
             ErrorCode::ThrottlingException,
