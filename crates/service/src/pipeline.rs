@@ -193,7 +193,7 @@ async fn under_lease<E: Env, K: Kind<E>>(
             };
             // 7. Quota, and the account's budget for audit records.
             if let (Some(identity), Some(caller), Some(_)) = (&identity, caller, lease) {
-                host.audit.spending.check(identity, caller.payer, began)?;
+                identity.check_audit_budget(&host.audit, caller, began)?;
             }
             call.take_quota(attempt).await?;
             // 8. Validation.

@@ -11,6 +11,7 @@ use keyward_state::{
 
 use super::ancestry;
 use super::call::Caller;
+use crate::audit::Audit;
 
 /// An authenticated caller.
 #[derive(Clone, Copy)]
@@ -66,6 +67,20 @@ impl<'a> Identity<'a> {
 
     pub(crate) fn is_break_glass(&self) -> bool {
         self.session_kind() == Some(&SessionKind::BreakGlass)
+    }
+
+    /// Fails if the account that pays for the caller has spent its budget for audit records.
+    /// Operators and break-glass always pass, so that they can stop whoever has spent it.
+    pub(crate) fn check_audit_budget(
+        &self,
+        audit: &Audit,
+        caller: &Caller,
+        now: Duration,
+    ) -> Result<(), KmsError> {
+        if self.is_operator() || self.is_break_glass() {
+            return Ok(());
+        }
+        audit.spending.check(caller.payer, now)
     }
 
     /// Returns whether this Region created the principal, and the one that began its session.

@@ -11,8 +11,6 @@ use keyward_audit::BUDGET_REFILL_TIME;
 use keyward_env::LogLimit;
 use keyward_model::{AccountId, ErrorCode, KmsError};
 
-use crate::access::authenticate::Identity;
-
 /// An account whose budget has been full for this long can be forgotten.
 const IDLE_TIME: Duration = Duration::from_secs(10);
 
@@ -49,15 +47,9 @@ impl Spending {
         Self { budget, ..Self::default() }
     }
 
-    /// Fails if the account that pays for a caller has no budget left. Operators and break-glass
-    /// always pass, so that they can stop whoever has spent it.
-    pub(crate) fn check(
-        &self,
-        identity: &Identity<'_>,
-        payer: AccountId,
-        now: Duration,
-    ) -> Result<(), KmsError> {
-        if self.has_budget(payer, now) || identity.is_operator() || identity.is_break_glass() {
+    /// Fails if the account that pays for a caller has no budget left.
+    pub(crate) fn check(&self, payer: AccountId, now: Duration) -> Result<(), KmsError> {
+        if self.has_budget(payer, now) {
             return Ok(());
         }
         if let Some(suppressed) = self.warnings.allow(now) {

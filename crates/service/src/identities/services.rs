@@ -222,7 +222,7 @@ impl<E: Env> Identities<E> {
             request.list("Resources").chain(request.list("Context")).map(str::len).sum();
         let (payer, tokens) = (identity.source().arn, 1 + recorded_bytes as u64 / 256);
         self.action_limits.service_requests.take(&payer, tokens, self.host.boot_now())?;
-        self.host.audit.spending.check(&identity, caller.payer, self.host.boot_now())?;
+        identity.check_audit_budget(&self.host.audit, &caller, self.host.boot_now())?;
         let signer = Requester { identity, client: None, ..ctx.requester };
         let policy = request.get("ResourcePolicy").unwrap_or(NO_POLICY);
         let document = self.resource_policy(caller.payer, policy).await?;
