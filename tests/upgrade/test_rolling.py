@@ -252,6 +252,13 @@ def test_an_old_node_installs_the_raft_snapshot_of_a_new_leader(upgraded, old, n
     accepts(GrpcClient, principal.renewed)(joined.server)
 
 
+def test_a_node_that_joined_with_the_new_binary_can_go_back(upgraded, old, new):
+    decrypts, joined = encrypt_with_new_key(upgraded), upgraded.add_machine()
+    upgraded.join(new, joined, upgraded.invite(new))
+    joined.restart(old)
+    decrypts(joined.server)
+
+
 def test_finalizing_is_rejected_while_a_node_is_old_or_down(create_region, old, new):
     region = create_region(old, 3)
     first, second, third = region.nodes

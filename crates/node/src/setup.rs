@@ -32,6 +32,10 @@ use crate::server;
 use crate::snapshot::file_rollback::FileRollback;
 use crate::snapshot::inspect::read_certificate;
 
+/// The settings that Keyward 0.1.0 lacks. A new configuration has them as comments, because a node
+/// that joins during an upgrade must be able to go back to the previous binary.
+const LATER_SETTINGS: [&str; 3] = ["budget_bytes", "permitted_budget_bytes", "free_record_bytes"];
+
 /// How long the node in this process may take until it responds.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The lifetime of the first operator's certificate, in days.
@@ -168,7 +172,10 @@ fn write_config(args: &NodeArgs, path: &Path, region: &Region) -> Result<(), Fai
         timers: TimerProfile::Default,
         source: ConfigSource::default(),
     };
-    let text = toml::to_string_pretty(&config).map_err(|e| Failure::new(e.to_string()))?;
+    let mut text = toml::to_string_pretty(&config).map_err(|e| Failure::new(e.to_string()))?;
+    for name in LATER_SETTINGS {
+        text = text.replace(&format!("\n{name} = "), &format!("\n# {name} = "));
+    }
     let directory = path.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(directory)
         .and_then(|()| fs::write(path, text))
