@@ -21,8 +21,10 @@ impl RegionVersion {
     pub const CERTIFICATE_FAMILIES: Self = Self(4);
     /// Added what the guards of `docs/security.md` store.
     pub const GUARDS: Self = Self(5);
+    /// Added the results of changes that an SDK may retry.
+    pub const SAFE_RETRIES: Self = Self(6);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::GUARDS;
+    pub const NEWEST: Self = Self::SAFE_RETRIES;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.
