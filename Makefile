@@ -108,8 +108,16 @@ test-surface: test-binaries $(VENV)/ready ## Check that no command, field, RPC, 
 surface: test-binaries $(VENV)/ready ## Append new commands, fields, RPCs, settings and metrics to tests/surface
 	$(PYTHON) -m pytest tests/surface --append
 
-test-integrations: setup-tests $(VENV)/ready ## Run the tests that need a second large build: AWS's SDK for Rust, and version 0.1.0
-	$(BUILD) --profile test --bin keyward
+$(VENV)/integrations-ready: tests/clients/integrations.txt $(VENV)/ready
+	$(VENV)/bin/pip install --quiet -r $<
+	touch $@
+
+# Without micromamba, the tests look for these programs in PATH.
+target/programs/ready: tests/clients/programs.txt
+	if command -v micromamba >/dev/null; then micromamba create --quiet --yes --prefix $(abspath $(@D)) --channel conda-forge --file $< && touch $@; fi
+
+test-integrations: setup-tests $(VENV)/integrations-ready target/programs/ready ## Test with third parties' programs, AWS's SDK for Rust, and version 0.1.0
+	$(BUILD) --profile test --bin keyward --bin keyward-s3
 	cargo build --locked --manifest-path tests/clients/rust/Cargo.toml --target-dir target/clients/rust
 	$(PYTHON) -m pytest tests/clients -m integration
 	$(PYTHON) -m pytest tests/upgrade -m integration
