@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use keyward_model::KmsError;
+use keyward_model::{ErrorCode, KmsError};
 use serde_json::Value as Json;
 use zeroize::Zeroize;
 
@@ -12,6 +12,11 @@ use crate::member::{Member, Pattern, report, report_missing};
 
 /// The most parameters of a request: enough for 50 session tags that are all transitive.
 const PARAMETERS_MAX: usize = 200;
+/// The most items of each of these lists.
+const LISTS_MAX: (usize, [&str; 2]) = (50, ["TagKeys", "TransitiveTagKeys"]);
+const PATH: &str = r"/|/[\u0021-\u007E]+/";
+const POLICY_PATH: &str = "(/[A-Za-z0-9.,+@=_-]+)*/";
+const ROLE_DESCRIPTION: &str = r"[\u0009\u000A\u000D\u0020-\u007E\u00A1-\u00FF]+";
 const NAME: &str = r"[A-Za-z0-9_+=,.@-]+";
 const PRINTABLE: &str = r"[\u0021-\u007E]+";
 const LATIN_1: &str = r"[\u0009\u000A\u000D\u0020-\u00FF]+";
@@ -23,13 +28,21 @@ const ONE_LINE: &str = r"\P{Cc}+";
 struct Parameter {
     member: Member,
     is_number: bool,
+    /// The actions that have these constraints, separated by spaces. Empty for all others.
+    actions: &'static str,
 }
 
 const fn text(name: &'static str, min: i64, max: i64, pattern: &'static str) -> Parameter {
     let bounds = Some((min, max));
     let pattern = Some(Pattern::new(pattern));
     let member = Member { name, secret: false, bounds, values: &[], pattern, items: None };
-    Parameter { member, is_number: false }
+    Parameter { member, is_number: false, actions: "" }
+}
+
+/// Restricts a declaration to some actions. It must precede the one for all other actions.
+const fn only_in(actions: &'static str, mut parameter: Parameter) -> Parameter {
+    parameter.actions = actions;
+    parameter
 }
 
 /// Keeps a parameter out of audit records and errors.
@@ -50,23 +63,37 @@ const fn one_of(name: &'static str, values: &'static [&'static str]) -> Paramete
     parameter
 }
 
-static PARAMETERS: [Parameter; 35] = [
+static PARAMETERS: [Parameter; 42] = [
     text("Account SourceAccount ResourceAccount", 12, 12, "[0-9]+"),
-    text("UserName RoleName", 1, 64, NAME),
-    text("GroupName PolicyName ApprovalId Operations.member.N", 1, 128, NAME),
+    only_in(
+        "CreateUser AttachUserPolicy DetachUserPolicy ListAttachedUserPolicies \
+         PutUserPermissionsBoundary DeleteUserPermissionsBoundary ListSSHPublicKeys \
+         ListServiceSpecificCredentials DeleteLoginProfile",
+        text("UserName", 1, 64, NAME),
+    ),
+    text("RoleName", 1, 64, NAME),
+    text("UserName GroupName PolicyName ApprovalId Operations.member.N", 1, 128, NAME),
     text("RoleSessionName", 2, 64, NAME),
-    // A principal's ARN has at most 256 characters.
-    text("Path", 1, 160, "/|/[A-Za-z0-9_+=,.@/-]+/"),
-    text("PathPrefix Marker ActionName Principal KeyId ResourceArn", 1, 2048, PRINTABLE),
-    text("PolicyArn PermissionsBoundary RoleArn PolicyArns.member.N.arn", 20, 2048, PRINTABLE),
+    only_in(
+        "CreatePolicy ListPolicies ListAttachedUserPolicies ListAttachedGroupPolicies \
+         ListAttachedRolePolicies",
+        text("Path PathPrefix", 1, 512, POLICY_PATH),
+    ),
+    only_in("ListUsers ListGroups ListRoles", text("PathPrefix", 1, 512, r"/[\u0021-\u007F]*")),
+    text("Path PathPrefix", 1, 512, PATH),
+    // AWS's markers have at most 320 characters. Keyward's contain an ARN.
+    text("Marker ActionName Principal KeyId ResourceArn ServiceName", 1, 2048, PRINTABLE),
+    text("PolicyArn PermissionsBoundary RoleArn PolicyArns.member.N.arn", 20, 2048, ANY),
     text("SourceArn Approvers.member.N Keepers.member.N", 10, 2048, r"arn:[\u0020-\u007E]+"),
     text("Policy PolicyDocument AssumeRolePolicyDocument", 1, 131_072, LATIN_1),
-    text("Description StringToSign", 0, 1000, LATIN_1),
+    only_in("CreatePolicy", text("Description", 0, 1000, ANY)),
+    text("Description", 0, 1000, ROLE_DESCRIPTION),
+    text("StringToSign", 0, 1000, LATIN_1),
     text("Tags.member.N.Key TagKeys.member.N TransitiveTagKeys.member.N", 1, 128, TAG),
     text("Tags.member.N.Value", 0, 256, TAG),
     text("Context.member.N.Key ContextName Reason", 1, 1000, ONE_LINE),
     text("Context.member.N.Value", 0, 2048, ANY),
-    text("VersionId", 2, 10, "v[1-9][0-9]*"),
+    text("VersionId", 2, 128, r"v[1-9][0-9]*(\.[A-Za-z0-9-]*)?"),
     text("ExternalId", 2, 1224, "[A-Za-z0-9_+=,.@:/-]+"),
     text("RequestId", 32, 36, "(-?[0-9a-f]){32}"),
     text("SecretSha256 HolderKeySha256", 64, 64, "[0-9a-f]+"),
@@ -74,32 +101,46 @@ static PARAMETERS: [Parameter; 35] = [
     text("GroupBy Since Until", 1, 64, PRINTABLE),
     unrecorded(text("Secret SessionToken Signature", 1, 2048, PRINTABLE)),
     // People swap the id and the secret. So only a value with the form of an id is recorded.
+    only_in(
+        "GetAccessKeyLastUsed UpdateAccessKey DeleteAccessKey",
+        unrecorded(text("AccessKeyId", 16, 128, "[A-Za-z0-9_]+")),
+    ),
     unrecorded(text("AccessKeyId", 1, 128, NAME)),
     // The first can contain a session token. The second would be in the record of every request.
     unrecorded(text("CanonicalRequest ResourcePolicy", 1, 20_480, ANY)),
     number("Threshold", 2, 16),
     number("MaxItems", 1, 1000),
     number("MaxSessionDuration", 3600, 43_200),
+    only_in("AssumeRole", number("DurationSeconds", 900, 43_200)),
     number("DurationSeconds", 900, 129_600),
     number("ValidSeconds", 60, 7 * 86_400),
     one_of("SetAsDefault OnlyAttached Unrestricted", &["true", "false"]),
-    one_of("Status", &["Active", "Inactive"]),
+    one_of("Status", &["Active", "Inactive", "Expired"]),
     one_of("Scope", &["All", "AWS", "Local"]),
     one_of("EntityFilter", &["User", "Role", "Group", "LocalManagedPolicy", "AWSManagedPolicy"]),
     one_of("PolicyUsageFilter", &["PermissionsPolicy", "PermissionsBoundary"]),
     one_of("AssignmentStatus", &["Assigned", "Unassigned", "Any"]),
-    one_of("PolicyType", &["key", "identity", "trust"]),
+    one_of("PolicyType", &["key", "identity", "trust", "resource"]),
 ];
 
 /// Returns the declaration of a parameter, such as `UserName` or `Tags.member.3.Key`.
-fn declared(name: &str) -> Option<&'static Parameter> {
+fn declared(action: &Action, name: &str) -> Option<&'static Parameter> {
     let mut parts: Vec<&str> = name.splitn(4, '.').collect();
     if let Some(index) = parts.get_mut(2) {
         index.parse::<u8>().ok().filter(|number| number.to_string() == *index)?;
         *index = "N";
     }
     let name = parts.join(".");
-    PARAMETERS.iter().find(|parameter| parameter.member.name.split(' ').any(|one| one == name))
+    let has = |names: &str, name: &str| names.split(' ').any(|one| one == name);
+    PARAMETERS.iter().find(|Parameter { member, actions, .. }| {
+        has(member.name, &name) && (actions.is_empty() || has(actions, action.name()))
+    })
+}
+
+/// Returns the service and the resource of an ARN.
+fn service_and_resource(arn: &str) -> Option<(&str, &str)> {
+    let mut fields = arn.strip_prefix("arn:")?.splitn(5, ':');
+    Some((fields.nth(1)?, fields.nth(2)?)).filter(|_| arn.bytes().all(|it| it.is_ascii_graphic()))
 }
 
 /// Returns `Tags` for `Tags.member.3.Key`.
@@ -133,7 +174,8 @@ impl ActionRequest {
         for (name, value) in &self.parameters {
             let mut known =
                 [required, optional, "Account"].into_iter().flat_map(str::split_whitespace);
-            let parameter = match (known.any(|known| known == first_part(name)), declared(name)) {
+            let is_known = known.any(|known| known == first_part(name));
+            let parameter = match (is_known, declared(self.action, name)) {
                 (true, Some(parameter)) => parameter,
                 // An empty list.
                 (true, None) if value.is_empty() && !name.contains('.') => continue,
@@ -173,7 +215,40 @@ impl ActionRequest {
         report_missing(
             other_halves.iter().map(String::as_str).filter(|name| self.get(name).is_none()),
         )?;
-        report(&violations)
+        let (items_max, lists) = LISTS_MAX;
+        for list in lists.into_iter().filter(|list| self.list(list).count() > items_max) {
+            violations.push(format!(
+                "Value at '{}' failed to satisfy constraint: Member must have length less than or \
+                 equal to {items_max}",
+                lower_camel_case(list)
+            ));
+        }
+        report(&violations)?;
+        self.check_arns()
+    }
+
+    /// Rejects a text that cannot be the ARN of a policy or role. AWS's model has no patterns for them.
+    fn check_arns(&self) -> Result<(), KmsError> {
+        for (name, arn) in &self.parameters {
+            let parts = || service_and_resource(arn);
+            let expected = match first_part(name) {
+                "PolicyArn" | "PermissionsBoundary"
+                    if !parts().is_some_and(|it| it.0 == "iam" && it.1.starts_with("policy/")) =>
+                {
+                    "policy"
+                }
+                "PolicyArns" if !arn.is_empty() && parts().is_none() => "policy",
+                "RoleArn" if parts().is_none() => "role",
+                _ => continue,
+            };
+            return Err(KmsError::new(
+                ErrorCode::InvalidArnException,
+                format!(
+                    "ARN {arn:.256} is not valid: expected arn:aws:iam::ACCOUNT:{expected}/NAME."
+                ),
+            ));
+        }
+        Ok(())
     }
 
     /// Returns an optional parameter.
@@ -220,7 +295,7 @@ impl ActionRequest {
             "AccessKeyId" => {
                 value.len() == 20 && (value.starts_with("AKIA") || value.starts_with("ASIA"))
             }
-            name => declared(name).is_some_and(|parameter| !parameter.member.secret),
+            name => declared(self.action, name).is_some_and(|parameter| !parameter.member.secret),
         };
         all.filter(is_public).map(|(name, value)| (lower_camel_case(name), value.clone())).collect()
     }

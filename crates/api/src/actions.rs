@@ -248,7 +248,7 @@ pub static ACTIONS: &[Action] = &[
     action("iam:ListSSHPublicKeys", H::Read(User, Read::EmptyList("SSHPublicKeys")),
         "", "UserName Marker MaxItems"),
     action("iam:ListServiceSpecificCredentials", H::Read(User, Read::EmptyList("ServiceSpecificCredentials")),
-        "", "UserName Marker MaxItems"),
+        "", "UserName ServiceName Marker MaxItems"),
     action("iam:ListSigningCertificates", H::Read(User, Read::EmptyList("Certificates")),
         "", "UserName Marker MaxItems"),
     action("iam:ListVirtualMFADevices", H::ListVirtualMfaDevices,

@@ -12,14 +12,17 @@
 //! * `json.rs`: AWS JSON 1.1.
 //! * `actions.rs`: one table of the actions of IAM and STS. `action_request.rs` has their requests
 //!   and responses.
+//! * `error_names.rs`: the names of errors in KMS, IAM and STS.
 
 mod action_request;
 pub mod actions;
+mod error_names;
 mod json;
 mod member;
 mod operation;
 
 pub use action_request::{ActionRequest, ActionResponse};
+pub use error_names::{AwsError, AwsService, aws_error, packed_policy_too_large, request_timeout};
 pub use generated::{AWS_OPERATIONS, Operation, RPCS, Request, Response};
 pub use json::{decode_json, encode_json};
 pub use member::{Member, Value, validate};

@@ -330,7 +330,7 @@ text_id!(
     /// A service has [`SERVICE_ARN_PREFIX`] and its name.
     PrincipalArn,
     "principal ARN",
-    "arn:aws:iam::<12 digits>:user/<name> or :role/<name>, at most 256 characters",
+    "arn:aws:iam::<12 digits>:user/<name> or :role/<name>, with an optional path of at most 512 characters",
     |text| {
         if let Some(name) = text.strip_prefix(SERVICE_ARN_PREFIX) {
             let is_valid = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
@@ -340,13 +340,27 @@ text_id!(
         let Some(rest) = text.strip_prefix("arn:aws:iam::") else { return false };
         let Some((account, resource)) = rest.split_once(':') else { return false };
         let Some((kind, name)) = resource.split_once('/') else { return false };
-        text.len() <= 256
-            && account.parse::<AccountId>().is_ok()
+        let is_valid_in_iam = name.rsplit_once('/').is_some_and(|(path, name)| {
+            path.len() + "//".len() <= 512
+                && path.bytes().all(|byte| byte.is_ascii_graphic())
+                && (1..=64).contains(&name.len())
+                && name.bytes().all(is_name_byte)
+        });
+        account.parse::<AccountId>().is_ok()
             && matches!(kind, "user" | "role")
             && !name.is_empty()
-            && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"+=,.@_/-".contains(&b))
+            && (is_valid_in_iam || has_simple_path(text))
     }
 );
+
+fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"+=,.@_-".contains(&byte)
+}
+
+fn has_simple_path(arn: &str) -> bool {
+    let path_and_name = arn.split_once('/').unwrap_or_default().1;
+    arn.len() <= 256 && path_and_name.bytes().all(|byte| byte == b'/' || is_name_byte(byte))
+}
 
 /// The beginning of a service principal's ARN. The rest is a DNS name, such as `backup.example`.
 pub const SERVICE_ARN_PREFIX: &str = "arn:aws:iam::000000000000:service/";
@@ -395,6 +409,13 @@ impl PrincipalArn {
             b'r' => EntityKind::Role,
             _ => EntityKind::Service,
         }
+    }
+
+    /// Returns whether the ARN has at most 256 characters, and its path only those of names. Before
+    /// Region version 6, nodes cannot decode any other ARN.
+    #[must_use]
+    pub fn has_simple_path(&self) -> bool {
+        has_simple_path(&self.0)
     }
 
     /// Returns the account that the principal belongs to.
@@ -542,8 +563,16 @@ mod tests {
             "arn:aws:iam::111122223333:group/a",
             "arn:aws:iam::111122223333:user/",
             "arn:aws:iam::111122223333:user/a b",
+            "arn:aws:iam::111122223333:user/a b/c",
+            "arn:aws:iam::111122223333:user/a/b:c",
         ] {
             assert!(text.parse::<PrincipalArn>().is_err(), "{text}");
         }
+        let is_simple = |path: &str| {
+            let arn = format!("arn:aws:iam::111122223333:role/{path}/name").parse();
+            arn.ok().as_ref().map(PrincipalArn::has_simple_path)
+        };
+        let paths = ["a/b", "a:b", &"a".repeat(510), &"a".repeat(511)];
+        assert_eq!(paths.map(is_simple), [Some(true), Some(false), Some(false), None]);
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
+use keyward_api::request_timeout;
 use keyward_connection::{IdentityLimits, Reservation, Resource};
 use keyward_env::{Env, RealEnv};
 use keyward_model::KmsError;
@@ -47,7 +48,8 @@ impl RequestBody {
         })?;
         let body = match self {
             Self::Incoming(body) => {
-                RealEnv.timeout(BODY_TIMEOUT, read(body, size)).await.ok_or_else(too_slow)??
+                let received = RealEnv.timeout(BODY_TIMEOUT, read(body, size)).await;
+                received.ok_or_else(|| request_timeout(BODY_TIMEOUT))??
             }
             Self::Forwarded(body) => body,
         };
@@ -82,8 +84,4 @@ async fn read(mut body: Incoming, size_max: usize) -> Result<SecretBody, KmsErro
         bytes.extend_from_slice(chunk);
     }
     Ok(std::mem::take(&mut *bytes).into())
-}
-
-fn too_slow() -> KmsError {
-    KmsError::validation(format!("the request did not arrive within {} s", BODY_TIMEOUT.as_secs()))
 }

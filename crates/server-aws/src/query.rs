@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use keyward_api::actions::Action;
-use keyward_api::{ActionRequest, ActionResponse};
+use keyward_api::{ActionRequest, ActionResponse, AwsError, aws_error};
 use keyward_model::{ErrorCode, KmsError};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use serde_json::Value as Json;
@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::sigv4::Service;
 
-pub(crate) const fn namespace(service: Service) -> &'static str {
+const fn namespace(service: Service) -> &'static str {
     match service {
         Service::Iam => "https://iam.amazonaws.com/doc/2010-05-08/",
         _ => "https://sts.amazonaws.com/doc/2011-06-15/",
@@ -96,31 +96,10 @@ fn escape(out: &mut String, text: &str) {
     }
 }
 
-/// Returns the name and the HTTP status of an error in this protocol.
-pub(crate) fn name_and_status(code: ErrorCode) -> (&'static str, u16) {
-    let name = code.name().strip_suffix("Exception").unwrap_or(code.name());
-    match code {
-        ErrorCode::AccessDeniedException
-        | ErrorCode::ExpiredTokenException
-        | ErrorCode::MissingAuthenticationTokenException => (name, 403),
-        ErrorCode::InvalidSignatureException => ("SignatureDoesNotMatch", 403),
-        ErrorCode::UnrecognizedClientException => ("InvalidClientTokenId", 403),
-        ErrorCode::NotFoundException => ("NoSuchEntity", 404),
-        ErrorCode::AlreadyExistsException => ("EntityAlreadyExists", 409),
-        ErrorCode::DeleteConflictException | ErrorCode::LimitExceededException => (name, 409),
-        ErrorCode::UnknownOperationException => ("InvalidAction", 400),
-        ErrorCode::SerializationException => ("MalformedQueryString", 400),
-        ErrorCode::TagException | ErrorCode::KMSInvalidStateException => ("InvalidInput", 400),
-        ErrorCode::ValidationException | ErrorCode::InvalidMarkerException => {
-            ("ValidationError", 400)
-        }
-        code => (name, code.http_status()),
-    }
-}
-
 /// Encodes an error.
-pub(crate) fn error(namespace: &str, error: &KmsError, request_id: &str) -> String {
-    let (code, status) = name_and_status(error.code);
+pub(crate) fn error(service: Service, error: &KmsError, request_id: &str) -> String {
+    let AwsError { name: code, status } = aws_error(service.into(), error);
+    let namespace = namespace(service);
     let party = if status < 500 { "Sender" } else { "Receiver" };
     let mut message = String::new();
     escape(&mut message, &error.message);
@@ -147,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_message_cannot_add_markup() {
-        let text = error("n", &KmsError::validation("<a>&\0"), "id");
+        let text = error(Service::Iam, &KmsError::validation("<a>&\0"), "id");
         assert!(text.contains("<Message>&lt;a&gt;&amp;\u{FFFD}</Message>"), "{text}");
     }
 }

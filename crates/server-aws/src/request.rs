@@ -32,6 +32,7 @@ use crate::forwarding::forwarded_request;
 use crate::operations::{UNKNOWN, operation, recorded_name};
 use crate::query;
 use crate::response::Protocol;
+use crate::retries::{invocation_id, mention_earlier_attempts};
 use crate::sigv4::{Service, SignedRequest};
 
 /// The services behind the server.
@@ -148,6 +149,13 @@ impl Client {
         let mut request_id = kms.audit().next_request_id();
         let trace = Trace { client: Some(origin.client(user_agent(&head))), request_id };
         let result = self.call(&head, RequestBody::Incoming(body), trace, &mut request_id).await;
+        let result = result.map_err(|error| {
+            let event = Event::of(&head.headers);
+            match event.changes || !matches!(event.source, EventSource::Kms) {
+                true => mention_earlier_attempts(&head.headers, error),
+                false => error,
+            }
+        });
         let protocol = Protocol::of(Service::of(&head.headers));
         protocol.response(result.map(Bytes::from_owner), &uuid(request_id), kms.node().wall_now())
     }
@@ -200,7 +208,7 @@ impl Client {
         match request.service {
             Service::Kms => self.call_kms(&head.headers, &request, trace).await,
             Service::Sts | Service::Iam => {
-                Box::pin(self.call_action(event(), &request, &trace)).await
+                Box::pin(self.call_action(event(), &head.headers, &request, &trace)).await
             }
         }
     }
@@ -311,8 +319,10 @@ impl Client {
                 return Err(self.reject(event, Some(&request.caller), &trace, error).await);
             }
         };
+        let changes = message.operation().rpc().changes;
+        let invocation_id = changes.then(|| invocation_id(headers)).flatten();
         let call = Call::new(Arc::clone(&request.caller), message, CALL_TIMEOUT_DEFAULT);
-        let result = self.services.pipeline.handle(Call { trace, ..call }).await;
+        let result = self.services.pipeline.handle(Call { trace, invocation_id, ..call }).await;
         if let Err(error) = &result
             && matches!(
                 error.code,
@@ -334,6 +344,7 @@ impl Client {
     async fn call_action(
         &self,
         event: Event,
+        headers: &HeaderMap,
         request: &VerifiedRequest,
         trace: &Trace,
     ) -> Result<SecretBody, KmsError> {
@@ -357,12 +368,14 @@ impl Client {
             let error = throttled("too many calls of IAM and STS with this access key");
             return Err(kms.count_rejection(&event.rejected(Some(caller), trace), error));
         }
-        let result = kms.call_action(caller, &message, trace, CALL_TIMEOUT_DEFAULT).await;
+        let id = invocation_id(headers);
+        let result = kms.invoke_action(caller, &message, trace, CALL_TIMEOUT_DEFAULT, id).await;
         let is_rejected = result.as_ref().is_err_and(|error| {
             matches!(
                 error.code,
                 ErrorCode::AccessDeniedException
                     | ErrorCode::ValidationException
+                    | ErrorCode::InvalidArnException
                     | ErrorCode::TagException
             )
         });

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, DATE};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
+use keyward_api::{AwsError, AwsService, aws_error};
 use keyward_model::{KmsError, Timestamp};
 use serde::Serialize;
 
@@ -14,15 +15,16 @@ use crate::sigv4::{Service, http_date};
 
 /// The response header with the request id, under which the audit trail records the request.
 const X_AMZN_REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
+/// AWS's spelling of that header.
+pub(crate) const REQUEST_ID_SPELLING: &str = "x-amzn-RequestId";
 
 /// A protocol of AWS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Protocol {
     /// AWS JSON 1.1, the protocol of KMS.
     Json,
-    /// The Query protocol of STS and IAM: requests are form-encoded, and responses are XML in this
-    /// namespace.
-    Query(&'static str),
+    /// The Query protocol of STS and IAM: requests are form-encoded, and responses are XML.
+    Query(Service),
 }
 
 impl Protocol {
@@ -30,7 +32,7 @@ impl Protocol {
     pub(crate) const fn of(service: Service) -> Self {
         match service {
             Service::Kms => Self::Json,
-            Service::Sts | Service::Iam => Self::Query(query::namespace(service)),
+            Service::Sts | Service::Iam => Self::Query(service),
         }
     }
 
@@ -44,10 +46,7 @@ impl Protocol {
         let (status, body) = match result {
             Ok(body) => (StatusCode::OK, body),
             Err(error) => {
-                let status = StatusCode::from_u16(match self {
-                    Self::Json => error.code.http_status(),
-                    Self::Query(_) => query::name_and_status(error.code).1,
-                });
+                let status = StatusCode::from_u16(self.name_of(&error).status);
                 (status.unwrap_or(StatusCode::BAD_REQUEST), self.encode_error(&error, request_id))
             }
         };
@@ -68,13 +67,20 @@ impl Protocol {
         response
     }
 
+    fn name_of(self, error: &KmsError) -> AwsError {
+        match self {
+            Self::Json => aws_error(AwsService::Kms, error),
+            Self::Query(service) => aws_error(service.into(), error),
+        }
+    }
+
     fn encode_error(self, error: &KmsError, request_id: &str) -> Bytes {
         match self {
             Self::Json => {
-                let body = JsonError { name: error.code.name(), message: &error.message };
+                let body = JsonError { name: self.name_of(error).name, message: &error.message };
                 serde_json::to_vec(&body).unwrap_or_default().into()
             }
-            Self::Query(namespace) => query::error(namespace, error, request_id).into(),
+            Self::Query(service) => query::error(service, error, request_id).into(),
         }
     }
 }

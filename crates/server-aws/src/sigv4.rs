@@ -7,6 +7,7 @@
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
+use keyward_api::AwsService;
 use keyward_model::{ErrorCode, KmsError, Region, Text, Timestamp};
 use keyward_sigv4::{
     Authorization, Credential, ParseError, SigningKey, TERMINATOR, basic_date, canonical_request,
@@ -18,9 +19,6 @@ pub(crate) const X_AMZ_TARGET: HeaderName = HeaderName::from_static("x-amz-targe
 const X_AMZ_CONTENT_SHA256: HeaderName = HeaderName::from_static("x-amz-content-sha256");
 const X_AMZ_SECURITY_TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
 
-/// The most by which the date of a request can differ from the Region's time.
-const CLOCK_SKEW_SECONDS_MAX: i64 = 5 * 60;
-
 /// The services that this server provides, by their names in credential scopes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Service {
@@ -29,7 +27,25 @@ pub(crate) enum Service {
     Iam,
 }
 
+impl From<Service> for AwsService {
+    fn from(service: Service) -> Self {
+        match service {
+            Service::Kms => Self::Kms,
+            Service::Sts => Self::Sts,
+            Service::Iam => Self::Iam,
+        }
+    }
+}
+
 impl Service {
+    /// Returns the most minutes by which the date of a request can differ from the Region's time.
+    const fn clock_skew_minutes_max(self) -> i64 {
+        match self {
+            Self::Kms => 5,
+            Self::Sts | Self::Iam => 15,
+        }
+    }
+
     fn named(name: &str) -> Option<Self> {
         match name {
             "kms" => Some(Self::Kms),
@@ -91,23 +107,24 @@ impl<'a> SignedRequest<'a> {
     pub(crate) fn check(&self, region: &Region, now: Timestamp) -> Result<Service, KmsError> {
         let now = now.0.div_euclid(1000);
         let date = &self.authorization.date;
-        let (earliest, latest) = (now - CLOCK_SKEW_SECONDS_MAX, now + CLOCK_SKEW_SECONDS_MAX);
+        let [scope_date, scope_region, scope_service, terminator] = self.scope_parts;
+        let service = Service::named(scope_service);
+        let minutes = service.unwrap_or(Service::Kms).clock_skew_minutes_max();
+        let (earliest, latest) = (now - minutes * 60, now + minutes * 60);
         if self.authorization.seconds < earliest {
             return Err(mismatch(format!(
-                "Signature expired: {date} is now earlier than {} ({} - 5 min.)",
+                "Signature expired: {date} is now earlier than {} ({} - {minutes} min.)",
                 basic_date(earliest),
                 basic_date(now)
             )));
         }
         if self.authorization.seconds > latest {
             return Err(mismatch(format!(
-                "Signature not yet current: {date} is still later than {} ({} + 5 min.)",
+                "Signature not yet current: {date} is still later than {} ({} + {minutes} min.)",
                 basic_date(latest),
                 basic_date(now)
             )));
         }
-        let [scope_date, scope_region, scope_service, terminator] = self.scope_parts;
-        let service = Service::named(scope_service);
         // AWS names all errors of the scope at once.
         let errors = [
             self.region().is_some_and(|name| name != region.as_str()).then(|| {

@@ -21,7 +21,8 @@ QUERY_ERRORS = {
     ("LimitExceeded", 409): "LimitExceeded", ("MalformedPolicyDocument", 400): "MalformedPolicyDocument",
     ("InvalidClientTokenId", 403): "UnrecognizedClient", ("ExpiredToken", 403): "ExpiredToken",
     ("InvalidInput", 400): "Tag", ("SignatureDoesNotMatch", 403): "InvalidSignature",
-    ("Throttling", 400): "Throttling", ("DependencyTimeout", 503): "DependencyTimeout",
+    ("Throttling", 400): "Throttling", ("ServiceUnavailable", 503): "DependencyTimeout",
+    ("InvalidParameterValue", 400): "Tag", ("PackedPolicyTooLarge", 400): "Validation",
 }
 
 

@@ -217,6 +217,7 @@ def test_absent_objects(kms):
     for action in ABSENT:
         assert listed(kms, action, UserName="dev") == []
         kms.fails("NotFound", action, UserName="unknown")
+    assert listed(kms, "ListServiceSpecificCredentials", ServiceName="codecommit.amazonaws.com") == []
     assert listed(kms, "ListInstanceProfilesForRole", **create(kms, "Role")) == []
     assert listed(kms, "ListVirtualMFADevices", AssignmentStatus="Any") == []
     kms.fails("NotFound", "DeleteLoginProfile", UserName="dev")

@@ -4,7 +4,7 @@
 use keyward_api::actions::Write;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
-use keyward_model::{EntityKind, KmsError};
+use keyward_model::{EntityKind, ErrorCode, KmsError};
 use keyward_policy::PolicyKind;
 use keyward_state::{
     BREAK_GLASS_ROLE, BoundPolicy, Command, Document, Entity, EntityChange, Reply,
@@ -14,6 +14,7 @@ use serde_json::{Value as Json, json};
 use super::Identities;
 use super::context::{ActionContext, date};
 use super::iam_read::version;
+use super::principals::check_path;
 use crate::access::ancestry::break_glass_of;
 use crate::access::authorize::principals::bind;
 use crate::resolve::principal_arn;
@@ -46,7 +47,7 @@ impl ActionContext<'_> {
 }
 
 impl<E: Env> Identities<E> {
-    /// Compiles the policy in a parameter. Explanations call it `name`.
+    /// Validates the new policy in a parameter. Explanations call it `name`.
     pub(super) async fn policy_in(
         &self,
         ctx: &ActionContext<'_>,
@@ -55,7 +56,10 @@ impl<E: Env> Identities<E> {
         name: &str,
     ) -> Result<Document, KmsError> {
         let source = (kind, name, ctx.request.text(parameter));
-        self.host.costly_decisions.parse(self.host.env(), ctx.requester.payer(), source).await
+        let document =
+            self.host.costly_decisions.parse(self.host.env(), ctx.requester.payer(), source).await?;
+        let is_managed = ctx.request.action.name().starts_with("CreatePolicy");
+        document.check_new(is_managed, ctx.state.version()).map(|()| document)
     }
 
     async fn identity_policy(
@@ -84,6 +88,7 @@ impl<E: Env> Identities<E> {
         let (request, arn) = (ctx.request, ctx.resource());
         let mut entity = Entity::new(kind, ctx.account, arn.clone());
         check_not_reserved(&entity)?;
+        entity.principal_arn().map_or(Ok(()), |arn| check_path(ctx.state, &arn))?;
         entity.tags = ctx.tags.clone();
         entity.description = request.text("Description").to_owned();
         entity.boundary = request.get("PermissionsBoundary").map(str::to_owned);
@@ -128,6 +133,11 @@ impl<E: Env> Identities<E> {
             Write::UpdateAccessKey | Write::DeleteAccessKey => {
                 let id = ctx.access_key(entity)?.id.clone();
                 let command = match request.get("Status") {
+                    Some("Expired") => {
+                        let message =
+                            "Access keys do not expire: set the status Active or Inactive.";
+                        return Err(KmsError::new(ErrorCode::KMSInvalidStateException, message));
+                    }
                     Some(status) => Command::SetAccessKeyActive { id, active: status == "Active" },
                     None => Command::DeleteAccessKey { id },
                 };
@@ -215,12 +225,24 @@ impl<E: Env> Identities<E> {
             obtained_by: crate::access::holders::holders_of(ctx.state, ctx.caller),
         };
         self.host.change(ctx.deadline, command).await?;
-        Ok(json!({"AccessKey": {
-            "UserName": user.name(),
-            "AccessKeyId": id,
-            "SecretAccessKey": *secret,
-            "Status": "Active",
-            "CreateDate": date(ctx.requester.now),
-        }}))
+        let state = self.host.state_after_change(ctx.deadline).await?;
+        let created = state.access_key(&id).map_or(ctx.requester.now, |key| key.created);
+        Ok(access_key_response(user, &id, &secret, created))
     }
+}
+
+/// Returns the response of CreateAccessKey.
+pub(super) fn access_key_response(
+    user: &Entity,
+    id: &str,
+    secret: &str,
+    created: keyward_model::Timestamp,
+) -> Json {
+    json!({"AccessKey": {
+        "UserName": user.name(),
+        "AccessKeyId": id,
+        "SecretAccessKey": secret,
+        "Status": "Active",
+        "CreateDate": date(created),
+    }})
 }

@@ -7,7 +7,7 @@ use keyward_authority::IssuedCertificate;
 use keyward_env::Env;
 use keyward_model::limits::PAGE_PRINCIPALS;
 use keyward_model::{EntityKind, KmsError, PrincipalArn, Timestamp};
-use keyward_state::{Command, ListedPrincipal, Principal, PrincipalKinds};
+use keyward_state::{Command, ListedPrincipal, Principal, PrincipalKinds, RegionVersion, State};
 
 use super::Identities;
 use crate::access::call::OperatorCall;
@@ -38,6 +38,7 @@ impl<E: Env> Identities<E> {
         validity_days: Option<u32>,
     ) -> Result<(Arc<Principal>, Option<Vec<u8>>), KmsError> {
         let arn = principal_arn(arn)?;
+        check_path(&call.state, &arn)?;
         let kinds = parse_kinds(&arn, kinds)?;
         let days = keyward_authority::validity_days(validity_days)?;
         let issued = match signing_request {
@@ -246,4 +247,14 @@ fn parse_kinds(arn: &PrincipalArn, names: &[String]) -> Result<PrincipalKinds, K
         )),
         _ => Ok(kinds),
     }
+}
+
+/// Rejects the ARN of a new principal if the previous binary could not decode it.
+pub(super) fn check_path(state: &State, arn: &PrincipalArn) -> Result<(), KmsError> {
+    if arn.has_simple_path() {
+        return Ok(());
+    }
+    let feature = "a principal's ARN of more than 256 characters, or a path with other characters \
+                   than letters, digits and +=,.@_-";
+    state.version().require(RegionVersion::SAFE_RETRIES, feature)
 }

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keyward_api::actions::Handler;
+use keyward_api::packed_policy_too_large;
 use keyward_env::Env;
 use keyward_model::limits::SESSION_POLICY_CHARS_MAX;
-use keyward_model::{EntityKind, KmsError, Timestamp};
+use keyward_model::{EntityKind, ErrorCode, KmsError, Timestamp};
 use keyward_policy::{PolicyKind, eq_ignore_case};
 use keyward_state::RegionVersion;
 use keyward_state::{BUILT_IN_PREFIX, Command, Document, Entity, NewSession, Session, SessionKind};
@@ -111,12 +112,13 @@ impl<'a> ActionContext<'a> {
 
     fn add_session_policies(&self, role: &Entity, session: &mut Session) -> Result<(), KmsError> {
         session.policy_arns = self.request.list("PolicyArns").map(str::to_owned).collect();
-        if session.policy.as_ref().map_or(0, Document::chars) > SESSION_POLICY_CHARS_MAX
-            || session.policy_arns.len() > SESSION_POLICIES_MAX
-        {
+        let chars = session.policy.as_ref().map_or(0, Document::chars);
+        if chars > SESSION_POLICY_CHARS_MAX {
+            return Err(packed_policy_too_large(chars, SESSION_POLICY_CHARS_MAX));
+        }
+        if session.policy_arns.len() > SESSION_POLICIES_MAX {
             return Err(KmsError::validation(format!(
-                "A session can have a policy of at most {SESSION_POLICY_CHARS_MAX} characters, and \
-                 at most {SESSION_POLICIES_MAX} managed policies."
+                "A session can have at most {SESSION_POLICIES_MAX} managed policies."
             )));
         }
         let exists = |arn: &str| {
@@ -133,6 +135,25 @@ impl<'a> ActionContext<'a> {
             None => Ok(()),
         }
     }
+}
+
+/// Returns the response with the credentials of a session.
+pub(super) fn session_response(id: &str, secret: &str, token: &str, session: &Session) -> Json {
+    let mut response = json!({"Credentials": {
+        "AccessKeyId": id,
+        "SecretAccessKey": secret,
+        "SessionToken": token,
+        "Expiration": date(session.expires),
+    }});
+    let arn = session.arn.as_deref().unwrap_or(session.principal.arn.as_str());
+    match session.kind {
+        SessionKind::User => {}
+        SessionKind::Role => {
+            response["AssumedRoleUser"] = json!({"Arn": arn, "AssumedRoleId": session.user_id})
+        }
+        _ => response["Arn"] = arn.into(),
+    }
+    response
 }
 
 impl<E: Env> Identities<E> {
@@ -157,6 +178,7 @@ impl<E: Env> Identities<E> {
         session.expires = ends.fold(session.expires, Timestamp::min);
         let (id, secret, sealed) = self.generate_access_key(ctx.state, "ASIA").await?;
         let token = new_session_token(&*self.host.entropy);
+        self.keep_for_retry(ctx.state, &token).await?;
         let is_in_aws = matches!(session.kind, SessionKind::User | SessionKind::Role);
         // Linked Regions learn the secret only if they know the caller's too.
         let replicated = is_in_aws
@@ -180,21 +202,7 @@ impl<E: Env> Identities<E> {
                 }),
             )
             .await?;
-        let mut response = json!({"Credentials": {
-            "AccessKeyId": id,
-            "SecretAccessKey": *secret,
-            "SessionToken": *token,
-            "Expiration": date(session.expires),
-        }});
-        let arn = session.arn.as_deref().unwrap_or(session.principal.arn.as_str());
-        match session.kind {
-            SessionKind::User => {}
-            SessionKind::Role => {
-                response["AssumedRoleUser"] = json!({"Arn": arn, "AssumedRoleId": session.user_id})
-            }
-            _ => response["Arn"] = arn.into(),
-        }
-        Ok(response)
+        Ok(session_response(&id, &secret, &token, &session))
     }
 
     pub(crate) async fn assume_role(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
@@ -222,9 +230,9 @@ impl<E: Env> Identities<E> {
             request.list("TransitiveTagKeys").chain(ctx.inherited_tags().map(|(key, _)| key))
         {
             let unknown = || {
-                KmsError::validation(format!(
-                    "The transitive tag key '{name}' must be the key of a session tag."
-                ))
+                let message =
+                    format!("The transitive tag key '{name}' must be the key of a session tag.");
+                KmsError::new(ErrorCode::TagException, message)
             };
             session.transitive_tags.insert(
                 ctx.tags.keys().find(|key| eq_ignore_case(key, name)).ok_or_else(unknown)?.clone(),

@@ -99,15 +99,24 @@ impl<E: Env> Keys<E> {
                 key_type.spec
             )));
         }
-        let backing_key = self.current_key(ctx, permitted).await?;
-        let public_key = self
-            .host
-            .hsm
-            .operations(&backing_key)
-            .and_then(|key| key.public_key().ok_or(HsmError::WrongKeySpec));
+        let public_key = match permitted.key.public_key_of_deleted_material() {
+            Some(public_key) => public_key.to_vec(),
+            None if permitted.key.needs_import() => {
+                return Err(KmsError::new(
+                    ErrorCode::KMSInvalidStateException,
+                    format!("{key_id} is pending import, and its public key is not known yet."),
+                ));
+            }
+            None => {
+                let backing_key = self.current_key(ctx, permitted).await?;
+                let key = self.host.hsm.operations(&backing_key);
+                let public_key = key.and_then(|key| key.public_key().ok_or(HsmError::WrongKeySpec));
+                public_key.map_err(|e| hsm_error(&e))?.to_vec()
+            }
+        };
         Ok(GetPublicKeyResponse {
             key_id,
-            public_key: public_key.map_err(|e| hsm_error(&e))?.to_vec(),
+            public_key,
             customer_master_key_spec: key_type.spec.to_string(),
             key_spec: key_type.spec.to_string(),
             key_usage: key_type.usage.to_string(),

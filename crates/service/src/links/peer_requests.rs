@@ -52,7 +52,7 @@ impl<E: Env> RegionLinks<E> {
             if !role.may(action) {
                 return Err(invalid_state(format!("Region {from} is not authorized to do that")));
             }
-            let response = match request {
+            let mut response = match request {
                 RegionRequest::Pull(request) => serve_pull(&*this, &from, &request).await,
                 RegionRequest::Materials { key, materials, version } => {
                     match this.export(&state, &peer, key, &materials, &version).await {
@@ -84,6 +84,9 @@ impl<E: Env> RegionLinks<E> {
                 }
             };
             let version = codec::version_of(&body).min(state.version());
+            if let RegionResponse::Page(page) = &mut response {
+                page.restrict_to(version);
+            }
             codec::encode_for(version, &response).ok_or_else(|| {
                 invalid_state(format!("the response needs a later link version than {version}"))
             })

@@ -17,7 +17,7 @@ use keyward_regions::{
 };
 use keyward_service::{AccessKeyScope, SigningKey, parse_link_trust};
 use keyward_service::{Call, Kms, Pipeline};
-use keyward_state::{Command, Cursor, ImportOptions, PeerRegion};
+use keyward_state::{Command, Cursor, ImportOptions, PeerRegion, RegionVersion, codec};
 use keyward_state::{SecretRenewal, SigningScopes, day_of};
 
 use crate::access_keys::user;
@@ -78,7 +78,7 @@ impl LinkedRegions {
     /// Imports a placeholder as the material of a key. A real import would generate an RSA key.
     async fn import(&self, key: KeyId) {
         let token = self.primary.node().state().region_key.as_ref().unwrap().private_key.clone();
-        let options = ImportOptions { import_type: None, valid_to: None, description: None };
+        let options = ImportOptions::default();
         let material = KeyMaterialId::new([1; 32]);
         let command = Command::ImportMaterial { key, material, token, options };
         LocalRegion::change(&*self.primary.links, command).await.unwrap();
@@ -130,6 +130,46 @@ async fn eventually<T: Send>(find: impl Fn() -> Option<T> + Sync) -> Option<T> {
         }
     };
     RealEnv.timeout(6 * TIMEOUT, found).await
+}
+
+#[tokio::test]
+async fn a_link_before_version_6_gets_no_arn_that_it_cannot_decode() {
+    let LinkedRegions { primary, replica, directory: _directory } = LinkedRegions::start().await;
+    let (operator, kinds) = (caller(OPERATOR, Issuer::Own), ["user".to_owned()]);
+    let arns = ["team:a", "team-b"]
+        .map(|team| format!("arn:aws:iam::111122223333:user/{team}/{}", team.replace(':', "-")));
+    for arn in &arns {
+        let created = primary.operate("CreatePrincipal", &operator, TIMEOUT, |call| {
+            primary.identities.create_principal(call, arn, &kinds, None, None)
+        });
+        created.await.unwrap();
+        let created = primary.operate("CreateAccessKey", &operator, TIMEOUT, |call| {
+            primary.identities.create_access_key(call, arn, AccessKeyScope::LinkedRegions)
+        });
+        created.await.unwrap();
+    }
+    let pull = PullRequest { applied: Cursor::default(), after: None, wait_ms: 0, limit: 256 };
+    let (pull, id) = (RegionRequest::Pull(pull), replica.node().state().region_id());
+    for (version, expected) in [(RegionVersion::GUARDS, [0, 3]), (RegionVersion::NEWEST, [3, 3])] {
+        let page = loop {
+            let request = codec::encode_for(version, &pull).unwrap();
+            let sent = primary.links.handle_region_request(REPLICA.parse().unwrap(), id, request);
+            // The lease can expire on a busy machine.
+            match sent.await.map(|bytes| decode(&bytes).unwrap()) {
+                Ok(RegionResponse::Page(page)) => break page,
+                Ok(RegionResponse::NotLeader) => {}
+                Err(error) if error.code == ErrorCode::DependencyTimeoutException => {}
+                other => panic!("{other:?}"),
+            }
+            RealEnv.sleep(Duration::from_millis(50)).await;
+        };
+        let rows = |arn: &String| {
+            page.principals.iter().filter(|one| one.principal.arn.as_str() == arn).count()
+                + page.entities.iter().filter(|one| one.arn == *arn).count()
+                + page.access_keys.iter().filter(|one| one.principal.as_str() == arn).count()
+        };
+        assert_eq!(arns.each_ref().map(rows), expected, "version {version}");
+    }
 }
 
 #[tokio::test]

@@ -1,8 +1,11 @@
 //! A Region of the oldest version, before and after it is finalized.
 
+use keyward_api::ActionRequest;
+use keyward_api::actions::Action;
 use keyward_authority::{Issuer, signing_request};
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 use keyward_regions::LocalRegion;
+use keyward_service::Trace;
 use keyward_state::{Command, RegionVersion};
 
 use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_version};
@@ -100,4 +103,40 @@ async fn an_old_binary_cannot_join_and_does_not_use_up_the_invitation() {
     let error = join(RegionVersion::OLDEST).await.err().unwrap();
     assert!(error.message.contains("supports only version 3"), "{error}");
     assert_eq!(join(RegionVersion::NEWEST).await.unwrap().node, 2);
+}
+
+#[tokio::test]
+async fn an_arn_that_the_previous_binary_cannot_decode_needs_version_6() {
+    let directory = tempfile::tempdir().unwrap();
+    let kms = region_of_version(RegionVersion::GUARDS, "eu-west-1", directory.path()).await;
+    let operator = caller(OPERATOR, Issuer::Own);
+    let create = async |path: &str| {
+        let arn = format!("arn:aws:iam::111122223333:user{path}by-operator");
+        let kinds = ["user".to_owned()];
+        let principal = kms.operate("CreatePrincipal", &operator, TIMEOUT, |call| {
+            kms.identities.create_principal(call, &arn, &kinds, None, None)
+        });
+        let parameters = [("UserName", "by-iam"), ("Path", path)];
+        let request = ActionRequest {
+            action: Action::named("CreateUser").unwrap(),
+            parameters: parameters.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+        };
+        let principal = principal.await.map(drop);
+        [
+            principal,
+            kms.call_action(&operator, &request, &Trace::default(), TIMEOUT).await.map(drop),
+        ]
+    };
+    for path in ["/team:a/", &format!("/{}/", "a".repeat(300))] {
+        for result in create(path).await {
+            assert_names_the_command(&result.unwrap_err());
+        }
+    }
+    let version = u32::from(RegionVersion::SAFE_RETRIES.number());
+    kms.operate("FinalizeUpgrade", &operator, TIMEOUT, |call| {
+        kms.cluster.finalize_upgrade(call, version)
+    })
+    .await
+    .unwrap();
+    assert_eq!(create("/team:a/").await, [Ok(()), Ok(())]);
 }

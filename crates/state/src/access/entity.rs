@@ -314,7 +314,7 @@ impl State {
         let is_valid = self.is_linked(from, &entity.home)
             && entity.account.to_string().parse() == Ok(entity.account)
             && entity.arn.starts_with(&entity.kind.arn(entity.account, "/"))
-            && entity.arn.len() <= 512
+            && entity.arn.len() <= 1024
             && entity.arn.bytes().all(|byte| byte.is_ascii_graphic())
             && entity.id == entity.unique_id()
             && entity.feed_index > 0

@@ -106,7 +106,8 @@ fn bound_policy(policy: &BoundPolicy) -> usize {
 /// Without the document of its policy. With its last use and its scheduled events.
 impl Charged for Key {
     fn charge(&self) -> (AccountId, u64) {
-        let imports = self.imports.values().map(|import| 256 + strings(&import.description));
+        let imports = self.imports.values();
+        let imports = imports.map(|one| 256 + strings(&one.description) + one.public_key.len());
         let bytes = 1024
             + self.description.len()
             + pairs(&self.tags)
