@@ -41,7 +41,7 @@ async fn one_access_key_and_one_url_work_for_all_regions() {
     for region in [second, third] {
         let response = call(&url, signer(region), "CreateKey", &empty).await;
         assert!(output(&response)["KeyMetadata"]["Arn"].to_string().contains(region));
-        let request_id = response.lines().find_map(|line| line.strip_prefix("x-amzn-requestid: "));
+        let request_id = response.lines().find_map(|line| line.strip_prefix("x-amzn-RequestId: "));
         let parts = [request_id.expect("an id"), &id, &format!("\"forwardedByRegion\":\"{home}\"")];
         let trail = regions.path(&format!("{region}/node-1/data/audit"));
         wait_until("the call is recorded", TIMEOUT, async || {

@@ -86,7 +86,7 @@ pub async fn send(connection: &mut TcpStream, request: &[u8]) -> String {
             let response = String::from_utf8_lossy(&bytes);
             assert!(length > 0, "the connection was closed after '{response}'");
             let Some((head, body)) = response.split_once("\r\n\r\n") else { continue };
-            let length = format!("content-length: {}", body.len());
+            let length = format!("Content-Length: {}", body.len());
             if head.lines().any(|line| line == length) {
                 return response.into_owned();
             }

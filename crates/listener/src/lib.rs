@@ -1,10 +1,12 @@
 //! The listener of every protocol. It binds an address, runs each connection on a task of its own,
-//! and stops gracefully. `http.rs` has the settings of HTTP/1.1 and HTTP/2.
+//! and stops gracefully. `http.rs` has the settings of HTTP/1.1 and HTTP/2, and `spelling.rs` the
+//! spelling of header names.
 //!
 //! **Invariant:** this crate sees connections, and no requests. TLS and the limits of clients
 //! belong to its users.
 
 pub mod http;
+pub mod spelling;
 
 use std::io;
 use std::net::SocketAddr;

@@ -4,18 +4,20 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use http::Request;
+use http::{Request, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use keyward_connection::{Connection, PendingHandshake, Terminator, TlsMode};
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_listener::http::{NEXT_REQUEST_TIMEOUT, http1_or_2, serve};
+use keyward_listener::spelling::Spelling;
 use keyward_listener::{BindError, Listener, StopSignal};
 use keyward_model::Region;
 use keyward_service::{Kms, Pipeline};
 
 use crate::request::{Client, Services};
+use crate::response::REQUEST_ID_SPELLING;
 
 /// The configuration of an [`AwsServer`].
 pub struct AwsServerConfig {
@@ -76,7 +78,10 @@ impl AwsServer {
             limits,
         });
         services.kms.links.set_forwarded_handler(Arc::<Services>::downgrade(&services));
-        let serve = move |opened, stop| serve_connection(opened, tls, Arc::clone(&services), stop);
+        let spelling = Arc::new(Spelling::of(&[REQUEST_ID_SPELLING]).await);
+        let serve = move |opened, stop| {
+            serve_connection(opened, tls, Arc::clone(&services), Arc::clone(&spelling), stop)
+        };
         terminator.serve(self.listener, tls_mode, stop, serve).await;
     }
 }
@@ -86,13 +91,16 @@ async fn serve_connection(
     mut connection: Connection,
     tls: bool,
     services: Arc<Services>,
+    spelling: Arc<Spelling>,
     mut stop: StopSignal,
 ) {
+    // As AWS spells all other headers. This includes hyper's own responses to malformed requests.
+    let http = http1_or_2().title_case_headers(true);
     let http = match connection.alpn_protocol() {
-        Some(b"h2") => http1_or_2().http2_only(),
-        _ if tls => http1_or_2().http1_only(),
+        Some(b"h2") => http.http2_only(),
+        _ if tls => http.http1_only(),
         // Without TLS there is no ALPN.
-        _ => http1_or_2(),
+        _ => http,
     };
     let address = connection.peer().origin.ip();
     let origin = Arc::clone(&connection.peer().origin);
@@ -103,7 +111,14 @@ async fn serve_connection(
         let client = Arc::clone(&client);
         service_fn(move |request: Request<Incoming>| {
             let (client, origin) = (Arc::clone(&client), Arc::clone(&origin));
-            async move { Ok::<_, Infallible>(client.serve(&origin, request).await) }
+            let spelling = (request.version() < Version::HTTP_2).then(|| Arc::clone(&spelling));
+            async move {
+                let mut response = client.serve(&origin, request).await;
+                if let Some(spelling) = spelling {
+                    spelling.apply(&mut response);
+                }
+                Ok::<_, Infallible>(response)
+            }
         })
     };
     let served = http.serve_connection(TokioIo::new(connection), service).into_owned();

@@ -14,7 +14,7 @@ use super::fuzz::mutations;
 use super::{Server, TIMEOUT};
 
 fn has_common_headers(response: &str) -> bool {
-    response.contains("\r\nx-amzn-requestid: ") && response.contains("\r\ndate: ")
+    response.contains("\r\nx-amzn-RequestId: ") && response.contains("\r\nDate: ")
 }
 
 impl Server {
