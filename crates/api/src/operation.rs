@@ -214,7 +214,7 @@ mod tests {
             ("DeriveSharedSecret", [None, Some(D), Some(S), Some(S), None, Some(S)]),
             ("Encapsulate", [None, Some(D), Some(S), Some(S), None, Some(S)]),
             ("Decapsulate", [None, Some(D), Some(S), Some(S), None, Some(S)]),
-            ("GetPublicKey", [None, Some(D), Some(S), Some(S), None, Some(S)]),
+            ("GetPublicKey", [None, None, Some(S), Some(S), None, None]),
             ("GetParametersForImport", [None, None, Some(S), Some(S), Some(S), None]),
             ("ImportKeyMaterial", [None, None, Some(S), Some(S), None, None]),
             ("DeleteImportedKeyMaterial", [None, None, None, Some(S), Some(S), None]),

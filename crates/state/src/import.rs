@@ -21,6 +21,10 @@ pub struct Import {
     /// Whether the key needs the material to be usable. False only for staged material
     /// ([`Key::staged_material`]). Once true, it stays true, whatever other Regions send.
     pub required: bool,
+    /// The public key of asymmetric material, DER. It outlasts the material. Empty if the material
+    /// was last imported before Region version 6.
+    #[serde(with = "crate::codec::Since::<6>")]
+    pub public_key: Vec<u8>,
 }
 
 /// Whether an import adds a material to a key, or supplies one whose id the key has.
@@ -33,7 +37,7 @@ pub enum ImportType {
 }
 
 /// The parameters of [`Command::ImportMaterial`](crate::Command::ImportMaterial).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportOptions {
     /// `None` means new material if the key has none, and existing material otherwise.
     pub import_type: Option<ImportType>,
@@ -41,6 +45,9 @@ pub struct ImportOptions {
     pub valid_to: Option<Timestamp>,
     /// `None` keeps the description of an earlier import.
     pub description: Option<String>,
+    /// See [`Import::public_key`].
+    #[serde(with = "crate::codec::Since::<6>")]
+    pub public_key: Vec<u8>,
 }
 
 /// The record of the last deletion of an imported material. Nodes purge the material from their
@@ -65,6 +72,13 @@ impl Key {
     pub fn staged_material(&self) -> Option<&Material> {
         self.pending_material()
             .filter(|material| self.key_type.origin.is_imported() && material.kind.is_none())
+    }
+
+    /// Returns the public key of asymmetric material that was imported, and then deleted.
+    #[must_use]
+    pub fn public_key_of_deleted_material(&self) -> Option<&[u8]> {
+        let import = self.imports.get(&self.materials.first()?.id)?;
+        (import.imported.is_none() && !import.public_key.is_empty()).then_some(&import.public_key)
     }
 
     /// Whether this Region has the sealed token of one of the key's materials.

@@ -12,7 +12,8 @@ LABELS = ["CreateAlias", "UpdateAlias", "TagResource", "UntagResource", "UpdateK
 STATES = ["Disabled", "PendingDeletion", "PendingImport"]
 TABLE = [
     ([*READS, "DeleteAlias", "DeleteImportedKeyMaterial", "PutKeyPolicy", "RetireGrant", "RevokeGrant"], [OK, OK, OK]),
-    ([*samples.CRYPTOGRAPHIC, "GetPublicKey", "CreateGrant"], [DISABLED, INVALID, INVALID]),
+    ([*samples.CRYPTOGRAPHIC, "CreateGrant"], [DISABLED, INVALID, INVALID]),
+    (["GetPublicKey"], [OK, INVALID, OK]),
     (["RotateKeyOnDemand", "ReplicateKey", "UpdatePrimaryRegion"], [DISABLED, INVALID, INVALID]),
     ([*LABELS, "GetParametersForImport", "ImportKeyMaterial", "ScheduleKeyDeletion"], [OK, INVALID, OK]),
     (["EnableKey", "DisableKey"], [OK, INVALID, INVALID]),
@@ -52,6 +53,19 @@ def test_table(kms, importers, operation, errors):
             assert kms.fails(error, operation, **request).message.startswith(key)
         else:
             kms.call(operation, **request)
+
+
+def test_a_public_key_outlasts_imported_material(kms):
+    key, importer = external_key(kms, "ECC_NIST_P256", "SIGN_VERIFY")
+    assert "is pending import" in kms.fails(INVALID, "GetPublicKey", KeyId=key).message
+    importer.imports(reference.material("ECC_NIST_P256"))
+    expected = kms.GetPublicKey(KeyId=key)
+    for operation in ["DisableKey", "DeleteImportedKeyMaterial"]:
+        kms.call(operation, KeyId=key)
+        assert kms.GetPublicKey(KeyId=key) == expected
+    # Rejected material does not replace it.
+    importer.fails("IncorrectKeyMaterial", reference.new_material("ECC_NIST_P256"))
+    assert kms.GetPublicKey(KeyId=key) == expected
 
 
 @shows("EnableKey", "DisableKey", "ScheduleKeyDeletion", "CancelKeyDeletion", "KeyState.Enabled", "KeyState.Disabled",

@@ -15,7 +15,7 @@ use keyward_model::limits::{IMPORT_TOKEN_DAYS, IMPORTED_MATERIAL_DAYS_MAX};
 use keyward_model::{
     ErrorCode, KeyFamily, KeyMaterialId, KeySpec, KmsError, Timestamp, WrappingAlgorithm,
 };
-use keyward_state::{Batch, Command, Envelope, ImportOptions, ImportType, State};
+use keyward_state::{Batch, Command, Envelope, ImportOptions, ImportType, RegionVersion, State};
 
 use super::Keys;
 use super::context::{CallContext, PermittedKey};
@@ -32,7 +32,7 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         request: &GetParametersForImportRequest,
     ) -> Result<GetParametersForImportResponse, KmsError> {
-        let PermittedKey { key, arn } = external_key(ctx)?;
+        let PermittedKey { key, arn, .. } = external_key(ctx)?;
         let algorithm = resolve::supported(
             "WrappingAlgorithm",
             &request.wrapping_algorithm,
@@ -62,8 +62,8 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         request: &ImportKeyMaterialRequest,
     ) -> Result<ImportKeyMaterialResponse, KmsError> {
-        let PermittedKey { key, arn } = external_key(ctx)?;
-        let options = import_options(request, self.host.node.region_now())?;
+        let PermittedKey { key, arn, .. } = external_key(ctx)?;
+        let mut options = import_options(request, self.host.node.region_now())?;
         let (material, token) = self.unwrap_material(ctx, request).await?;
         let key_material_id = material.to_string();
         if let Some(expected) =
@@ -74,13 +74,34 @@ impl<E: Env> Keys<E> {
                 format!("the key material has the id {key_material_id}, not {expected}"),
             ));
         }
+        if key.key_type.spec.is_asymmetric() && ctx.state.version() >= RegionVersion::SAFE_RETRIES {
+            options.public_key = self.public_key_in(ctx, material, token.clone()).await?;
+        }
         let command = Command::ImportMaterial { key: key.id, material, token, options };
         // A rejected command stays in the Raft log. Try it on a copy of the state first, so that
         // wrong material does not reach any disk.
-        let trial = Envelope { id: [0; 16], time: ctx.state.time, command };
+        let trial = Envelope { id: [0; 16], time: ctx.state.time, command, call: None };
         keyward_state::apply(&mut ctx.state.clone(), &mut Batch::default(), &trial)?;
         self.host.change(ctx.deadline, trial.command).await?;
         Ok(ImportKeyMaterialResponse { key_id: arn.as_str().to_owned(), key_material_id })
+    }
+
+    /// Returns the public key of material that is not imported yet.
+    async fn public_key_in(
+        &self,
+        ctx: &CallContext<'_>,
+        material: KeyMaterialId,
+        token: SealedToken,
+    ) -> Result<Vec<u8>, KmsError> {
+        let key = &ctx.key()?.key;
+        let (hsm, id) = (Arc::clone(&self.host.hsm), key.id);
+        let read = move || {
+            let unsealed = hsm.unseal(id, material, &token)?;
+            // The import may still be rejected.
+            hsm.evict(&material);
+            Ok(hsm.operations(&unsealed)?.public_key().ok_or(HsmError::WrongKeySpec)?.to_vec())
+        };
+        self.compute(ctx, key.key_type.spec, read).await.map_err(|e| hsm_error(&e))
     }
 
     /// Returns the id of the material in a request, and the material sealed for this Region.
@@ -109,7 +130,7 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         request: &DeleteImportedKeyMaterialRequest,
     ) -> Result<DeleteImportedKeyMaterialResponse, KmsError> {
-        let PermittedKey { key, arn } = external_key(ctx)?;
+        let PermittedKey { key, arn, .. } = external_key(ctx)?;
         let key_id = arn.as_str().to_owned();
         let material = match &request.key_material_id {
             Some(text) => {
@@ -121,6 +142,7 @@ impl<E: Env> Keys<E> {
             }
             // As in AWS KMS, it is no error if there is nothing to delete.
             None if key.materials.is_empty() => {
+                self.host.change_nothing(ctx.deadline, keyward_state::Reply::Done).await?;
                 return Ok(DeleteImportedKeyMaterialResponse { key_id, ..Default::default() });
             }
             None => key.current_material().id,
@@ -206,7 +228,12 @@ fn import_options(
         }
         _ => {
             let description = request.key_material_description.clone();
-            return Ok(ImportOptions { import_type, valid_to, description });
+            return Ok(ImportOptions {
+                import_type,
+                valid_to,
+                description,
+                public_key: Vec::new(),
+            });
         }
     };
     Err(KmsError::validation(problem))

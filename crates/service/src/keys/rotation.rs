@@ -55,7 +55,7 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         _: &GetKeyRotationStatusRequest,
     ) -> Result<GetKeyRotationStatusResponse, KmsError> {
-        let key = &ctx.key()?.key;
+        let PermittedKey { key, arn, .. } = ctx.key()?;
         // Rotation reads as disabled while the key is pending deletion. If the deletion is
         // cancelled, the setting is restored.
         let enabled = key.rotation.enabled && key.state != KeyState::PendingDeletion;
@@ -66,7 +66,7 @@ impl<E: Env> Keys<E> {
         let period_days = i32::try_from(key.rotation.period_days).unwrap_or(i32::MAX);
         Ok(GetKeyRotationStatusResponse {
             key_rotation_enabled: enabled,
-            key_id: key.id.to_string(),
+            key_id: arn.as_str().to_owned(),
             rotation_period_in_days: enabled.then_some(period_days),
             next_rotation_date: enabled.then(|| date(key.rotation.next)),
             on_demand_rotation_start_date: on_demand.map(date),
@@ -89,7 +89,10 @@ impl<E: Env> Keys<E> {
             is_primary && !without.is_empty() && permitted.key.staged_material().is_none()
         });
         let material = match (pending, permitted.key.key_type.origin) {
-            (Some(pending), _) => pending.id,
+            (Some(pending), _) => {
+                let reply = Reply::Introduced(pending.id);
+                introduced(self.host.change_nothing(ctx.deadline, reply).await?)?
+            }
             (None, Origin::External) => {
                 let command = Command::RotateToStagedMaterial { key, without: without.clone() };
                 introduced(self.host.change(ctx.deadline, command).await?)?
@@ -100,6 +103,11 @@ impl<E: Env> Keys<E> {
         };
         // Other Regions may have the key. The leader activates the new material once they have it
         // too.
+        // The leader records a rotation that does not wait for all Regions.
+        if without.is_empty() {
+            let details = [("rotationType", Value::Str("ON_DEMAND"))];
+            self.host.record_event("RotateKey", ctx.state, key, &details);
+        }
         if key.is_multi_region() {
             if !without.is_empty() {
                 let command = LeaderCommand::CompleteRotation { key, material, without };
@@ -142,7 +150,7 @@ impl<E: Env> Keys<E> {
         let all = request.include_key_material.as_deref() == Some("ALL_KEY_MATERIAL");
         let limit = resolve::limit(request.limit, PAGE_KEYS);
         let from = resolve::marker::<usize>('r', request.marker.as_deref())?.unwrap_or(0);
-        let PermittedKey { key, arn } = ctx.key()?;
+        let PermittedKey { key, arn, .. } = ctx.key()?;
         if request.include_key_material.is_some() && !key.key_type.is_symmetric_encryption() {
             return Err(KmsError::unsupported(format!(
                 "{} cannot be rotated: omit IncludeKeyMaterial",
@@ -161,7 +169,7 @@ impl<E: Env> Keys<E> {
         Ok(ListKeyRotationsResponse {
             rotations: page
                 .into_iter()
-                .map(|(position, m)| entry(ctx.state, key, position, m))
+                .map(|(position, m)| entry(ctx.state, key, arn.as_str(), position, m))
                 .collect(),
             truncated: next_marker.is_some(),
             next_marker,
@@ -241,7 +249,13 @@ fn absent_regions(
     names.iter().map(known).collect()
 }
 
-fn entry(state: &State, key: &Key, position: usize, material: &Material) -> RotationsListEntry {
+fn entry(
+    state: &State,
+    key: &Key,
+    arn: &str,
+    position: usize,
+    material: &Material,
+) -> RotationsListEntry {
     let state = match position.cmp(&(key.current as usize)) {
         std::cmp::Ordering::Less => "NON_CURRENT",
         std::cmp::Ordering::Equal => "CURRENT",
@@ -254,7 +268,7 @@ fn entry(state: &State, key: &Key, position: usize, material: &Material) -> Rota
     let imported = import.filter(|import| import.imported.is_some());
     let import_state = if imported.is_some() { "IMPORTED" } else { "PENDING_IMPORT" };
     RotationsListEntry {
-        key_id: key.id.to_string(),
+        key_id: arn.to_owned(),
         key_material_id: material.id.to_string(),
         key_material_state: state.to_owned(),
         rotation_date: material.rotated.map(|(time, _)| date(time)),

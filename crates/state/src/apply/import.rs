@@ -63,6 +63,7 @@ impl Tx<'_> {
         let import = key.imports.entry(material).or_default();
         (import.imported, import.valid_to) = (Some(self.now), options.valid_to);
         import.description = options.description.clone().or(import.description.take());
+        import.public_key.clone_from(&options.public_key);
         self.put_external_key(key);
         DONE
     }

@@ -21,7 +21,8 @@ fn code(outcome: Outcome) -> Option<ErrorCode> {
 impl TestRegion {
     fn import(&mut self, number: u8, import_type: ImportType, days: Option<u32>) -> Outcome {
         let valid_to = days.map(|days| Timestamp(self.now).plus_days(days));
-        let options = ImportOptions { import_type: Some(import_type), valid_to, description: None };
+        let options =
+            ImportOptions { import_type: Some(import_type), valid_to, ..Default::default() };
         self.run(Command::ImportMaterial {
             key: key(0),
             material: material(number),
