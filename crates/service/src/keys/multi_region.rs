@@ -49,6 +49,7 @@ impl<E: Env> Keys<E> {
             })
             .await;
         let key = &permitted.key;
+        Box::pin(self.links.let_region_notice(&to, &state, &key.id, ctx.deadline)).await;
         Ok(ReplicateKeyResponse {
             replica_key_metadata: Some(KeyMetadata {
                 arn: key_arn(&to, key.account, key.id),
@@ -77,7 +78,15 @@ impl<E: Env> Keys<E> {
         let key = ctx.key()?.key.id;
         let mut offer = [0; 16];
         self.host.entropy.fill(&mut offer);
-        self.host.change(ctx.deadline, Command::OfferPrimary { key, to, offer }).await?;
+        let command = Command::OfferPrimary { key, to: to.clone(), offer };
+        self.host.change(ctx.deadline, command).await?;
+        // A caller that waits there for the state Enabled must not find the key unchanged.
+        let soon = self.host.boot_now() + self.host.remaining(ctx.deadline) / 4;
+        if to != *ctx.region
+            && let Ok(state) = self.host.state_after_change(soon).await
+        {
+            Box::pin(self.links.let_region_notice(&to, &state, &key, ctx.deadline)).await;
+        }
         Ok(UpdatePrimaryRegionResponse {})
     }
 

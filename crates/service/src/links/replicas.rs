@@ -12,7 +12,40 @@ use keyward_state::{ChangeToken, Command, RotationKind, State};
 
 use super::{ROTATION_RESPONSE_TIME, RegionLinks, WAIT_POLL_INTERVAL};
 
+/// The longest time that a call waits until another Region knows its change.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest pause between two questions to the leader meanwhile.
+const NOTICE_POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
+
 impl<E: Env> RegionLinks<E> {
+    /// Gives `region` a short time to apply and fence the last change of a key in `state`. The
+    /// change is committed, so the call succeeds anyway: half of its remaining time is left for the
+    /// response.
+    pub(crate) async fn let_region_notice(
+        &self,
+        region: &Region,
+        state: &State,
+        key: &KeyId,
+        deadline: Duration,
+    ) {
+        let Some(index) = state.multi_region(key).map(|row| row.feed_index) else { return };
+        let timeout = NOTICE_TIMEOUT.min(self.host.remaining(deadline) / 2);
+        let (until, mut pause) = (self.host.boot_now() + timeout, WAIT_POLL_INTERVAL);
+        while !self.host.remaining(until).is_zero() {
+            self.host.env().sleep(pause.min(self.host.remaining(until))).await;
+            let applied = if self.host.node.leads() {
+                Some(self.links.get(region).applied)
+            } else {
+                pause = NOTICE_POLL_INTERVAL_MAX.min(pause * 2);
+                let reports = self.link_reports(until).await.unwrap_or_default();
+                reports.iter().find(|link| link.region == *region).map(|link| link.taken)
+            };
+            if applied.is_some_and(|at| at.history == state.history_id() && at.index >= index) {
+                return;
+            }
+        }
+    }
+
     /// Waits for a change as the leader, which applies the changes of other Regions and knows when
     /// they are fenced.
     pub(crate) async fn wait_for_change_as_leader(
