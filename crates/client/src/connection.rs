@@ -1,5 +1,7 @@
 //! Calls to a Region over mutual TLS, with failover between its nodes and typed errors.
 
+mod changes;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
@@ -8,7 +10,8 @@ use std::time::Duration;
 
 use keyward_api::actions::Action;
 use keyward_env::{Env, RealEnv};
-use keyward_model::describe;
+use keyward_input::{Input, InputError, Kind, encode_certificates};
+use keyward_model::{describe, with_causes};
 use keyward_proto::v1::access_service_client::AccessServiceClient;
 use keyward_proto::v1::audit_service_client::AuditServiceClient;
 use keyward_proto::v1::join_service_client::JoinServiceClient;
@@ -21,6 +24,7 @@ use keyward_proto::{rpc, v1};
 use prost::Message;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request, Response, Status};
+use x509_parser::parse_x509_certificate;
 
 /// After this time without a connection, the client tries the next node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +33,8 @@ const ROUNDS_MAX: u32 = 3;
 /// The wait after the first round. It grows by the same time with each further round.
 const ROUND_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The endpoints of a Region and the credentials of the caller.
+/// The endpoints of a Region and the credentials of the caller. The PEM can be the content of a file
+/// as it was saved: in UTF-16, with other line ends, or with its blocks in any order.
 #[derive(Clone)]
 pub struct ClientConfig {
     /// `host:port` of the Region's nodes. The client uses the first one that responds.
@@ -125,7 +130,7 @@ impl From<Status> for CallError {
             Some(detail) => Self::from_detail(detail),
             None => Self {
                 code: None,
-                message: with_cause(&describe(&status)),
+                message: explain(&status),
                 retryable: status.code() == Code::Unavailable,
                 outcome_unknown: status.code() == Code::DeadlineExceeded,
                 throttle: None,
@@ -134,8 +139,12 @@ impl From<Status> for CallError {
     }
 }
 
-/// Adds an explanation to the text of the most common connection errors.
-fn with_cause(text: &str) -> String {
+/// Returns the text of a connection error, with an explanation for the most common ones.
+fn explain(status: &Status) -> String {
+    // A status displays its causes as Rust's debug output. That is searched, but not shown.
+    let all = describe(status);
+    let message = Some(status.message()).filter(|message| !message.is_empty());
+    let text = with_causes(message.unwrap_or(status.code().description()).to_owned(), status);
     let causes = [
         (
             "CertificateExpired",
@@ -165,9 +174,9 @@ fn with_cause(text: &str) -> String {
         ),
         ("Connection refused", "nothing listens there: is the node running?"),
     ];
-    match causes.iter().find(|(pattern, _)| text.contains(pattern)) {
+    match causes.iter().find(|(pattern, _)| all.contains(pattern)) {
         Some((_, cause)) => format!("{cause} ({text})"),
-        None => text.to_owned(),
+        None => text,
     }
 }
 
@@ -193,7 +202,9 @@ pub fn host_and_port(endpoint: &str) -> Option<(&str, u16)> {
 pub enum Retry {
     /// For reads and data plane calls: the client retries on another node.
     Safe,
-    /// For changes: the client retries only if the request was certainly not sent.
+    /// For changes: the client retries if the request was certainly not sent. A call of the key
+    /// service or of an action is also retried if the Region recognizes retries, and so makes the
+    /// change only once.
     IfUnsent,
 }
 
@@ -216,10 +227,21 @@ impl Client {
         if config.endpoints.is_empty() {
             return Err(ConfigError::NoEndpoint);
         }
-        check_expiry(&config.certificate)?;
+        let pem = |name, bytes| Input::memory(name, bytes, Kind::PEM);
+        let unusable = |error: InputError| ConfigError::Tls(error.to_string());
+        let chain = pem("certificate", &config.certificate)
+            .and_then(|pem| pem.chain())
+            .map_err(|error| ConfigError::Certificate(error.detail()))?;
+        check_expiry(&chain[0])?;
+        let authorities = pem("authority", &config.authority)
+            .and_then(|pem| pem.authorities())
+            .map_err(unusable)?;
+        let key = pem("private_key", &config.private_key)
+            .and_then(|pem| pem.private_key())
+            .map_err(unusable)?;
         let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(&config.authority))
-            .identity(Identity::from_pem(&config.certificate, &*config.private_key));
+            .ca_certificate(Certificate::from_pem(encode_certificates(&authorities)))
+            .identity(Identity::from_pem(encode_certificates(&chain), &*key.to_pem()));
         let channel = |endpoint: &String| {
             let invalid = || ConfigError::Endpoint(endpoint.clone());
             host_and_port(endpoint).ok_or_else(invalid)?;
@@ -240,7 +262,7 @@ impl Client {
             channels,
             preferred: AtomicUsize::new(0),
             timeout: config.timeout,
-            is_foreign: !issued_by(&config.certificate, &config.authority),
+            is_foreign: !authorities.iter().any(|authority| issued_by(&chain[0], authority)),
         })
     }
 
@@ -266,7 +288,7 @@ impl Client {
     }
 
     /// Calls an action of IAM, STS or Keyward, such as `CreateUser`, with the parameters of AWS's
-    /// Query protocol. Returns a JSON object. A change is retried only if it was not sent.
+    /// Query protocol. Returns a JSON object. A change is retried as with [`Retry::IfUnsent`].
     pub async fn call_action(
         &self,
         action: &str,
@@ -277,7 +299,7 @@ impl Client {
         let request = v1::CallActionRequest { action: action.to_owned(), parameters };
         let call =
             |channel, r| async move { AccessServiceClient::new(channel).call_action(r).await };
-        Ok(self.run(retry, request, call).await?.json.into())
+        Ok(self.invoke(retry, request, call).await?.json.into())
     }
 
     /// Prefers the next node if `node` does not serve. Throttling is no reason: a quota applies to
@@ -409,13 +431,7 @@ impl Client {
     pub(crate) fn call_error(&self, node: usize, status: Status) -> CallError {
         let mut error = CallError::from(status);
         if error.code.is_none() {
-            let closed = [
-                "BrokenPipe",
-                "broken pipe",
-                "ConnectionReset",
-                "reset by peer",
-                "connection closed",
-            ];
+            let closed = ["roken pipe", "onnection reset", "connection closed"];
             if self.is_foreign && closed.iter().any(|pattern| error.message.contains(pattern)) {
                 // The server may have rejected the certificate. Its TLS alert can get lost if the
                 // server closes the connection while the client writes. But a connection can also
@@ -434,7 +450,7 @@ impl Client {
 
 /// Defines a method for each service. It calls the nodes in turn, as often as `retry` allows.
 macro_rules! services {
-    ($($(#[$doc:meta])* $name:ident: $service:ident),+ $(,)?) => {
+    ($($(#[$doc:meta])* $name:ident: $service:ident, $run:ident);+ $(;)?) => {
         impl Client {
             $($(#[$doc])*
             pub async fn $name<In, Out, F, Fut>(
@@ -449,7 +465,7 @@ macro_rules! services {
                 Fut: Future<Output = Result<Response<Out>, Status>> + Send,
                 Out: Send,
             {
-                self.run(retry, message, |channel, request| call($service::new(channel), request))
+                self.$run(retry, message, |channel, request| call($service::new(channel), request))
                     .await
             })+
         }
@@ -458,19 +474,19 @@ macro_rules! services {
 
 services! {
     /// Calls the key service.
-    key: KeyServiceClient,
+    key: KeyServiceClient, invoke;
     /// Calls the operator service.
-    operator: OperatorServiceClient,
+    operator: OperatorServiceClient, run;
     /// Calls the quota service.
-    quota: QuotaServiceClient,
+    quota: QuotaServiceClient, run;
     /// Calls the Region service.
-    region: RegionServiceClient,
+    region: RegionServiceClient, run;
     /// Calls the snapshot service.
-    snapshot: SnapshotServiceClient,
+    snapshot: SnapshotServiceClient, run;
     /// Calls the audit service.
-    audit: AuditServiceClient,
+    audit: AuditServiceClient, run;
     /// Calls the join service.
-    joining: JoinServiceClient,
+    joining: JoinServiceClient, run;
 }
 
 /// Sets `outcome_unknown` and `retryable` of an error without a server's typed detail. They depend
@@ -517,23 +533,21 @@ fn may_retry(retry: Retry, error: &CallError) -> bool {
     }
 }
 
-/// Returns whether the first certificate in `authority` signed the first one in `certificate`, both
-/// PEM.
+/// Returns whether `authority` signed `certificate`, both DER.
 fn issued_by(certificate: &[u8], authority: &[u8]) -> bool {
-    let read = |pem| x509_parser::pem::parse_x509_pem(pem).ok().map(|(_, block)| block);
-    let (Some(leaf), Some(issuer)) = (read(certificate), read(authority)) else { return false };
-    match (leaf.parse_x509(), issuer.parse_x509()) {
-        (Ok(leaf), Ok(issuer)) => leaf.verify_signature(Some(issuer.public_key())).is_ok(),
+    match (parse_x509_certificate(certificate), parse_x509_certificate(authority)) {
+        (Ok((_, leaf)), Ok((_, issuer))) => {
+            leaf.verify_signature(Some(issuer.public_key())).is_ok()
+        }
         _ => false,
     }
 }
 
 /// Checks that the certificate has not expired. This error is clearer than the TLS alert of a
 /// failed handshake.
-fn check_expiry(pem: &[u8]) -> Result<(), ConfigError> {
-    let unreadable = |why: &str| ConfigError::Certificate(why.to_owned());
-    let (_, block) = x509_parser::pem::parse_x509_pem(pem).map_err(|_| unreadable("not PEM"))?;
-    let certificate = block.parse_x509().map_err(|_| unreadable("not an X.509 certificate"))?;
+fn check_expiry(der: &[u8]) -> Result<(), ConfigError> {
+    let (_, certificate) = parse_x509_certificate(der)
+        .map_err(|_| ConfigError::Certificate("not an X.509 certificate".to_owned()))?;
     let end = certificate.validity().not_after;
     if end.timestamp() * 1000 <= RealEnv.wall_now_ms() {
         return Err(ConfigError::Expired(end.to_string()));

@@ -166,6 +166,12 @@ bugs! {
     SharesRaisedFirst "shares-raised-first"
     /// The token bucket of a restarted node is full.
     RestartedBucketFull "restarted-bucket-full"
+    /// A node requests more tokens of a small rate than calls wait for, and lets the rest expire.
+    SmallQuotaInAdvance "small-quota-in-advance"
+    /// A node throttles as soon as its own share is exhausted, although other nodes hold tokens.
+    ThrottlesWithoutAsking "throttles-without-asking"
+    /// After a second election, the leader grants no share while the first leader's lease could last.
+    FormerLeaderNotAsked "former-leader-not-asked"
 
     // Audit.
     /// A response leaves before its audit record is written.
@@ -188,6 +194,12 @@ bugs! {
     BreakGlassKeyOutlivesClose "break-glass-key-outlives-close"
     /// One person opens break-glass: with the shares that they sealed, or as several keepers.
     SealerOpensAlone "sealer-opens-alone"
+
+    // Retries.
+    /// A node treats the retry of a change as a new call.
+    InvocationIdIgnored "invocation-id-ignored"
+    /// A node confirms the change of an earlier attempt before all nodes have it.
+    RetryNotFenced "retry-not-fenced"
 
     // Streams.
     /// The response to a delayed call goes to another call of the same stream.

@@ -108,6 +108,21 @@ pub const OUTCOME_KEPT_MS: i64 = 10 * 60 * 1000;
 /// this covers 100 seconds. So it covers every retry that can still be in progress, because a call
 /// takes at most [`CALL_TIMEOUT_MAX`].
 pub const OUTCOMES_KEPT_MAX: usize = 100_000;
+/// For how long after a change its retry is recognized, in Region time. This and the three limits
+/// of receipts decide what a command does, so changing one needs a Region version.
+pub const RETRY_WINDOW_MS: i64 = 15 * 60 * 1000;
+/// Memory for the receipts of one account. Beyond it, the account loses its oldest receipts.
+pub const RECEIPT_BYTES_PER_ACCOUNT_MAX: u64 = 32 << 20;
+/// While all receipts take more memory than this, each account that makes a change keeps only
+/// [`RECEIPT_BYTES_PER_ACCOUNT_MIN`].
+pub const RECEIPT_BYTES_PER_REGION_MAX: u64 = 128 << 20;
+/// Memory for receipts that each account has, whatever the others do.
+pub const RECEIPT_BYTES_PER_ACCOUNT_MIN: u64 = 1 << 20;
+/// The request header with the id that a client sends with all attempts of a call.
+pub const INVOCATION_ID_HEADER: &str = "amz-sdk-invocation-id";
+/// The header of gRPC responses to actions that has the window for retries, in seconds. A Region
+/// that does not recognize retries omits it.
+pub const RETRY_WINDOW_HEADER: &str = "keyward-retry-window";
 /// Timeout of a call that names none.
 pub const CALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// Maximum timeout of a call. A longer one is reduced to this.

@@ -18,6 +18,7 @@ mod operations;
 mod query;
 mod request;
 mod response;
+mod retries;
 mod server;
 mod sigv4;
 

@@ -7,9 +7,11 @@ use http::header::USER_AGENT;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use keyward_api::Rpc;
 use keyward_env::RealEnv;
-use keyward_model::limits::{CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX};
+use keyward_model::limits::{CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX, INVOCATION_ID_HEADER};
 use keyward_model::{ErrorCode, KmsError};
-use keyward_service::{Caller, EventSource, Kms, OperatorRequest, RejectedRequest, Trace, sha256};
+use keyward_service::{
+    Caller, EventSource, InvocationId, Kms, OperatorRequest, RejectedRequest, Trace, sha256,
+};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Request, Response, Status};
 
@@ -145,6 +147,11 @@ pub(crate) fn rpc<T>(request: &Request<T>) -> Result<&'static Rpc, Status> {
 pub(crate) fn trace(request: &impl RequestHead, request_id: [u8; 16]) -> Trace {
     let agent = request.header(&USER_AGENT);
     Trace { client: request.peer().map(|peer| peer.origin.client(agent)), request_id }
+}
+
+/// Returns the id that the client sends with all attempts of a change.
+pub(crate) fn invocation_id(request: &impl RequestHead) -> Option<InvocationId> {
+    InvocationId::of(request.headers().get(INVOCATION_ID_HEADER)?.as_bytes())
 }
 
 /// Records a call that reaches no handler, and returns its error.

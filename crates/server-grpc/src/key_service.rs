@@ -25,7 +25,8 @@ use keyward_service::{Call, Kms, Pipeline, ResponseFuture};
 use tonic::Status;
 
 use crate::common::{
-    HttpRequestHead, caller, principal, record_rejection, request_id_header, timeout, trace,
+    HttpRequestHead, caller, invocation_id, principal, record_rejection, request_id_header,
+    timeout, trace,
 };
 use crate::connection::ConnectionContext;
 use crate::errors::{GRPC_STATUS, trailers_only};
@@ -127,7 +128,8 @@ impl CallFuture {
             Ok((caller, message, large)) => {
                 let call = Call::new(caller, message, timeout(&head));
                 let trace = trace(&head, self.request_id);
-                let message = self.service.pipeline.handle(Call { trace, ..call });
+                let invocation_id = self.rpc.changes.then(|| invocation_id(&head)).flatten();
+                let message = self.service.pipeline.handle(Call { trace, invocation_id, ..call });
                 Step::Serving { message, _large: large }
             }
             Err(error) => self.reject(error),

@@ -1,5 +1,6 @@
 //! What every part of the service builds on: the Raft node, the HSM and the audit trail.
 
+pub(crate) mod invocation;
 pub(crate) mod leader;
 
 use std::sync::{Arc, Weak};
@@ -10,7 +11,7 @@ use keyward_env::{Entropy, Env};
 use keyward_hsm::Hsm;
 use keyward_model::{DomainKeyId, ErrorCode, KeyId, KmsError, NodeId, Timestamp, key_arn};
 use keyward_raft::{Node, ProposeError};
-use keyward_state::{Command, Envelope, Reply, State, codec};
+use keyward_state::{CallAttempt, Command, CommandId, Envelope, Reply, State, codec};
 
 use crate::audit::events::CommandEvent;
 use crate::audit::{Audit, may_have_changed};
@@ -69,17 +70,17 @@ impl<E: Env> Host<E> {
         self.node.admit(timeout).await.map_err(not_serving)
     }
 
-    /// Proposes one Raft command. Returns once no node can serve a state without the change.
-    pub(crate) async fn change(
+    /// Commits and fences a command. The parts call [`Self::change`].
+    async fn propose(
         &self,
         deadline: Duration,
+        id: CommandId,
+        call: Option<Box<CallAttempt>>,
         command: Command,
     ) -> Result<Reply, KmsError> {
-        let mut id = [0; 16];
-        self.entropy.fill(&mut id);
         let events = CommandEvent::of(&command);
         // The leader sets the time.
-        let envelope = Envelope { id, time: Timestamp(0), command };
+        let envelope = Envelope { id, time: Timestamp(0), command, call };
         let left = deadline.saturating_sub(self.node.env().boot_now());
         let outcome = match self.node.propose(envelope, left).await {
             Ok(outcome) => outcome,

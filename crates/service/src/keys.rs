@@ -6,12 +6,14 @@ pub(crate) mod deletion;
 pub(crate) mod grants;
 pub(crate) mod import;
 pub(crate) mod last_uses;
+mod lost_uses;
 pub(crate) mod managed;
 pub(crate) mod material;
 pub(crate) mod metadata;
 pub(crate) mod multi_region;
 pub(crate) mod permissions;
 pub(crate) mod policy;
+mod retries;
 pub(crate) mod rotation;
 
 use std::sync::Arc;
@@ -35,7 +37,7 @@ pub(crate) struct Keys<E: Env> {
     host: Arc<Host<E>>,
     links: Arc<RegionLinks<E>>,
     trails: Arc<Trails<E>>,
-    compute: Compute,
+    pub(crate) compute: Compute,
     alarm: PendingDeletionAlarm,
     /// The number of the last deletion whose unsealed key material was evicted from memory.
     last_evicted_deletion: AtomicU64,
@@ -52,7 +54,7 @@ impl<E: Env> Keys<E> {
             host: Arc::clone(host),
             links: Arc::clone(links),
             trails: Arc::clone(trails),
-            compute: Compute::default(),
+            compute: Compute::new(host.env()),
             alarm: PendingDeletionAlarm::default(),
             last_evicted_deletion: AtomicU64::new(0),
             key_uses: KeyUses::default(),
@@ -74,7 +76,7 @@ impl<E: Env> Keys<E> {
             return Ok(());
         }
         self.links.check_admitted(&permitted.key.id)?;
-        let PermittedKey { key, arn } = permitted;
+        let PermittedKey { key, arn, .. } = permitted;
         if withdraws_offer(ctx, ctx.request, &key.id) {
             return Ok(());
         }

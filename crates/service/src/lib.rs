@@ -42,7 +42,7 @@ mod searches;
 mod trails;
 mod usage;
 
-pub use access::call::{Call, CallRequest, Caller, OperatorCall};
+pub use access::call::{Call, CallRequest, Caller, InvocationId, OperatorCall};
 pub use audit::budgets::RecordBudget;
 pub use audit::{Audit, Trace, uuid};
 pub use buckets::bucket::BucketStats;

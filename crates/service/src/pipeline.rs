@@ -8,6 +8,7 @@ pub(crate) mod metrics;
 pub(crate) mod operator_call;
 pub(crate) mod parameters;
 pub(crate) mod record;
+mod retries;
 
 use std::future::{Future, poll_fn};
 use std::ops::Deref;
@@ -20,13 +21,14 @@ use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::limits::CALL_TIMEOUT_MAX;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
-use keyward_state::State;
+use keyward_state::{Receipt, State};
 
 use crate::access::authenticate::{Identity, authenticate, log_rejection};
 use crate::access::authorize::Requester;
-use crate::access::call::Caller;
+use crate::access::call::{Caller, InvocationId};
 use crate::audit::Trace;
 use crate::errors::not_initialized;
+use crate::host::invocation::{Invocation, made_earlier, within};
 use crate::identities::approvals::GuardedCall;
 use crate::kms::Kms;
 use load::Load;
@@ -65,9 +67,16 @@ pub(crate) struct Attempt<'a, E: Env> {
     pub(crate) deadline: Duration,
     /// Whether an approver has confirmed that the holder of a new certificate made its key.
     pub(crate) is_holder_key: bool,
+    /// What earlier attempts of the client have done, if the call has an invocation id.
+    invocation: Option<&'a Arc<Invocation>>,
 }
 
 impl<'a, E: Env> Attempt<'a, E> {
+    /// Returns the receipt of an earlier attempt of the client that has made the change.
+    fn receipt(&self) -> Option<&'a Receipt> {
+        self.invocation?.receipt.as_deref()
+    }
+
     /// Returns the caller as policies see it.
     pub(crate) fn requester(&self) -> Result<Requester<'a>, KmsError> {
         let (state, client) = (&**self.state, self.trace.client.as_deref());
@@ -91,6 +100,10 @@ pub(crate) trait Kind<E: Env>: Send + Sync {
     ) -> impl Future<Output = Result<(), KmsError>> + Send;
 
     fn validate(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError>;
+
+    /// Returns the client's id of a change, and a hash of all that a retry must have in common with
+    /// it, besides the caller.
+    fn invocation(&self) -> Option<(InvocationId, [u8; 32])>;
 
     fn authorize(
         &self,
@@ -162,23 +175,27 @@ async fn under_lease<E: Env, K: Kind<E>>(
 ) -> Result<K::Response, KmsError> {
     let Properties { changes, lease, caller, trace, timeout, .. } = call.properties();
     let (host, deadline) = (&kms.host, began + timeout.min(CALL_TIMEOUT_MAX));
+    // Whether another attempt of the client has made the change while this one was in progress.
+    let mut is_overtaken = false;
     loop {
         // 5. Lease and fence.
         let state = match (lease, host.node.admit_at(began)) {
             (_, Ok(state)) => state,
             (None, Err(_)) => host.node.state(),
             (Some(wait), Err(_)) => {
-                let state = Box::pin(host.admit_within(wait.min(host.remaining(deadline)))).await?;
+                let state = Box::pin(host.admit_within(wait.min(host.remaining(deadline)))).await;
                 began = host.boot_now();
-                state
+                state.map_err(|error| if is_overtaken { made_earlier(&error) } else { error })?
             }
         };
         let (epoch, wall) = (host.node.lease_epoch(), host.node.wall_at(began));
+        let (mut retriable, has_paid) = (None, is_overtaken);
         let result = async {
             // 6. Authentication.
             let identity =
                 caller.map(|caller| identify(&state, caller, wall, began)).transpose()?;
             caller.inspect(|caller| kms.identities.record_use(caller));
+            progress.identify(identity.as_ref());
             let date = Timestamp(wall.0 + state.clock_offset_ms);
             let is_holder_key = false;
             let attempt = &mut Attempt {
@@ -190,35 +207,48 @@ async fn under_lease<E: Env, K: Kind<E>>(
                 date,
                 deadline,
                 is_holder_key,
+                invocation: None,
             };
             // 7. Quota, and the account's budget for audit records.
             if let (Some(identity), Some(caller), Some(_)) = (&identity, caller, lease) {
                 identity.check_audit_budget(&host.audit, caller, began)?;
             }
-            call.take_quota(attempt).await?;
+            if !has_paid {
+                call.take_quota(attempt).await?;
+            }
             // 8. Validation.
             call.validate(attempt)?;
-            // 9. Authorization.
+            // 9. Authorization, also of a retry.
+            if changes {
+                retriable = retries::look_up(call, attempt);
+            }
+            if let Some(retries::Retriable { invocation, state }) = &retriable {
+                (attempt.invocation, attempt.state) = (Some(invocation), state);
+            }
             let permit = call.authorize(attempt).await?;
             progress.permit(attempt.identity.as_ref());
-            // 10. Approval.
-            if let (Some(_), Some(identity), Some(caller)) =
+            // 10. Approval. A retry of a change that was made waits for its fence instead.
+            if attempt.receipt().is_some() {
+                Box::pin(host.fence_earlier_attempt(deadline)).await?;
+            } else if let (Some(_), Some(identity), Some(caller)) =
                 (&state.approval_rule, &identity, caller)
                 && let Some(guarded) = call.guarded(attempt, &permit)?
             {
-                let used = Box::pin(
+                let mut used = Box::pin(
                     kms.identities.use_approval(&state, identity, caller, guarded, deadline),
                 );
-                attempt.is_holder_key = used.await?;
+                attempt.is_holder_key = within(attempt.invocation, used.as_mut()).await?;
             }
             // 11. Handler.
-            call.execute(attempt, permit).await
+            within(attempt.invocation, pin!(call.execute(attempt, permit))).await
         }
         .await;
         // 12. Lease again. A delayed call must not return what an expired lease has allowed, and the
         // node's quota shares end with its lease. A change is valid anyway: the leader has fenced it.
+        // An attempt that another one has overtaken begins again, and finds the receipt.
         let held = host.node.still_serving() && host.node.lease_epoch() == epoch;
-        if held || changes || lease.is_none() || on(Bug::NoLeaseRecheck) {
+        is_overtaken = retriable.is_some_and(|one| one.invocation.is_overtaken());
+        if !is_overtaken && (held || changes || lease.is_none() || on(Bug::NoLeaseRecheck)) {
             return result.map_err(|error| trace.add_id_to_denial(error));
         }
         call.discard_attempt();

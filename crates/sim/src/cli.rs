@@ -55,6 +55,9 @@ struct Arguments {
     /// Also gives and revokes access: by key policy, IAM policy, grant, session and access key.
     #[arg(long, conflicts_with_all = ["regions", "scene"])]
     access: bool,
+    /// Also retries changes as SDKs do, with one invocation id for all attempts.
+    #[arg(long, conflicts_with_all = ["regions", "scene", "upgrade"])]
+    retries: bool,
     /// Starts each Region on old binaries. An operator upgrades nodes, goes back, and finalizes.
     #[arg(long, conflicts_with = "scene")]
     upgrade: bool,
@@ -217,6 +220,7 @@ pub fn main() -> ExitCode {
         without: arguments.without.unwrap_or_default(),
         regions: arguments.regions,
         access: arguments.access,
+        retries: arguments.retries,
         upgrade: arguments.upgrade,
         scene: arguments.scene,
         limits: Some(Limits::new(faults, arguments.jobs)),
@@ -294,6 +298,9 @@ pub(crate) fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
     }
     if options.access {
         command += " --access";
+    }
+    if options.retries {
+        command += " --retries";
     }
     if options.upgrade {
         command += " --upgrade";

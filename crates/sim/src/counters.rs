@@ -112,6 +112,8 @@ pub struct Counters {
     pub access_revoked: [u64; AccessKind::ALL.len()],
     /// Changes of access with an unknown outcome.
     pub access_unknown: u64,
+    /// Retries that got the response of an earlier attempt.
+    pub repeated_responses: u64,
     /// Acknowledged ReplicateKey calls.
     pub replicated: u64,
     /// Acknowledged UpdatePrimaryRegion calls.
@@ -220,6 +222,7 @@ impl Counters {
             self.access_revoked[kind as usize] += other.access_revoked[kind as usize];
         }
         self.access_unknown += other.access_unknown;
+        self.repeated_responses += other.repeated_responses;
         self.replicated += other.replicated;
         self.primaries_moved += other.primaries_moved;
         self.principals_disabled += other.principals_disabled;

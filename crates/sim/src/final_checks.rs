@@ -117,7 +117,7 @@ pub async fn replicas_agree(sim: &Simulation) {
 }
 
 fn compare_rows(sim: &Simulation) {
-    const TABLES: [Table; 14] = [
+    const TABLES: [Table; 15] = [
         Table::Keys,
         Table::Tokens,
         Table::Aliases,
@@ -125,6 +125,7 @@ fn compare_rows(sim: &Simulation) {
         Table::DomainKeys,
         Table::Roots,
         Table::Outcomes,
+        Table::Receipts,
         Table::Tombstones,
         Table::AccessKeys,
         Table::Entities,

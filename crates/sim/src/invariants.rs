@@ -21,6 +21,7 @@ mod quotas;
 mod region_time;
 mod regions;
 pub mod regions_agree;
+pub mod retries;
 mod revoked_access;
 mod roots;
 pub mod versions;

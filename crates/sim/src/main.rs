@@ -26,6 +26,7 @@ mod plan;
 mod quota_callers;
 mod reference_model;
 mod regions;
+mod retrying_callers;
 mod rng;
 mod roots;
 mod rotation_probe;
@@ -76,6 +77,7 @@ mod tests {
     #[cfg(any(debug_assertions, feature = "sabotage"))]
     mod known_bugs;
     mod limits;
+    mod retries;
     mod seeded;
     mod upgrades;
 }

@@ -35,6 +35,8 @@ pub enum RngStream {
     QuotaCallers,
     /// Callers whose access is given and revoked.
     AccessCallers,
+    /// Callers who retry changes.
+    RetryingCallers,
     /// What a power cut leaves on the disks of audit trails.
     AuditDisks,
     /// Failures of the disks of audit trails.
@@ -84,6 +86,7 @@ impl RngStream {
             Self::ProcessCrashes => 11,
             Self::QuotaCallers => 12,
             Self::AccessCallers => 28,
+            Self::RetryingCallers => 40,
             Self::AuditDisks => 13,
             Self::AuditFaults => 14,
             Self::DiskFaults => 20,

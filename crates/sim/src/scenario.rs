@@ -21,6 +21,7 @@ use crate::plan::{Deletions, Plan};
 use crate::quota_callers::QuotaCallers;
 use crate::reference_model::{Change, ObservedKeyState};
 use crate::regions;
+use crate::retrying_callers::retry_changes;
 use crate::rng::{RngStream, SimRng};
 use crate::runtime::{HARNESS, JoinHandle, Limits, World};
 use crate::scenes::Scene;
@@ -56,6 +57,8 @@ pub struct Options {
     pub regions: bool,
     /// Adds callers whose access is given and revoked.
     pub access: bool,
+    /// Adds a caller who retries changes.
+    pub retries: bool,
     /// Starts each Region on old binaries, and upgrades it.
     pub upgrade: bool,
     /// Plays one scene, without other faults.
@@ -95,6 +98,10 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     }
     let plan = match options.scene {
         Some(scene) => scene.plan(seed),
+        // A jump of days would end the window for retries.
+        None if options.retries => {
+            Plan { deletions: Deletions::None, ..Plan::new(seed, options.faults) }
+        }
         None => Plan { upgrade: options.upgrade, ..Plan::new(seed, options.faults) },
     };
     let world = World::new(seed, plan.stall_permille);
@@ -155,6 +162,11 @@ async fn run_scenario(sim: &Arc<Simulation>, seed: u64, plan: &Plan, options: &O
                 return sim.model.lock().add_violation(what);
             }
         }
+    }
+    if options.retries {
+        let rng = SimRng::new(seed, RngStream::RetryingCallers);
+        let changes = retry_changes(Arc::clone(sim), rng, Arc::clone(&ended));
+        clients.push(world.spawn_in(HARNESS, changes));
     }
     if scene.is_none() {
         clients.extend((1..=CLIENTS).map(|number| {

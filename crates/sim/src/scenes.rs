@@ -12,6 +12,7 @@ mod elections;
 mod leases;
 mod members;
 mod quotas;
+mod retries;
 mod transfers;
 
 use std::sync::Arc;
@@ -68,6 +69,10 @@ pub enum Scene {
     SlowDisk,
     /// A node must release a part of a quota, but does not receive the request.
     UnreachableHolder,
+    /// After heavy load, a caller stays below its quota, but sends its calls in bunches.
+    BelowQuota,
+    /// The leader dies under a quota, and its successor has to be elected twice.
+    SecondElection,
     /// Grants reach a follower late, and then the follower is isolated.
     LateGrant,
     /// A restarted follower asks a new leader for a lease, just before that leader applies the last
@@ -107,13 +112,15 @@ pub enum Scene {
     LongestLogBeforeUpgrade,
     /// The same, and the only other node that had the last change comes back with a stale disk.
     OnlyCopy,
+    /// A change is retried before its fence, on two nodes at once, and after a restart.
+    RetriedChanges,
     /// A moment between three Regions.
     Regions(RegionsScene),
 }
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 37] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -123,6 +130,8 @@ impl Scene {
         Self::StaleDisk,
         Self::SlowDisk,
         Self::UnreachableHolder,
+        Self::BelowQuota,
+        Self::SecondElection,
         Self::LateGrant,
         Self::EarlyRequest,
         Self::MinorityFollower,
@@ -142,6 +151,7 @@ impl Scene {
         Self::LongestLog,
         Self::LongestLogBeforeUpgrade,
         Self::OnlyCopy,
+        Self::RetriedChanges,
         Self::Regions(RegionsScene::ReturningPrimary),
         Self::Regions(RegionsScene::LateEpoch),
         Self::Regions(RegionsScene::LateEnabling),
@@ -163,6 +173,8 @@ impl Scene {
             Self::StaleDisk => "stale-disk",
             Self::SlowDisk => "slow-disk",
             Self::UnreachableHolder => "unreachable-holder",
+            Self::BelowQuota => "below-quota",
+            Self::SecondElection => "second-election",
             Self::LateGrant => "late-grant",
             Self::EarlyRequest => "early-request",
             Self::MinorityFollower => "minority-follower",
@@ -182,6 +194,7 @@ impl Scene {
             Self::LongestLog => "longest-log",
             Self::LongestLogBeforeUpgrade => "longest-log-before-upgrade",
             Self::OnlyCopy => "only-copy",
+            Self::RetriedChanges => "retried-changes",
             Self::Regions(RegionsScene::ReturningPrimary) => "returning-primary",
             Self::Regions(RegionsScene::LateEpoch) => "late-epoch",
             Self::Regions(RegionsScene::LateEnabling) => "late-enabling",
@@ -216,6 +229,9 @@ impl Scene {
         match self {
             Self::UnreachableHolder => {
                 Plan { quota_settings: Some(QuotaSettings::for_scene()), ..plan }
+            }
+            Self::BelowQuota | Self::SecondElection => {
+                Plan { quota_settings: Some(QuotaSettings::with_whole_bursts()), ..plan }
             }
             Self::MissedDeletion => Plan {
                 deletions: Deletions::ClockAdvanced,
@@ -262,11 +278,20 @@ impl Scene {
             (Self::StopsWithWrongClock, _) => context.stops_with_a_wrong_clock().await,
             (Self::StopDuringTransfer, _) => context.a_stop_during_a_transfer().await,
             (Self::LongestLog | Self::LongestLogBeforeUpgrade, _) => context.a_longest_log().await,
+            (Self::RetriedChanges, _) => context.retried_changes().await,
             (Self::OnlyCopy, _) => context.an_only_copy().await,
             (Self::UnreachableHolder, Some(quota_callers)) => {
                 context.an_unreachable_holder(quota_callers).await
             }
-            (Self::UnreachableHolder, None) | (Self::Regions(_), _) => None,
+            (Self::BelowQuota, Some(quota_callers)) => {
+                quota_callers.must_not_be_throttled(&mut context.rng).await;
+                Some(())
+            }
+            (Self::SecondElection, Some(quota_callers)) => {
+                context.a_second_election(quota_callers).await
+            }
+            (Self::UnreachableHolder | Self::BelowQuota | Self::SecondElection, None)
+            | (Self::Regions(_), _) => None,
         };
         if reached.is_none() {
             let nodes = sim.cluster.describe();

@@ -27,11 +27,11 @@ pub enum RowControl {
 /// Called with each row as it is opened: table, key, value.
 pub type VisitRows<'a, E> = &'a mut dyn FnMut(Table, &[u8], &[u8]) -> Result<RowControl, E>;
 
-/// Returns whether snapshots exclude a table. They exclude the stored outcomes, which only serve
+/// Returns whether snapshots exclude a table. They exclude outcomes and receipts, which only serve
 /// retries within minutes.
 #[must_use]
 pub fn is_excluded(table: Table) -> bool {
-    table == Table::Outcomes
+    matches!(table, Table::Outcomes | Table::Receipts)
 }
 
 /// Returns the tables in the order in which a snapshot contains them. The tables with the roots and

@@ -301,7 +301,7 @@ async fn a_certificate_for_another_purpose_is_rejected() {
 #[test]
 fn a_snapshot_contains_every_state_table_but_outcomes_and_tokens_come_last() {
     let order = table_order();
-    assert_eq!(order.len() + 1, Table::STATE.len(), "all but the outcomes");
+    assert_eq!(order.len() + 2, Table::STATE.len(), "all but outcomes and receipts");
     assert_eq!(order.last(), Some(&Table::Tokens));
     let at = |table| order.iter().position(|one| *one == table);
     assert!(at(Table::DomainKeys) < at(Table::Keys) && at(Table::Meta) == Some(0));

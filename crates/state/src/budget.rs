@@ -13,6 +13,7 @@ use keyward_model::{AccountId, KmsError};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::footprint::Footprint;
+pub(crate) use self::sizes::Charged;
 use crate::codec;
 use crate::state::State;
 use crate::version::RegionVersion;

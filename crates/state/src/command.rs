@@ -25,6 +25,7 @@ use crate::import::ImportOptions;
 use crate::multi_region::{
     Cursor, Epoch, HistoryId, InitialProperties, KeyUpdate, OfferId, PeerRegion, RegionKey,
 };
+use crate::receipt::CallAttempt;
 use crate::replica_deletion::DeletionSecret;
 use crate::rows::{
     DiskCounter, Fingerprint, ForeignPrincipal, InvitationId, KeyUse, NodeCertificate,
@@ -47,6 +48,9 @@ pub struct Envelope {
     pub time: Timestamp,
     /// The command.
     pub command: Command,
+    /// The attempt that proposes the command, if its client may retry the call.
+    #[serde(with = "crate::codec::Since::<6>")]
+    pub call: Option<Box<CallAttempt>>,
 }
 
 /// A change of the state. A command contains the randomness and sealed material that it needs, so
@@ -714,9 +718,26 @@ pub enum Command {
         /// What that Region has sent.
         renewals: Vec<crate::SecretRenewal>,
     },
+    /// Changes nothing. It is fenced, and leaves a receipt, like any other command.
+    ChangeNothing {
+        /// The command's result.
+        #[serde(with = "crate::codec::Requires::<6>")]
+        reply: Reply,
+    },
 }
 
 impl Command {
+    /// Returns whether the command only leads up to the change of a call. It leaves no receipt.
+    #[must_use]
+    pub fn is_preliminary(&self) -> bool {
+        matches!(
+            self,
+            Self::UseApproval(_)
+                | Self::RecordBreakGlassChange { .. }
+                | Self::ConsentToBreakGlass { .. }
+        )
+    }
+
     /// Removes imported material from the command unless `state` still has that material. `state`
     /// must include the command. Returns whether the command changed.
     pub fn scrub_import(&mut self, state: &State) -> bool {
@@ -823,4 +844,6 @@ pub enum Reply {
     PolicyVersion(u32, Timestamp),
     /// Of UseApproval: the approval's id and status.
     Approval(String, ApprovalStatus),
+    /// Of any command of a call: another attempt has made the change, so this one did nothing.
+    Overtaken(#[serde(with = "crate::codec::Requires::<6>")] ()),
 }

@@ -102,6 +102,9 @@ fn formats() -> Formats {
 
     f.since(5);
     written(f, "meta/budgets", |tx, row| tx.put_budgets(row));
+
+    f.since(6);
+    written(f, "receipts", |tx, row| tx.put_receipt(row));
     formats
 }
 

@@ -12,6 +12,7 @@
 //! * `rows.rs` has the main rows. `access/` has those of IAM, grants, sessions and approvals, and
 //!   `multi_region.rs` those about other Regions.
 //! * `budget.rs` and `budget/` estimate and limit the memory of each account's rows.
+//! * `receipt.rs` has what the state remembers of a call for its retries.
 //! * `codec.rs` encodes rows and commands, with the schemas that `version.rs` names. `frozen.rs`
 //!   encodes what is hashed, signed or sealed.
 //! * `store.rs` is the store's trait, and `mem_store.rs` a store for tests and the simulator.
@@ -31,8 +32,10 @@ mod holders;
 mod import;
 mod key_map;
 mod link_trust;
+mod losses;
 mod mem_store;
 mod multi_region;
+mod receipt;
 mod region_summary;
 mod replica_deletion;
 mod rows;
@@ -50,6 +53,7 @@ pub use access::{
     Approval, ApprovalRule, ApprovalStatus, ApproverProof, BREAK_GLASS_ROLE, BUILT_IN_PREFIX,
     BoundPolicy, BreakGlass, BreakGlassOpening, Document, Entity, EntityChange, Grant, GrantId,
     HomeId, NewSession, PolicyVersion, PrincipalRef, Session, SessionKind, built_in_policies,
+    is_later_built_in,
     default_key_policy,
 };
 pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
@@ -63,12 +67,14 @@ pub use holders::{AuthorityHolders, Holders};
 pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
 pub use keyward_sealed::SealedToken;
 pub use link_trust::{LinkTrust, TrustedKeys};
+pub use losses::Loss;
 pub use mem_store::{MemStore, StoreFaults};
 pub use multi_region::{
     ChangeToken, Cursor, Epoch, HistoryId, InitialProperties, KeyUpdate, KeyView, Lineage,
     MultiRegionKey, OfferId, PeerRegion, PrimaryOffer, Reconciliation, RegionKey, RelatedKey,
     ReplicationState, SharedProperties, Version,
 };
+pub use receipt::{CallAttempt, CallId, Receipt, Subject};
 pub use region_summary::RegionSummary;
 pub use replica_deletion::{DeletionSecret, ReplicaDeletion};
 pub use rows::{

@@ -32,6 +32,7 @@ use crate::key_map::{KeyIdHashBuilder, KeyMap, empty_key_map};
 use crate::multi_region::{
     ChangeToken, Epoch, HistoryId, MultiRegionKey, PeerRegion, Reconciliation, RegionKey,
 };
+use crate::receipt::Receipts;
 use crate::replica_deletion::DeletionSecret;
 use crate::rows::{
     AccessKey, Alias, DiskCounter, DomainKey, Fingerprint, ForeignPrincipal, FormerAuthority,
@@ -144,6 +145,7 @@ pub struct State {
     pub roots: Arc<BTreeMap<RootId, Root>>,
     pub(crate) outcomes: RedBlackTreeMapSync<CommandId, Arc<(Timestamp, Outcome)>>,
     pub(crate) outcome_ages: RedBlackTreeMapSync<(Timestamp, CommandId), ()>,
+    pub(crate) receipts: Receipts,
     /// Keys with automatic rotation, by the time of their next rotation.
     pub(crate) rotations_due: RedBlackTreeMapSync<(Timestamp, KeyId), ()>,
     /// Keys with a pending material.
@@ -221,6 +223,7 @@ impl Default for State {
             roots: Arc::default(),
             outcomes: RedBlackTreeMapSync::new_sync(),
             outcome_ages: RedBlackTreeMapSync::new_sync(),
+            receipts: Receipts::default(),
             rotations_due: RedBlackTreeMapSync::new_sync(),
             open_rotations: RedBlackTreeMapSync::new_sync(),
             deletions_due: RedBlackTreeMapSync::new_sync(),

@@ -66,6 +66,8 @@ pub enum Table {
     UsageHistory,
     /// State: where the certificates of principals come from.
     CertificateFamilies,
+    /// State: receipts of recent calls, for their retries.
+    Receipts,
     /// Log: entries by index.
     Log,
     /// Log: vote, committed index, purged index.
@@ -74,7 +76,7 @@ pub enum Table {
 
 impl Table {
     /// The tables of the state store.
-    pub const STATE: [Self; 28] = [
+    pub const STATE: [Self; 29] = [
         Self::Meta,
         Self::Keys,
         Self::Tokens,
@@ -103,6 +105,7 @@ impl Table {
         Self::RecentUsage,
         Self::UsageHistory,
         Self::CertificateFamilies,
+        Self::Receipts,
     ];
     /// The tables of the log store.
     pub const LOG: [Self; 2] = [Self::Log, Self::LogMeta];
@@ -112,6 +115,7 @@ impl Table {
     pub const fn since(self) -> RegionVersion {
         match self {
             Self::CertificateFamilies => RegionVersion::CERTIFICATE_FAMILIES,
+            Self::Receipts => RegionVersion::SAFE_RETRIES,
             _ => RegionVersion::OLDEST,
         }
     }
@@ -148,6 +152,7 @@ impl Table {
             Self::RecentUsage => "recent_usage",
             Self::UsageHistory => "usage_history",
             Self::CertificateFamilies => "certificate_families",
+            Self::Receipts => "receipts",
             Self::Log => "log",
             Self::LogMeta => "log_meta",
         }

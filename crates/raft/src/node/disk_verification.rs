@@ -122,7 +122,7 @@ impl<E: Env> Node<E> {
                 let command = Command::RecordDiskCounters { counters };
                 let mut id = [0; 16];
                 self.env.entropy().fill(&mut id);
-                let envelope = Envelope { id, time: Timestamp(0), command };
+                let envelope = Envelope { id, time: Timestamp(0), command, call: None };
                 let timeout = Duration::from_millis(self.config.timers.lease_ttl_ms);
                 if let Err(error) = self.propose(envelope, timeout).await {
                     tracing::debug!(%error, "failed to record disk counters; retrying in a minute");
@@ -218,7 +218,7 @@ impl<E: Env> Node<E> {
                 let command = Command::Recover { history, lost };
                 // The command has the id of the recovery. So it takes effect only once, even if it
                 // is proposed again.
-                let envelope = Envelope { id: history, time: Timestamp(0), command };
+                let envelope = Envelope { id: history, time: Timestamp(0), command, call: None };
                 let timeout = Duration::from_millis(self.config.timers.lease_ttl_ms);
                 is_recorded = self.propose(envelope, timeout).await.is_ok();
             }

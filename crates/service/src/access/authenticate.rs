@@ -274,7 +274,7 @@ mod tests {
         let mut commands = 0;
         let mut run = |state: &mut State, command| {
             commands += 1;
-            let envelope = Envelope { id: [commands; 16], time: Timestamp(0), command };
+            let envelope = Envelope { id: [commands; 16], time: Timestamp(0), command, call: None };
             apply(state, &mut Batch::default(), &envelope).unwrap();
         };
         let [app, other]: [PrincipalArn; 2] = ["app", "other"]

@@ -14,6 +14,7 @@ use keyward_state::{AccessKey, Session, SessionKind, State};
 use super::authorize::Decisions;
 use crate::audit::Trace;
 use crate::buckets::plan::PlanSlot;
+use crate::digest::sha256;
 
 /// The caller that a certificate or an access key identifies.
 #[derive(Debug)]
@@ -117,6 +118,7 @@ impl Caller {
                 session.arn.as_deref(),
                 &session.source.arn,
                 service,
+                (&session.user_id, session.issued),
             )
             .paid_by(payer),
             ..caller
@@ -161,6 +163,8 @@ pub struct CallRequest {
     pub(crate) decisions: Decisions,
     /// The key that the call has proposed to create.
     pub(crate) new_key: OnceLock<KeyId>,
+    /// The request id of the earlier attempt that has made the change.
+    pub(crate) retry_of: OnceLock<String>,
 }
 
 impl std::ops::Deref for CallRequest {
@@ -168,6 +172,18 @@ impl std::ops::Deref for CallRequest {
 
     fn deref(&self) -> &Request {
         &self.request
+    }
+}
+
+/// The id that a client sends with all attempts of one call, so that a change is made only once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InvocationId(pub(crate) [u8; 16]);
+
+impl InvocationId {
+    /// Returns the id for the value of the client's header. An empty value is none.
+    #[must_use]
+    pub fn of(value: &[u8]) -> Option<Self> {
+        sha256(value).first_chunk().filter(|_| !value.is_empty()).copied().map(Self)
     }
 }
 
@@ -182,6 +198,8 @@ pub struct Call {
     pub timeout: Duration,
     /// What the audit record says about the call's origin.
     pub trace: Trace,
+    /// Present if the call changes something, and its client may retry it.
+    pub invocation_id: Option<InvocationId>,
 }
 
 impl Call {
@@ -194,9 +212,11 @@ impl Call {
                 request,
                 decisions: Decisions::default(),
                 new_key: OnceLock::new(),
+                retry_of: OnceLock::new(),
             }),
             timeout,
             trace: Trace::default(),
+            invocation_id: None,
         }
     }
 }

@@ -23,6 +23,7 @@ use crate::access::call::Caller;
 use crate::access::holders::{holders_of, holders_of_family};
 use crate::digest::sha256;
 use crate::errors::internal_error;
+use crate::host::invocation;
 use crate::resolve::account_in;
 
 /// The name for all changes in IAM.
@@ -188,7 +189,12 @@ impl GuardedCall {
                 Member::Map(map) => format!("{map:?}"),
                 Member::Texts(texts) => format!("{texts:?}"),
                 Member::Tags(tags) => format!("{tags:?}"),
-                Member::Constraints(constraints) => format!("{constraints:?}"),
+                Member::Constraints(constraints) => {
+                    // Earlier binaries compare this text, and have no such field.
+                    let text = format!("{constraints:?}");
+                    let short = text.strip_suffix(", source_arn: None }");
+                    short.map_or_else(|| text.clone(), |short| format!("{short} }}"))
+                }
             };
             parameters.push((member.name.to_owned(), text));
         });
@@ -312,6 +318,7 @@ impl<E: Env> Identities<E> {
             digest,
             holders: holders_of(state, caller),
             approver_holders: keyward_state::Holders::default(),
+            used_by: invocation::call_id(),
         };
         let reason =
             match self.host.change(deadline, Command::UseApproval(Box::new(approval))).await? {
@@ -438,7 +445,8 @@ impl<'a> ActionContext<'a> {
 
     pub(crate) fn list_approvals(&self) -> Result<Json, KmsError> {
         let identity = &self.requester.identity;
-        let open = self.state.approvals.values().filter(|one| self.requester.now < one.expires);
+        let unused = self.state.approvals.values().filter(|one| one.used_by.is_none());
+        let open = unused.filter(|one| self.requester.now < one.expires);
         let visible =
             open.filter(|one| self.may_decide(one) || one.requester == identity.reference());
         let mut response = self.page(

@@ -102,6 +102,20 @@ impl<'a> ActionContext<'a> {
         session.is_some_and(|session| session.source == self.requester.identity.source())
     }
 
+    /// Returns the response of CloseBreakGlass: the changes of the session with this access key.
+    /// `latest` lacks them if the account was sealed again.
+    pub(super) fn closed_break_glass(&self, latest: &State, session: &str) -> Json {
+        let opening = [latest, &**self.state].into_iter().find_map(|state| {
+            let opening = state.break_glass.get(&self.account)?.opening.as_ref();
+            opening.filter(|one| one.access_key == session)
+        });
+        json!({
+            "Account": self.account.to_string(),
+            "Changes": opening.map_or(json!([]), shown_changes),
+            "UnlistedChanges": opening.map_or(0, |opening| opening.unlisted_changes),
+        })
+    }
+
     pub(crate) fn list_break_glass(&self) -> Json {
         let show = |(account, seal): (&AccountId, &BreakGlass)| {
             let opening = seal.opening.as_ref();
@@ -220,13 +234,7 @@ impl<E: Env> Identities<E> {
             .await?;
         // Changes may have been listed since this call began, and none can follow now.
         let state = self.host.state_after_change(ctx.deadline).await?;
-        let latest = state.break_glass.get(&ctx.account).and_then(|seal| seal.opening.as_ref());
-        let opening = latest.filter(|one| one.access_key == opening.access_key).unwrap_or(opening);
-        Ok(json!({
-            "Account": ctx.account.to_string(),
-            "Changes": shown_changes(opening),
-            "UnlistedChanges": opening.unlisted_changes,
-        }))
+        Ok(ctx.closed_break_glass(&state, &opening.access_key))
     }
 
     /// Updates the metric, and logs an error each minute while break-glass is open. `last` is the

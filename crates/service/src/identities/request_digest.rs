@@ -1,8 +1,9 @@
-//! The hash by which an approval knows its request. Nodes of all versions must compute the same.
+//! The hashes by which approvals and receipts know their requests. Nodes of all versions must
+//! compute the same.
 
 use std::collections::BTreeMap;
 
-use keyward_api::{Request, Value as Member};
+use keyward_api::{ActionRequest, Request, Value as Member};
 use keyward_model::KeyArn;
 use keyward_state::Frozen;
 
@@ -20,8 +21,18 @@ pub(super) fn of_fields(operation: &str, fields: &[(String, String)]) -> [u8; 32
     sha256(&all.into_bytes())
 }
 
+/// Hashes a request of an action with its secret parameters, and the caller's `credential`.
+pub(crate) fn of_action(request: &ActionRequest, credential: Option<&[u8]>) -> [u8; 32] {
+    let all = begin(request.action.name())
+        .each(credential, |all, credential| all.array(&sha256(credential)))
+        .each(&request.parameters, |all, (name, value)| {
+            all.text(name).array(&sha256(value.as_bytes()))
+        });
+    sha256(&all.into_bytes())
+}
+
 /// Hashes a request of KMS. Absent members do not count, so a version can add one.
-pub(super) fn of_operation(request: &Request, key: Option<&KeyArn>) -> [u8; 32] {
+pub(crate) fn of_operation(request: &Request, key: Option<&KeyArn>) -> [u8; 32] {
     let map = |all: Frozen, map: &BTreeMap<String, String>| {
         all.each(map, |all, (name, value)| all.text(name).text(value))
     };
@@ -45,7 +56,11 @@ pub(super) fn of_operation(request: &Request, key: Option<&KeyArn>) -> [u8; 32] 
             Member::Constraints(keyward_api::messages::GrantConstraints {
                 encryption_context_subset,
                 encryption_context_equals,
-            }) => map(map(new, encryption_context_subset), encryption_context_equals),
+                source_arn,
+            }) => {
+                let contexts = map(map(new, encryption_context_subset), encryption_context_equals);
+                source_arn.iter().fold(contexts, |all, arn| all.text(arn))
+            }
         };
         members.insert(member.name, sha256(&encoded.into_bytes()));
     });

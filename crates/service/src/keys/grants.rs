@@ -10,9 +10,11 @@ use keyward_api::{
 };
 use keyward_env::Env;
 use keyward_model::limits::{ENCRYPTION_CONTEXT_BYTES_MAX, PAGE_GRANTS};
-use keyward_model::{ErrorCode, KeyId, KeyType, KmsError, Timestamp};
-use keyward_policy::{GrantConstraint, GrantOperations, GrantTerms, PrincipalName, eq_ignore_case};
-use keyward_state::{Command, Frozen, Grant, GrantId, Key};
+use keyward_model::{ErrorCode, KeyId, KeyType, KmsError, SERVICE_ARN_PREFIX, Timestamp};
+use keyward_policy::{
+    GrantConstraint, GrantOperations, GrantTerms, PrincipalName, eq_ignore_case, is_aws_service,
+};
+use keyward_state::{Command, Frozen, Grant, GrantId, Key, RegionVersion};
 
 use super::Keys;
 use super::context::CallContext;
@@ -26,10 +28,8 @@ const CONSTRAINT_MAX: (usize, usize) = (8, 384);
 
 /// Returns a grant token. It only names its grant, and gives no permission: a grant is in force on
 /// every node before CreateGrant returns. Markers of listings are tokens too.
-fn token(grant: &Grant, nonce: [u8; 8]) -> String {
-    let named =
-        [&[u8::from(grant.key.is_multi_region())][..], grant.key.bytes(), &grant.id, &nonce]
-            .concat();
+pub(super) fn token(key: KeyId, id: &GrantId, nonce: [u8; 8]) -> String {
+    let named = [&[u8::from(key.is_multi_region())][..], key.bytes(), id, &nonce].concat();
     hex::encode([&sha256(&named)[..7], &named].concat())
 }
 
@@ -79,13 +79,18 @@ pub(crate) fn operations(request: &CreateGrantRequest) -> GrantOperations {
         .fold(GrantOperations::default(), GrantOperations::union)
 }
 
-/// Validates the constraint of a new grant.
+pub(crate) fn source_arn(request: &CreateGrantRequest) -> Option<&str> {
+    request.constraints.as_ref()?.source_arn.as_deref()
+}
+
+/// Validates the constraint of a new grant on the encryption context.
 pub(crate) fn constraint(
     request: &CreateGrantRequest,
 ) -> Result<Option<GrantConstraint>, KmsError> {
     let Some(GrantConstraints {
         encryption_context_subset: subset,
         encryption_context_equals: equals,
+        source_arn,
     }) = &request.constraints
     else {
         return Ok(None);
@@ -94,6 +99,7 @@ pub(crate) fn constraint(
     {
         (false, true) => ("constraints.encryptionContextSubset", subset, GrantConstraint::Subset),
         (true, false) => ("constraints.encryptionContextEquals", equals, GrantConstraint::Equals),
+        (true, true) if source_arn.is_some() => return Ok(None),
         // An empty EncryptionContextEquals must not turn into a grant without a constraint.
         _ => {
             return Err(KmsError::validation(
@@ -137,14 +143,98 @@ fn principal_name(member: &str, text: &str) -> Result<(PrincipalName, String), K
 
 fn invalid_principal(member: &str, text: &str) -> KmsError {
     let message = format!(
-        "{member} '{text}' is not the ARN of an existing account, user, role or role session."
+        "{member} '{text}' is not the ARN of an existing account, user, role or role session. For \
+         a service, use {}.",
+        service_member(member)
     );
     KmsError::new(ErrorCode::InvalidArnException, message)
 }
 
+/// Returns the member that can replace GranteePrincipal or RetiringPrincipal.
+fn service_member(member: &str) -> String {
+    member.replace("Principal", "ServicePrincipal")
+}
+
+/// A grantee or a retiring principal in a request.
+#[derive(Clone, Copy)]
+enum Party<'t> {
+    /// An ARN, or the name of one of AWS's services.
+    Principal(&'t str),
+    Service(&'t str),
+}
+
+impl<'t> Party<'t> {
+    /// Returns the value of `member` or of its replacement. A request must not have both.
+    fn of(
+        member: &str,
+        principal: Option<&'t str>,
+        service: Option<&'t str>,
+    ) -> Result<Option<Self>, KmsError> {
+        match (principal.filter(|text| !text.is_empty()), service) {
+            (Some(_), Some(_)) => Err(Self::not_one(member)),
+            (principal, service) => {
+                Ok(principal.map(Self::Principal).or(service.map(Self::Service)))
+            }
+        }
+    }
+
+    fn required(
+        member: &str,
+        principal: &'t str,
+        service: Option<&'t str>,
+    ) -> Result<Self, KmsError> {
+        Self::of(member, Some(principal), service)?.ok_or_else(|| Self::not_one(member))
+    }
+
+    fn not_one(member: &str) -> KmsError {
+        KmsError::validation(format!(
+            "Specify either {member} or {}, but not both.",
+            service_member(member)
+        ))
+    }
+
+    /// Returns the text in a grant. It shows which member has named a service.
+    fn stored(self) -> String {
+        match self {
+            Self::Principal(text) => text.to_owned(),
+            Self::Service(name) => format!("{SERVICE_ARN_PREFIX}{name}"),
+        }
+    }
+}
+
 impl<'a> CallContext<'a> {
-    /// Returns the ARN and the unique ids of a principal in a new grant.
-    fn grant_principal(&self, member: &str, text: &str) -> Result<(String, Vec<String>), KmsError> {
+    /// Returns the unique ids of a service in a new grant. One of AWS's need not be registered yet.
+    fn grant_service(&self, member: &str, name: &str) -> Result<Vec<String>, KmsError> {
+        self.state
+            .version()
+            .require(RegionVersion::SAFE_RETRIES, "a grant that names a service")?;
+        let (service, homes) =
+            (PrincipalName::Service(name.to_owned()), [self.requester.identity.home]);
+        match principals::find(self.state, &service, &homes) {
+            Some(entities) => Ok(entities.iter().map(|entity| entity.id.clone()).collect()),
+            None if is_aws_service(name) => Ok(Vec::new()),
+            None => Err(KmsError::new(
+                ErrorCode::InvalidArnException,
+                format!(
+                    "{} '{name}' is not registered: ask an operator to run `keyward service register`.",
+                    service_member(member)
+                ),
+            )),
+        }
+    }
+
+    /// Returns the text and the unique ids of a principal in a new grant.
+    fn grant_principal(
+        &self,
+        member: &str,
+        party: Party<'_>,
+    ) -> Result<(String, Vec<String>), KmsError> {
+        let text = match party {
+            Party::Principal(text) if !is_aws_service(text) => text,
+            Party::Principal(name) | Party::Service(name) => {
+                return Ok((party.stored(), self.grant_service(member, name)?));
+            }
+        };
         // Policies test the text. So an account must have only one spelling.
         let (name, arn) = principal_name(member, text)?;
         let entities = principals::find(self.state, &name, &[self.requester.identity.home])
@@ -157,6 +247,15 @@ impl<'a> CallContext<'a> {
                 .map(|entity| entity.id.clone())
                 .collect(),
         ))
+    }
+
+    /// Returns the caller's name, if it is the service whose retirable grants the request asks for.
+    /// That needs no permission, because a service has no IAM policies.
+    pub(crate) fn retiring_service(&self, request: &ListRetirableGrantsRequest) -> Option<&'a str> {
+        let named =
+            request.retiring_service_principal.as_ref().unwrap_or(&request.retiring_principal);
+        let service = self.requester.identity.service().filter(|name| name == named);
+        service.filter(|_| self.requester.narrow_links().next().is_none())
     }
 
     pub(crate) fn grant_to_retire(
@@ -188,7 +287,7 @@ impl<'a> CallContext<'a> {
         limit: Option<i32>,
     ) -> (Vec<GrantListEntry>, Option<String>) {
         let page: Vec<_> = grants.by_ref().take(resolve::limit(limit, PAGE_GRANTS)).collect();
-        let marker = grants.next().and(page.last()).map(|last| token(last, [0; 8]));
+        let marker = grants.next().and(page.last()).map(|last| token(last.key, &last.id, [0; 8]));
         (page.into_iter().filter_map(|grant| self.grant_entry(grant)).collect(), marker)
     }
 
@@ -196,26 +295,38 @@ impl<'a> CallContext<'a> {
         // As in AWS, a deleted user or role appears as its unique id.
         let shown = |arn: &String, ids: &[String]| {
             let exists = arn.starts_with("arn:aws:sts:")
+                || principals::service_of(arn).is_some()
                 || self.state.entities_at(arn).any(|entity| ids.contains(&entity.id));
-            ids.first().filter(|_| !exists).unwrap_or(arn).clone()
+            match arn.strip_prefix(SERVICE_ARN_PREFIX) {
+                Some(service) => (None, Some(service.to_owned())),
+                None => (Some(ids.first().filter(|_| !exists).unwrap_or(arn).clone()), None),
+            }
         };
+        let terms = &grant.terms;
+        let (grantee, grantee_service_principal) = shown(&terms.grantee, &terms.grantee_ids);
+        let (retiring_principal, retiring_service_principal) =
+            grant.retiring.as_ref().map(|arn| shown(arn, &grant.retiring_ids)).unwrap_or_default();
+        let mut constraints = GrantConstraints {
+            source_arn: terms.source_arn.as_deref().map(str::to_owned),
+            ..Default::default()
+        };
+        match terms.constraint.clone() {
+            Some(GrantConstraint::Equals(pairs)) => constraints.encryption_context_equals = pairs,
+            Some(GrantConstraint::Subset(pairs)) => constraints.encryption_context_subset = pairs,
+            None => {}
+        }
         Some(GrantListEntry {
             key_id: self.resolver().arn(self.state.key(&grant.key)?).as_str().to_owned(),
             grant_id: hex::encode(grant.id),
             name: Some(grant.name.clone()),
             creation_date: Some(date(grant.created)),
-            grantee_principal: shown(&grant.terms.grantee, &grant.terms.grantee_ids),
-            retiring_principal: grant.retiring.as_ref().map(|arn| shown(arn, &grant.retiring_ids)),
+            grantee_principal: grantee.unwrap_or_default(),
+            grantee_service_principal,
+            retiring_principal,
+            retiring_service_principal,
             issuing_account: grant.issuing_account.root_arn(),
-            operations: grant.terms.operations.names().map(str::to_owned).collect(),
-            constraints: grant.terms.constraint.clone().map(|constraint| match constraint {
-                GrantConstraint::Equals(pairs) => {
-                    GrantConstraints { encryption_context_equals: pairs, ..Default::default() }
-                }
-                GrantConstraint::Subset(pairs) => {
-                    GrantConstraints { encryption_context_subset: pairs, ..Default::default() }
-                }
-            }),
+            operations: terms.operations.names().map(str::to_owned).collect(),
+            constraints: (constraints != GrantConstraints::default()).then_some(constraints),
         })
     }
 }
@@ -233,7 +344,7 @@ fn named_grant(
         bytes.text(arn).each(ids, |bytes, id| bytes.text(id))
     };
     let bytes = Frozen::default().key(key).text(name).number(issuer.number());
-    principal(bytes, &terms.grantee, &terms.grantee_ids)
+    let bytes = principal(bytes, &terms.grantee, &terms.grantee_ids)
         .each(retiring, |bytes, (arn, ids)| principal(bytes, arn, ids))
         .number(terms.operations.bits().into())
         .each(&terms.constraint, |bytes, constraint| {
@@ -242,8 +353,8 @@ fn named_grant(
                 GrantConstraint::Subset(pairs) => (1, pairs),
             };
             bytes.number(kind).each(pairs, |bytes, (name, value)| bytes.text(name).text(value))
-        })
-        .into_bytes()
+        });
+    terms.source_arn.iter().fold(bytes, |bytes, arn| bytes.text(arn)).into_bytes()
 }
 
 impl<E: Env> Keys<E> {
@@ -268,19 +379,39 @@ impl<E: Env> Keys<E> {
                 "Only symmetric encryption keys have an encryption context: omit Constraints.",
             ));
         }
-        let (grantee, grantee_ids) =
-            ctx.grant_principal("GranteePrincipal", &request.grantee_principal)?;
-        let retiring = request
-            .retiring_principal
-            .as_ref()
-            .map(|text| ctx.grant_principal("RetiringPrincipal", text))
-            .transpose()?;
+        let grantee = Party::required(
+            "GranteePrincipal",
+            &request.grantee_principal,
+            request.grantee_service_principal.as_deref(),
+        )?;
+        let retiring = Party::of(
+            "RetiringPrincipal",
+            request.retiring_principal.as_deref(),
+            request.retiring_service_principal.as_deref(),
+        )?;
+        let source_arn = source_arn(request).map(Box::from);
+        if matches!(grantee, Party::Service(_)) && (source_arn.is_none() || retiring.is_none()) {
+            return Err(KmsError::validation(
+                "A grant for GranteeServicePrincipal needs the constraint SourceArn, and either \
+                 RetiringPrincipal or RetiringServicePrincipal.",
+            ));
+        }
+        if source_arn.is_some() {
+            ctx.state.version().require(RegionVersion::SAFE_RETRIES, "the constraint SourceArn")?;
+        }
+        let (grantee, grantee_ids) = ctx.grant_principal("GranteePrincipal", grantee)?;
+        let retiring =
+            retiring.map(|party| ctx.grant_principal("RetiringPrincipal", party)).transpose()?;
         reject_dry_run(request.dry_run)?;
-        let (mut id, mut nonce, issuing_account) = ([0; 32], [0; 8], ctx.requester.account());
-        self.host.entropy.fill(&mut id);
-        self.host.entropy.fill(&mut nonce);
-        let mut terms =
-            GrantTerms { label: "".into(), grantee, grantee_ids, operations, constraint };
+        let (mut id, issuing_account) = (self.host.new_id(), ctx.requester.account());
+        let mut terms = GrantTerms {
+            label: "".into(),
+            grantee,
+            grantee_ids,
+            operations,
+            constraint,
+            source_arn,
+        };
         if let Some(name) = &request.name {
             id = sha256(&named_grant(key.id, name, issuing_account, &terms, retiring.as_ref()));
         }
@@ -297,7 +428,7 @@ impl<E: Env> Keys<E> {
             retiring_ids: retiring_ids.unwrap_or_default(),
             terms: Arc::new(terms),
         };
-        let grant_token = token(&grant, nonce);
+        let grant_token = token(key.id, &id, self.host.response_nonce());
         self.host.change(ctx.deadline, Command::CreateGrant(Box::new(grant))).await?;
         Ok(CreateGrantResponse { grant_token, grant_id })
     }
@@ -309,10 +440,15 @@ impl<E: Env> Keys<E> {
     ) -> Result<ListGrantsResponse, KmsError> {
         let after = parse_marker(request.marker.as_deref())?.map(|(_, id)| id);
         let id = request.grant_id.as_deref().map(parse_id).transpose()?;
-        let grantee = request.grantee_principal.as_ref();
+        let grantee = Party::of(
+            "GranteePrincipal",
+            request.grantee_principal.as_deref(),
+            request.grantee_service_principal.as_deref(),
+        )?
+        .map(Party::stored);
         let grants = ctx.state.grants_of(ctx.key()?.key.id, after).filter(|grant| {
             id.is_none_or(|id| grant.id == id)
-                && grantee.is_none_or(|arn| grant.terms.grantee == *arn)
+                && grantee.as_ref().is_none_or(|arn| grant.terms.grantee == *arn)
         });
         let (grants, next_marker) = ctx.grant_page(grants, request.limit);
         Ok(ListGrantsResponse { grants, truncated: next_marker.is_some(), next_marker })
@@ -323,15 +459,34 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         request: &ListRetirableGrantsRequest,
     ) -> Result<ListRetirableGrantsResponse, KmsError> {
-        let (_, arn) = principal_name("RetiringPrincipal", &request.retiring_principal)?;
-        if resolve::account_in(&arn) != Some(ctx.requester.account()) {
-            return Err(ctx.requester.denied(
-                ctx.operation.action(),
-                &arn,
-                "because that principal belongs to another account",
-            ));
+        let party = Party::required(
+            "RetiringPrincipal",
+            &request.retiring_principal,
+            request.retiring_service_principal.as_deref(),
+        )?;
+        let (requester, service) = (&ctx.requester, ctx.retiring_service(request));
+        let denied = |name, reason| Err(requester.denied(ctx.operation.action(), name, reason));
+        let arn = match party {
+            _ if service.is_some() => party.stored(),
+            Party::Principal(text) if !is_aws_service(text) => {
+                principal_name("RetiringPrincipal", text)?.1
+            }
+            Party::Principal(name) | Party::Service(name) => {
+                return denied(name, "because only that service can list its grants");
+            }
+        };
+        if service.is_none() && resolve::account_in(&arn) != Some(requester.account()) {
+            return denied(&arn, "because that principal belongs to another account");
         }
-        let grants = ctx.state.retirable_grants(&arn, parse_marker(request.marker.as_deref())?);
+        // Another Region's service can have the same name.
+        let sees_all =
+            service.is_none() || principals::is_bound_by_name(ctx.state, requester.identity.entity);
+        let grants = ctx
+            .state
+            .retirable_grants(&arn, parse_marker(request.marker.as_deref())?)
+            .filter(|grant| {
+                sees_all || grant.retiring_ids.iter().any(|id| id == requester.identity.id())
+            });
         let (grants, next_marker) = ctx.grant_page(grants, request.limit);
         Ok(ListRetirableGrantsResponse { grants, truncated: next_marker.is_some(), next_marker })
     }
@@ -383,6 +538,7 @@ mod tests {
             grantee_ids: vec!["a".to_owned(), "b".to_owned()],
             operations: GrantOperations::named("RetireGrant").unwrap(),
             constraint: Some(GrantConstraint::Subset([("k".into(), "v".into())].into())),
+            source_arn: None,
         };
         let retiring = ("by".to_owned(), vec!["c".to_owned()]);
         let (key, account) = (KeyId::from_parts(false, [7; 16]), "000000000300".parse().unwrap());

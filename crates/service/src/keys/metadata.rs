@@ -38,8 +38,7 @@ impl<E: Env> Keys<E> {
         let key_type = key_type(request)?;
 
         let domain_key = self.host.active_domain_key(ctx.state).await?;
-        let mut bytes = [0; 16];
-        self.host.entropy.fill(&mut bytes);
+        let bytes = self.host.new_id();
         let key = match request.multi_region {
             Some(true) => KeyId::from_parts(true, bytes),
             _ => KeyId::from_random(bytes),

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use keyward_api::actions::{Action, Handler, Write};
+use keyward_api::actions::Action;
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, Region};
 use keyward_raft::BoxFuture;
@@ -11,6 +11,7 @@ use keyward_state::PeerRegion;
 
 use super::RegionLinks;
 use crate::access::call::Caller;
+use crate::identities::retries::returns_secret;
 
 /// Serves the requests that other Regions forward. The server for AWS's protocols implements it.
 pub trait ForwardedHandler: Send + Sync + 'static {
@@ -49,21 +50,12 @@ impl<E: Env> RegionLinks<E> {
         caller: &Caller,
         action: &Action,
     ) -> Result<(), KmsError> {
-        let returns_secret = matches!(
-            action.handler,
-            Handler::Write(_, Write::CreateAccessKey)
-                | Handler::AssumeRole
-                | Handler::GetSessionToken
-                | Handler::CreateForwardAccessSession
-                | Handler::CreateServiceSession
-                | Handler::OpenBreakGlass
-        );
         let state = self.host.node.state();
         let key = caller.access_key_id().and_then(|id| state.access_key(id));
         let home = key.and_then(|key| key.replication.as_ref()).map(|of| of.home_id);
         let knows_secrets =
             |peer: &Arc<PeerRegion>| peer.trust.is_none() || home == Some(peer.region_id);
-        if !returns_secret || state.peer_region(from).is_some_and(knows_secrets) {
+        if !returns_secret(action) || state.peer_region(from).is_some_and(knows_secrets) {
             return Ok(());
         }
         Err(KmsError::access_denied(format!(

@@ -1,10 +1,11 @@
 //! The actions of IAM and STS, and Keyward's own actions on access, in the pipeline.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use keyward_api::actions::{Handler, Write};
 use keyward_api::{ActionRequest, ActionResponse};
-use keyward_audit::{EventSource, Record, Value};
+use keyward_audit::{EventSource, Record, ResponseElements, Value};
 use keyward_env::Env;
 use keyward_model::{KmsError, SERVICE_ARN_PREFIX};
 use keyward_raft::BoxFuture;
@@ -14,12 +15,14 @@ use super::load::Load;
 use super::metrics::CallName;
 use super::record::{Basis, Put};
 use super::{Attempt, Kind, Properties};
-use crate::access::call::Caller;
+use crate::access::call::{Caller, InvocationId};
 use crate::analysis::policies::Analysis;
-use crate::audit::Trace;
+use crate::audit::{Trace, uuid};
 use crate::host::ADMIT_TIMEOUT;
 use crate::identities::approvals::GuardedCall;
 use crate::identities::context::{ActionContext, ActionNotes};
+use crate::identities::request_digest;
+use crate::identities::retries::returns_secret;
 use crate::kms::Kms;
 
 struct ActionCall<'a> {
@@ -27,6 +30,9 @@ struct ActionCall<'a> {
     request: &'a ActionRequest,
     trace: &'a Trace,
     timeout: Duration,
+    invocation_id: Option<InvocationId>,
+    /// The request id of the earlier attempt that has made the change.
+    retry_of: OnceLock<String>,
     notes: ActionNotes,
 }
 
@@ -39,8 +45,21 @@ impl<E: Env> Kms<E> {
         trace: &'a Trace,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<ActionResponse, KmsError>> {
-        let notes = ActionNotes::default();
-        Box::pin(super::run(self, ActionCall { caller, request, trace, timeout, notes }))
+        self.invoke_action(caller, request, trace, timeout, None)
+    }
+
+    /// Like [`Self::call_action`]. A change with an invocation id is safe to retry.
+    pub fn invoke_action<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: &'a ActionRequest,
+        trace: &'a Trace,
+        timeout: Duration,
+        invocation_id: Option<InvocationId>,
+    ) -> BoxFuture<'a, Result<ActionResponse, KmsError>> {
+        let (retry_of, notes) = Default::default();
+        let call = ActionCall { caller, request, trace, timeout, invocation_id, retry_of, notes };
+        Box::pin(super::run(self, call))
     }
 }
 
@@ -87,6 +106,12 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
         self.request.validate()
     }
 
+    /// New credentials end with the credential that obtained them, so only that one gets them again.
+    fn invocation(&self) -> Option<(InvocationId, [u8; 32])> {
+        let credential = returns_secret(self.request.action).then_some(&self.caller.serial[..]);
+        Some((self.invocation_id?, request_digest::of_action(self.request, credential)))
+    }
+
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
         attempt.kms.identities.authorize(&self.context(attempt)?, &self.notes.decisions).await
     }
@@ -97,6 +122,10 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
 
     async fn execute(&self, attempt: &Attempt<'_, E>, (): ()) -> Result<ActionResponse, KmsError> {
         let (kms, ctx) = (attempt.kms, &self.context(attempt)?);
+        if let Some(receipt) = attempt.receipt() {
+            self.retry_of.get_or_init(|| uuid(receipt.attempt.request_id));
+            return kms.identities.repeat_response(ctx, receipt).await.map(ActionResponse);
+        }
         kms.identities.list_changing_action(ctx).await?;
         let response = match ctx.request.action.handler {
             Handler::List(kind) => ctx.list_entities(kind),
@@ -168,6 +197,9 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
         let service =
             signer.as_ref().and(self.caller.principal.as_str().strip_prefix(SERVICE_ARN_PREFIX));
         let caller = signer.as_deref().unwrap_or(self.caller);
+        let signer_id = signer.as_deref().map(|signer| kms.signer_id(signer));
+        let changed = result.ok().filter(|_| action.changes());
+        let elements = changed.and_then(|response| ResponseElements::of(&response.0));
         self.notes.decisions.with_audit_member(|reasons| {
             put(&Record {
                 source: match action.service() {
@@ -176,8 +208,14 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
                     _ => EventSource::Operator,
                 },
                 parameters: (!parameters.is_empty()).then_some(&parameters),
+                principal_id: signer_id.as_deref(),
                 response: issued.map(|_| &response[..]),
-                additional: &[("service", service.into()), reasons],
+                elements: elements.as_ref(),
+                additional: &[
+                    ("service", service.into()),
+                    ("retryOf", self.retry_of.get().map(String::as_str).into()),
+                    reasons,
+                ],
                 failure: result.err().or(error.as_ref()),
                 ..kms.new_record(action.name(), action.changes(), Some(caller), self.trace)
             })

@@ -16,14 +16,16 @@ use keyward_usage::OwnedKey;
 
 use super::load::Load;
 use super::metrics::CallName;
-use super::parameters::{arns_of, with_parameters};
+use super::parameters::{arns_of, elements_of, with_parameters};
 use super::record::{Basis, PendingRecord, Progress, Put, traced};
 use super::{Attempt, Kind, Properties};
 use crate::access::authorize::Requester;
-use crate::access::call::Call;
+use crate::access::call::{Call, InvocationId};
 use crate::access::service_scope;
+use crate::audit::uuid;
 use crate::host::ADMIT_TIMEOUT;
 use crate::identities::approvals::GuardedCall;
+use crate::identities::request_digest;
 use crate::keys::context::{CallContext, PermittedKey};
 use crate::keys::grants::{check_tokens, named_by_token};
 use crate::kms::Kms;
@@ -155,6 +157,10 @@ impl<E: Env> Kind<E> for Call {
         check_tokens(&self.request)
     }
 
+    fn invocation(&self) -> Option<(InvocationId, [u8; 32])> {
+        Some((self.invocation_id?, request_digest::of_operation(&self.request, None)))
+    }
+
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<PermittedKeys, KmsError> {
         let (keys, mut later_state) = (&attempt.kms.keys, None);
         let mut ctx = context(self, attempt, None)?;
@@ -168,8 +174,14 @@ impl<E: Env> Kind<E> for Call {
             true => Box::pin(keys.authorize_again(&mut ctx)).await?,
             false => inline?,
         }
-        for permitted in ctx.ciphertext_key.iter().chain(&ctx.key) {
-            keys.check_state(&ctx, permitted)?;
+        if ctx.key.as_ref().is_some_and(|key| key.tests_last_use) {
+            Box::pin(keys.confirm_last_use(&ctx)).await?;
+        }
+        // The call's own change may have left the key in a state that rejects it.
+        if !attempt.invocation.is_some_and(|invocation| invocation.is_done) {
+            for permitted in ctx.ciphertext_key.iter().chain(&ctx.key) {
+                keys.check_state(&ctx, permitted)?;
+            }
         }
         Ok(PermittedKeys { key: ctx.key, ciphertext_key: ctx.ciphertext_key, later_state })
     }
@@ -197,7 +209,12 @@ impl<E: Env> Kind<E> for Call {
         let PermittedKeys { key, ciphertext_key, later_state } = permit;
         let ctx =
             CallContext { key, ciphertext_key, ..context(self, attempt, later_state.as_deref())? };
-        if ctx.operation.plane() == Plane::Manage {
+        if let Some(receipt) = attempt.receipt() {
+            self.request.retry_of.get_or_init(|| uuid(receipt.attempt.request_id));
+            if let Some(response) = attempt.kms.keys.repeat_response(&ctx, receipt)? {
+                return Ok(response);
+            }
+        } else if ctx.operation.plane() == Plane::Manage {
             let (identities, key) = (&attempt.kms.identities, ctx.key.as_ref().map(|key| &key.arn));
             Box::pin(identities.list_changing_operation(
                 &ctx.requester,
@@ -260,6 +277,7 @@ impl<E: Env> Kind<E> for Call {
         let retired_grant = named_by_token(&self.request).map(|(_, id)| hex::encode(id));
         let response =
             [("keyId", first.into()), ("deletionDate", date), ("grantId", created_grant)];
+        let elements = result.ok().and_then(elements_of);
         let now = Timestamp(kms.host.env().wall_now_ms());
         with_parameters(&self.request, |parameters| {
             let region = &kms.host.audit.region;
@@ -269,9 +287,11 @@ impl<E: Env> Kind<E> for Call {
                 let record = Record {
                     parameters: Some(parameters),
                     response: (changes && result.is_ok()).then_some(&response),
+                    elements: elements.as_ref(),
                     additional: &[
                         ("keyMaterialId", material),
                         ("grantId", retired_grant.as_deref().into()),
+                        ("retryOf", self.request.retry_of.get().map(String::as_str).into()),
                         reasons,
                     ],
                     key_arns: arns,

@@ -17,7 +17,7 @@ use super::metrics::CallName;
 use super::record::{Basis, Put};
 use super::{Attempt, Kind, Properties};
 use crate::access::authenticate::Identity;
-use crate::access::call::{Caller, OperatorCall};
+use crate::access::call::{Caller, InvocationId, OperatorCall};
 use crate::audit::Trace;
 use crate::errors::internal_error;
 use crate::host::ADMIT_TIMEOUT;
@@ -214,6 +214,11 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
     /// The handlers parse their own requests.
     fn validate(&self, _: &Attempt<'_, E>) -> Result<(), KmsError> {
         Ok(())
+    }
+
+    /// An RPC can have many commands and effects outside the state, so no receipt covers it.
+    fn invocation(&self) -> Option<(InvocationId, [u8; 32])> {
+        None
     }
 
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {

@@ -10,4 +10,5 @@ mod common;
 mod linked_regions;
 mod load_shedding;
 mod records;
+mod retries;
 mod upgrade;

@@ -47,6 +47,10 @@ pub struct Approval {
     /// Who could hold the approver's credential.
     #[serde(with = "crate::codec::Since::<5>")]
     pub approver_holders: Holders,
+    /// The call that has used the approval, and has not made its change yet. Only its retries can
+    /// use the approval again. In a command, the call that asks.
+    #[serde(with = "crate::codec::Since::<6>")]
+    pub used_by: Option<crate::CallId>,
 }
 
 impl Approval {
@@ -116,6 +120,7 @@ mod tests {
             digest: None,
             holders: Holders::default(),
             approver_holders: Holders::default(),
+            used_by: None,
         };
         let call = |obtained_by| Approval {
             digest: Some([1; 32]),

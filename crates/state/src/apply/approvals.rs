@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use keyward_model::limits::{APPROVALS_PER_ACCOUNT_MAX, APPROVALS_PER_PRINCIPAL_MAX};
-use keyward_model::{ErrorCode, KmsError, PrincipalArn};
+use keyward_model::limits::{
+    APPROVALS_PER_ACCOUNT_MAX, APPROVALS_PER_PRINCIPAL_MAX, RETRY_WINDOW_MS,
+};
+use keyward_model::{ErrorCode, KmsError, PrincipalArn, Timestamp};
 
 use super::{DONE, Tx};
 use crate::access::{Approval, ApprovalRule, ApprovalStatus, ApproverProof};
@@ -51,7 +53,8 @@ impl Tx<'_> {
     }
 
     /// Returns the status of the approval for a call, and removes the approval if it is decided.
-    /// Stores `new` if the call has no approval yet.
+    /// A call that can be retried keeps it until its change is made. Stores `new` if the call has
+    /// no approval yet.
     pub(super) fn use_approval(&mut self, new: &Approval) -> Outcome {
         let (now, approvals) = (self.now, Arc::clone(&self.state.approvals));
         // Before Region version 5, disabling an approver does not remove their approvals.
@@ -65,13 +68,21 @@ impl Tx<'_> {
         let open: Vec<_> = approvals.values().filter(is_open).collect();
         let own =
             || open.iter().filter(|one| one.requester == new.requester && one.source == new.source);
-        if let Some(known) = own().find(|one| one.covers(new)) {
-            if known.status != ApprovalStatus::Pending {
+        let usable = own()
+            .filter(|one| one.covers(new) && (one.used_by.is_none() || one.used_by == new.used_by));
+        if let Some(known) = usable.min_by_key(|one| one.used_by.is_none()) {
+            if new.used_by.is_some() && known.status.approver().is_some() {
+                let expires = known.expires.min(Timestamp(now.0 + RETRY_WINDOW_MS));
+                let used_by = new.used_by;
+                self.put_approval(Approval { used_by, expires, ..Approval::clone(known) });
+            } else if known.status != ApprovalStatus::Pending {
                 self.remove_approvals(|one| one.id == known.id);
             }
             return Ok(Reply::Approval(known.id.clone(), known.status.clone()));
         }
-        let waits = |one: &&&Arc<Approval>| !matches!(one.status, ApprovalStatus::Denied(_));
+        let waits = |one: &&&Arc<Approval>| {
+            !matches!(one.status, ApprovalStatus::Denied(_)) && one.used_by.is_none()
+        };
         let of_account =
             open.iter().filter(|one| one.requester.arn.account() == new.requester.arn.account());
         let is_full =
@@ -82,7 +93,7 @@ impl Tx<'_> {
             ));
         }
         self.remove_approvals(|one| open.binary_search_by(|open| open.id.cmp(&one.id)).is_err());
-        self.put_approval(new.clone());
+        self.put_approval(Approval { used_by: None, ..new.clone() });
         Ok(Reply::Approval(new.id.clone(), ApprovalStatus::Pending))
     }
 
@@ -93,7 +104,8 @@ impl Tx<'_> {
         approved: bool,
         proof: &ApproverProof,
     ) -> Outcome {
-        let known = self.state.approvals.get(id).filter(|one| self.now < one.expires);
+        let known = self.state.approvals.get(id);
+        let known = known.filter(|one| self.now < one.expires && one.used_by.is_none());
         let known = known.ok_or_else(|| {
             KmsError::not_found(format!("approval {id} was used, or has expired"))
         })?;

@@ -19,6 +19,7 @@ mod multi_region;
 mod peer_regions;
 mod principals;
 mod quotas;
+mod receipts;
 mod reconciliation;
 mod region;
 mod restore;
@@ -85,7 +86,11 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
     let last = state.outcome_ages.last().map_or(now, |((last, _), ())| *last);
     let recorded_at = Timestamp(last.0.saturating_add(passed));
     let mut tx = Tx { state, batch, now };
-    let outcome = tx.run_within_budgets(&envelope.command);
+    tx.remove_expired_receipts();
+    let outcome = match &envelope.call {
+        Some(attempt) => tx.run_once(attempt, &envelope.command),
+        None => tx.run_within_budgets(&envelope.command),
+    };
     tx.record_outcome(envelope, &outcome, recorded_at);
     outcome
 }
@@ -257,6 +262,7 @@ impl Tx<'_> {
             Command::ForgetRegion { region } => self.forget_region(region),
             Command::BeginHistory { history } => {
                 self.put_history(*history);
+                self.restart_key_tracking();
                 DONE
             }
             Command::ResolveOldestReconciliation { key } => self.resolve_reconciliation(*key, None),
@@ -302,6 +308,7 @@ impl Tx<'_> {
             Command::RemoveEndedRows { rows, delivered } => {
                 self.remove_ended_rows(rows, *delivered)
             }
+            Command::ChangeNothing { reply } => Ok(reply.clone()),
             Command::SetDeletionSecret { secret } => {
                 if self.state.deletion_secret.is_none() {
                     self.put_deletion_secret(secret.clone());

@@ -199,6 +199,10 @@ impl State {
             state.outcomes.insert_mut(id, Arc::new(kept));
             Ok(())
         })?;
+        store.scan(Table::Receipts, &mut |_, bytes| {
+            state.receipts.insert(row(Table::Receipts, bytes)?);
+            Ok(())
+        })?;
         Ok(state)
     }
 

@@ -180,6 +180,7 @@ fn a_deleted_key_takes_its_grants_with_it() {
                 grantee_ids: Vec::new(),
                 operations: GrantOperations::default(),
                 constraint: None,
+                source_arn: None,
             };
             let grant = Grant {
                 key: key(number),
@@ -226,6 +227,7 @@ fn an_approval_ends_when_its_approver_is_disabled() {
             digest: None,
             holders: keyward_state::Holders::default(),
             approver_holders: keyward_state::Holders::default(),
+            used_by: None,
         }))
     };
     for command in [

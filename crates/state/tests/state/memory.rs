@@ -76,7 +76,8 @@ fn check(what: &str, margin: f64, commands: impl Fn(u32) -> Vec<Command>) {
     let (mut state, store) = region();
     let empty = measure(&store);
     for (at, command) in (0..ROWS).flat_map(commands).enumerate() {
-        let envelope = Envelope { id: bytes(at as u32), time: Timestamp(10_000), command };
+        let envelope =
+            Envelope { id: bytes(at as u32), time: Timestamp(10_000), command, call: None };
         let mut batch = Batch::default();
         apply(&mut state, &mut batch, &envelope).unwrap_or_else(|why| panic!("{what}: {why}"));
         batch.delete(Table::Outcomes, envelope.id);
@@ -126,6 +127,7 @@ fn rows_take_less_memory_than_their_estimates() {
                 grantee_ids: vec!["A".repeat(21)],
                 operations: GrantOperations::default(),
                 constraint: Some(GrantConstraint::Subset(pairs(count, length))),
+                source_arn: None,
             };
             let grant = Grant {
                 key: KeyId::from_random(bytes(number)),

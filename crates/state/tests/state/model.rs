@@ -99,7 +99,7 @@ impl TestRegion {
         id[..8].copy_from_slice(&self.commands.to_be_bytes());
         let time = 1_000_000 * i64::try_from(self.commands).expect("few") + self.waited_ms;
         let time = Timestamp(time);
-        self.run_as(Envelope { id, time, command })
+        self.run_as(Envelope { id, time, command, call: None })
     }
 
     fn run_as(&mut self, envelope: Envelope) -> Outcome {
@@ -449,7 +449,8 @@ proptest! {
 fn a_retry_gets_the_first_outcome_and_changes_nothing() {
     let mut region = TestRegion::new();
     region.create(1).expect("created");
-    let envelope = |command| Envelope { id: [77; 16], time: Timestamp(5_000_000_000), command };
+    let envelope =
+        |command| Envelope { id: [77; 16], time: Timestamp(5_000_000_000), command, call: None };
     let rotate = envelope(Command::IntroduceMaterial {
         key: key(1),
         material: material(500),
@@ -485,8 +486,12 @@ fn a_jump_of_region_time_expires_no_outcome() {
         key_type: keyward_model::KeyType::default(),
         policy: None,
     };
-    let created =
-        Envelope { id: [77; 16], time: Timestamp(5_000_000_000), command: create.clone() };
+    let created = Envelope {
+        id: [77; 16],
+        time: Timestamp(5_000_000_000),
+        command: create.clone(),
+        call: None,
+    };
     let first = region.run_as(created.clone());
     assert!(first.is_ok());
     let week = 7 * Timestamp::DAY_MS;
@@ -494,6 +499,7 @@ fn a_jump_of_region_time_expires_no_outcome() {
         id: [78; 16],
         time: Timestamp(5_000_001_000),
         command: Command::AdvanceClock { milliseconds: week },
+        call: None,
     };
     let before = region.state.time.0 - region.state.clock_offset_ms;
     let offset = region.run_as(moved.clone());
@@ -503,7 +509,9 @@ fn a_jump_of_region_time_expires_no_outcome() {
     let times = [5_000_001_000, 5_000_002_000 + week, 5_000_003_000 + 2 * week];
     for (id, time) in (79u8..).zip(times) {
         let command = Command::SetDescription { key: key(1), description: id.to_string() };
-        region.run_as(Envelope { id: [id; 16], time: Timestamp(time), command }).expect("done");
+        region
+            .run_as(Envelope { id: [id; 16], time: Timestamp(time), command, call: None })
+            .expect("done");
         assert_eq!(region.run_as(created.clone()), first, "a second key");
         assert_eq!(region.run_as(moved.clone()), offset, "moved twice");
         assert!(region.state.outcome(&[79; 16]).is_some());
@@ -518,6 +526,7 @@ fn outcomes_expire_after_ten_minutes_and_time_never_goes_backwards() {
         id: [id; 16],
         time: Timestamp(10_000_000_000 + minutes * 60_000),
         command: Command::SetDescription { key: key(1), description: id.to_string() },
+        call: None,
     };
     for minute in 0..=10 {
         region.run_as(at(101 + minute, i64::from(minute))).expect("done");

@@ -31,8 +31,12 @@ fn material(number: u8) -> KeyMaterialId {
 }
 
 fn run(state: &mut State, store: &MemStore, number: u8, command: Command) {
-    let envelope =
-        Envelope { id: [number; 16], time: Timestamp(1000 * i64::from(number)), command };
+    let envelope = Envelope {
+        id: [number; 16],
+        time: Timestamp(1000 * i64::from(number)),
+        command,
+        call: None,
+    };
     let mut batch = Batch::default();
     apply(state, &mut batch, &envelope).expect("done");
     store.write(batch, true).expect("written");

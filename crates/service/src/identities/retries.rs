@@ -1,0 +1,112 @@
+//! The responses to retries of actions whose change was made.
+
+use keyward_api::actions::{Action, Handler, Write};
+use keyward_env::Env;
+use keyward_model::KmsError;
+use keyward_state::{Receipt, Reply, SealedToken, State, Subject};
+use serde_json::{Value as Json, json};
+use zeroize::Zeroizing;
+
+use super::Identities;
+use super::access_keys::SECRET_LABEL;
+use super::context::ActionContext;
+use super::iam_read::version;
+use super::iam_write::access_key_response;
+use super::sessions::session_response;
+use crate::access::authenticate::authenticate;
+use crate::access::call::Caller;
+use crate::errors::{hsm_error, internal_error};
+use crate::host::invocation;
+
+/// The label under which the token of a session is sealed in a receipt.
+const TOKEN_LABEL: &str = "keyward session token";
+
+/// Returns whether the response to an action has new credentials.
+pub(crate) fn returns_secret(action: &Action) -> bool {
+    matches!(
+        action.handler,
+        Handler::Write(_, Write::CreateAccessKey)
+            | Handler::AssumeRole
+            | Handler::GetSessionToken
+            | Handler::CreateForwardAccessSession
+            | Handler::CreateServiceSession
+            | Handler::OpenBreakGlass
+    )
+}
+
+impl<E: Env> Identities<E> {
+    /// Seals the token of a new session for a retry, if the call can have one.
+    pub(super) async fn keep_for_retry(&self, state: &State, token: &str) -> Result<(), KmsError> {
+        if invocation::call_id().is_some() {
+            let domain_key = self.host.active_domain_key(state).await?;
+            let sealed = self.host.hsm.seal_secret(domain_key, TOKEN_LABEL, token.as_bytes());
+            invocation::keep_session_token(sealed.map_err(|e| hsm_error(&e))?);
+        }
+        Ok(())
+    }
+
+    /// Returns the response of the attempt that made the change.
+    pub(crate) async fn repeat_response(
+        &self,
+        ctx: &ActionContext<'_>,
+        receipt: &Receipt,
+    ) -> Result<Json, KmsError> {
+        let (request, action) = (ctx.request, ctx.request.action);
+        match (action.handler, &receipt.subject, &receipt.reply) {
+            (_, Subject::Credentials(id), _) => self.repeat_credentials(ctx, id, receipt).await,
+            (_, Subject::Entity(entity), _) if action.name() != "UpdateRole" => {
+                Ok(ctx.describe(entity))
+            }
+            (Handler::Write(_, Write::AddVersion), _, Reply::PolicyVersion(number, created)) => {
+                let is_default = request.text("SetAsDefault") == "true";
+                Ok(json!({"PolicyVersion": version(*number, is_default, *created)}))
+            }
+            (Handler::CloseBreakGlass, Subject::ClosedBreakGlass(session), _) => {
+                Ok(ctx.closed_break_glass(ctx.state, &session.id))
+            }
+            _ => Ok(json!({})),
+        }
+    }
+
+    /// Returns the credentials that an earlier attempt has created, unless they were revoked.
+    async fn repeat_credentials(
+        &self,
+        ctx: &ActionContext<'_>,
+        id: &str,
+        receipt: &Receipt,
+    ) -> Result<Json, KmsError> {
+        let state = &**ctx.state;
+        // Another Region can reuse the id of a deleted access key.
+        let key = state.access_key(id).filter(|key| {
+            state.foreign_replication(key).is_none()
+                && authenticate(state, &Caller::of_stored_key(key), self.host.now()).is_ok()
+        });
+        let key = key.ok_or_else(|| {
+            KmsError::access_denied(format!(
+                "an earlier attempt of this call has created the access key {id}, which is no \
+                 longer valid: make a new call"
+            ))
+        })?;
+        let secret = self.open_text(state, &key.secret, SECRET_LABEL).await?;
+        match key.session.as_ref().zip(receipt.attempt.session_token.as_ref()) {
+            Some((session, token)) => {
+                let token = self.open_text(state, token, TOKEN_LABEL).await?;
+                Ok(session_response(id, &secret, &token, session))
+            }
+            None => Ok(access_key_response(ctx.target()?, id, &secret, key.created)),
+        }
+    }
+
+    async fn open_text(
+        &self,
+        state: &State,
+        sealed: &SealedToken,
+        label: &str,
+    ) -> Result<Zeroizing<String>, KmsError> {
+        let damaged = || internal_error("a sealed secret is damaged", &label);
+        self.host.open_domain_key(state, sealed.domain_key_id().ok_or_else(damaged)?).await?;
+        let secret = self.host.hsm.open_secret(sealed, label).map_err(|e| hsm_error(&e))?;
+        let text = std::str::from_utf8(secret.expose()).map_err(|_| damaged())?;
+        Ok(Zeroizing::new(text.to_owned()))
+    }
+}
