@@ -77,7 +77,7 @@ class TestEncryption:
         assert dev.put(dev.bucket(), body=body)["ETag"] == md5 and is_on_disk()
 
     def test_other_kinds_of_encryption_are_rejected(self, dev, bucket, key):
-        fails("NotImplemented", dev.put, bucket, ServerSideEncryption="AES256")
+        fails("NotImplemented", dev.put, bucket, ServerSideEncryption="aws:kms:dsse")
         fails("NotImplemented", dev.put, bucket, SSECustomerAlgorithm="AES256", SSECustomerKey="k" * 32)
         fails("InvalidArgument", dev.put, bucket, SSEKMSKeyId=key)
         assert dev.names(bucket) == []

@@ -171,7 +171,9 @@ impl Verifier {
             .filter(|_| request.operation.name != "CompleteMultipartUpload");
         let trailer =
             request.header("x-amz-trailer").map(|name| name.trim_start_matches("x-amz-checksum-"));
-        let named = [trailer, request.header("x-amz-sdk-checksum-algorithm")];
+        let for_content =
+            request.header("x-amz-checksum-algorithm").filter(|_| request.operation.is_upload());
+        let named = [trailer, request.header("x-amz-sdk-checksum-algorithm"), for_content];
         let mut algorithms =
             named.into_iter().flatten().map(Algorithm::parse).collect::<S3Result<Vec<_>>>()?;
         algorithms.extend(declared.as_ref().map(|checksum| checksum.algorithm));

@@ -7,11 +7,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use http::uri::{Authority, Scheme, Uri};
-use keyward_model::Region;
+use keyward_input::{Input, InputError, Kind};
+use keyward_model::{AccountId, Region};
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
 const BUCKET_KEY_SECONDS_MAX: u64 = 3600;
+/// The name in `[account_bytes]` for each account that is not listed.
+pub const OTHER_ACCOUNTS: &str = "default";
 
 /// Why the server cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -22,6 +25,16 @@ pub enum StartError {
     Listen(SocketAddr, std::io::Error),
     #[error("cannot set up the process: {0}")]
     Process(#[from] std::io::Error),
+}
+
+/// Reads a file, and returns what `parse` finds in it.
+pub fn read<T>(
+    path: &Path,
+    kind: Kind,
+    parse: impl FnOnce(&Input) -> Result<T, InputError>,
+) -> Result<T, StartError> {
+    let parsed = Input::file(path, kind).and_then(|file| parse(&file));
+    parsed.map_err(|error| unusable(path, error.detail()))
 }
 
 pub fn unusable(path: &Path, problem: impl Display) -> StartError {
@@ -36,6 +49,11 @@ pub struct Config {
     pub data: PathBuf,
     #[serde(default = "default_bucket_key_seconds")]
     pub bucket_key_seconds: u64,
+    #[serde(default)]
+    pub encrypt_new_buckets: bool,
+    /// The most bytes that an account can store, by its id or [`OTHER_ACCOUNTS`].
+    #[serde(default)]
+    pub account_bytes: BTreeMap<String, u64>,
     pub tls: TlsConfig,
     pub keyward: KeywardConfig,
     #[serde(default)]
@@ -118,18 +136,15 @@ impl Secret {
         if path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0) {
             tracing::warn!("all users can read {}: run `chmod 600` on it", path.display());
         }
-        std::fs::read_to_string(path).map(Self::from).map_err(|error| unusable(path, error))
+        read(path, Kind::SECRET, Input::text).map(|text| text.to_owned().into())
     }
 }
 
 impl Config {
     pub fn load(path: &Path) -> Result<Self, StartError> {
-        let text = std::fs::read_to_string(path).map_err(|error| unusable(path, error))?;
-        // The whole error would quote a line, and this may be the credentials file by mistake.
-        let mut config: Self = toml::from_str(&text).map_err(|error| {
-            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-            let line = 1 + before.filter(|byte| *byte == b'\n').count();
-            unusable(path, format!("line {line}: {}", error.message()))
+        let mut config: Self = read(path, Kind::CONFIGURATION, |file| {
+            let text = file.text()?;
+            toml::from_str(&text).map_err(|error| text.toml_error(error.span(), error.message()))
         })?;
         config.check().map_err(|problem| unusable(path, problem))?;
         let Self { data, tls, keyward, peers, .. } = &mut config;
@@ -157,6 +172,13 @@ impl Config {
         if self.peers.contains_key(&self.region) {
             return Err(format!("[peers.{}] names this server's Region: remove it", self.region));
         }
+        let is_known =
+            |name: &&String| *name == OTHER_ACCOUNTS || name.parse::<AccountId>().is_ok();
+        if let Some(name) = self.account_bytes.keys().find(|name| !is_known(name)) {
+            return Err(format!(
+                "[account_bytes] has {name:?}: use an account id of 12 digits, or {OTHER_ACCOUNTS}"
+            ));
+        }
         if self.keyward.endpoints.is_empty() {
             return Err("keyward.endpoints is empty: list the AWS endpoints of the nodes".into());
         }
@@ -178,6 +200,7 @@ mod tests {
         let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
         let config = Config::load(&deploy.join("keyward-s3.toml")).unwrap();
         assert_eq!(config.tls.key, deploy.join("server.key"));
+        assert!(config.encrypt_new_buckets);
     }
 
     #[test]

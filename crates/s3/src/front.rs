@@ -7,9 +7,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_RANGE, EXPECT};
+use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, EXPECT};
 use http::{HeaderValue, StatusCode};
 use keyward_env::{Env, RealEnv};
+use keyward_sigv4::{canonical_query, encode_path};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpRequest, HttpResponse, S3Error, S3Result, s3_error};
@@ -26,7 +27,8 @@ use crate::operations::{COPY_SOURCE, EXPECTED_OWNER, Level};
 use crate::payload::{DOCUMENT_BYTES, read_document};
 use crate::peers::{PeerRequest, Peers, Purpose};
 use crate::request::{Request, arn};
-use crate::store::{Bucket, Object, Pairs, Store, Upload};
+use crate::store::{Bucket, DefaultEncryption, Object, Pairs, Store, Upload};
+use crate::xml;
 
 pub struct Server {
     pub region: String,
@@ -34,6 +36,8 @@ pub struct Server {
     pub keyward: Arc<Keyward>,
     pub keys: Keys,
     pub peers: Peers,
+    /// The default encryption of a bucket whose owner has set none.
+    pub initial_encryption: Option<DefaultEncryption>,
     documents: Budget,
     s3: S3Service,
 }
@@ -50,7 +54,14 @@ impl Server {
             keys: Keys::new(keyward.clone(), Duration::from_secs(config.bucket_key_seconds)),
             keyward,
             peers: Peers::new(config)?,
-            store: Store::open(&config.data).map_err(|error| unusable(&config.data, error))?,
+            initial_encryption: config.encrypt_new_buckets.then_some(DefaultEncryption {
+                key_id: None,
+                bucket_key: false,
+                is_aes256: true,
+            }),
+            store: Store::open(&config.data)
+                .and_then(|store| store.limit(&config.account_bytes).map(|()| store))
+                .map_err(|error| unusable(&config.data, error))?,
             documents: Budget::new(DOCUMENT_BYTES),
             s3: s3.build(),
         })
@@ -78,6 +89,7 @@ impl Server {
             *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
             response
         });
+        finish_xml(&mut response, &id);
         tracing::debug!(parent: &span, %address, status = response.status().as_u16());
         // After an error, a part of the body may be unread. Without a body, hyper sends no
         // `100 Continue`, and botocore then misreads the next response on the connection.
@@ -151,6 +163,13 @@ impl Server {
         if creates_bucket && let Some(peer) = call.creating_peer(&body, can_forward)? {
             return peer.send(&request, Purpose::Forward, body.into()).await;
         }
+        if let Some(response) = call.constant().await {
+            return response;
+        }
+        let body = match request.operation.name {
+            "PutBucketPolicy" => body,
+            _ => xml::normalize(&body)?.into(),
+        };
         self.dispatch(call, body.into()).await
     }
 
@@ -210,13 +229,17 @@ impl Server {
     /// Passes an authorized request to `s3s`, which decodes its query and XML, and calls [`Api`].
     /// Handlers read headers from [`Request`], as authorization does.
     async fn dispatch(&self, call: Call, body: Body) -> S3Result<HttpResponse> {
-        let Request { head, query, .. } = &*call.request;
-        let uri = format!("{}?{}", head.uri.path(), keyward_sigv4::canonical_query(query));
+        let Request { head, bucket, key, query, .. } = &*call.request;
+        // With the canonical forms, `s3s` cannot decode a name differently.
+        let path = format!("/{bucket}{}{key}", if key.is_empty() { "" } else { "/" });
+        let uri = format!("{}?{}", encode_path(&path), canonical_query(query));
         let mut inner = http::Request::builder().method(&head.method).uri(uri);
-        for name in [COPY_SOURCE, CONTENT_LENGTH.as_str()] {
-            if let Some(value) = call.request.header(name) {
-                inner = inner.header(name, value);
-            }
+        if call.request.header(COPY_SOURCE).is_some() {
+            let (bucket, key) = call.request.copy_source()?;
+            inner = inner.header(COPY_SOURCE, encode_path(&format!("{bucket}/{key}")));
+        }
+        if let Some(document) = body.bytes() {
+            inner = inner.header(CONTENT_LENGTH, document.len());
         }
         let inner = inner.extension(Arc::new(call)).body(body).map_err(S3Error::internal_error)?;
         let mut response = self.s3.call(inner).await.map_err(|error| {
@@ -227,6 +250,15 @@ impl Server {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
         Ok(response)
+    }
+}
+
+/// Applies [`xml::finish`] to the XML that this server has written. The content of an object and the
+/// response of a peer are streams, and stay as they are.
+fn finish_xml(response: &mut HttpResponse, request_id: &str) {
+    let is_xml = response.headers().get(CONTENT_TYPE).is_some_and(|name| name == "application/xml");
+    if let Some(body) = response.body().bytes().filter(|body| is_xml && !body.is_empty()) {
+        *response.body_mut() = xml::finish(&String::from_utf8_lossy(&body), request_id).into();
     }
 }
 

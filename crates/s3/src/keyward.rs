@@ -48,7 +48,12 @@ impl Credentials {
     fn read(path: &Path) -> Result<Self, StartError> {
         // The parser's error would quote the secret.
         let expected = r#"it needs the lines access_key_id = "..." and secret_access_key = "...""#;
-        toml::from_str(&Secret::read(path)?.0).map_err(|_| unusable(path, expected))
+        let text = Secret::read(path)?.0;
+        toml::from_str(&text).map_err(|error| {
+            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+            let line = 1 + before.filter(|byte| *byte == b'\n').count();
+            unusable(path, format!("line {line}: {expected}"))
+        })
     }
 }
 
@@ -134,7 +139,7 @@ struct Message<'a> {
 type Reply = (StatusCode, Zeroizing<Vec<u8>>);
 
 pub struct Keyward {
-    region: String,
+    pub region: String,
     endpoints: Vec<Endpoint>,
     /// The endpoint to try first.
     preferred: AtomicUsize,
@@ -278,8 +283,6 @@ impl Keyward {
         operation: &str,
         input: &serde_json::Value,
     ) -> S3Result<T> {
-        let target = format!("TrentService.{operation}");
-        let headers = &[("content-type", "application/x-amz-json-1.1"), ("x-amz-target", &target)];
         let mut is_retry = false;
         loop {
             let create = async {
@@ -289,22 +292,11 @@ impl Keyward {
                 S3Result::<_>::Ok(Arc::new(session.credentials))
             };
             let credentials = &self.sessions.get(caller.access_key_id(), create).await?;
-            let (status, body) = self
-                .send(
-                    Some(&caller.request),
-                    &Message {
-                        credentials,
-                        service: "kms",
-                        headers,
-                        body: input.to_string().into(),
-                    },
-                )
-                .await?;
-            if status.is_success() {
-                return serde_json::from_slice(&body).map_err(unreadable);
-            }
             let RemoteError { code, message } =
-                serde_json::from_slice(&body).map_err(unreadable)?;
+                match self.call_kms(caller, credentials, operation, input).await? {
+                    Ok(output) => return Ok(output),
+                    Err(error) => error,
+                };
             match code.as_str() {
                 "UnrecognizedClientException" | "ExpiredTokenException" if !is_retry => {
                     self.sessions.remove(caller.access_key_id());
@@ -321,6 +313,42 @@ impl Keyward {
                 _ => return Err(custom(StatusCode::BAD_REQUEST, &format!("KMS.{code}"), message)),
             }
         }
+    }
+
+    /// Calls KMS with the server's own permissions, for a request that is authorized.
+    pub async fn kms_as_server<T: DeserializeOwned>(
+        &self,
+        caller: &Caller,
+        operation: &str,
+        input: &serde_json::Value,
+    ) -> S3Result<T> {
+        let result = self.call_kms(caller, &self.credentials, operation, input).await?;
+        result.map_err(|RemoteError { code, message }| match code.as_str() {
+            "ThrottlingException" => s3_error!(SlowDown, "KMS.{code}: {message}"),
+            _ => unavailable(&format!(
+                "{operation} for AES256 failed with {code}: {message} AES256 needs nodes as new as \
+                 this server, and `keyward service register` in this Region."
+            )),
+        })
+    }
+
+    async fn call_kms<T: DeserializeOwned>(
+        &self,
+        caller: &Caller,
+        credentials: &Credentials,
+        operation: &str,
+        input: &serde_json::Value,
+    ) -> S3Result<Result<T, RemoteError>> {
+        let target = format!("TrentService.{operation}");
+        let headers = &[("content-type", "application/x-amz-json-1.1"), ("x-amz-target", &target)];
+        let message =
+            Message { credentials, service: "kms", headers, body: input.to_string().into() };
+        let (status, body) = self.send(Some(&caller.request), &message).await?;
+        match status.is_success() {
+            true => serde_json::from_slice(&body).map(Ok),
+            false => serde_json::from_slice(&body).map(Err),
+        }
+        .map_err(unreadable)
     }
 
     /// Tries each node, and the first one again, because a pooled connection may have been closed.

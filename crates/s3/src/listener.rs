@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use http::Extensions;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use keyward_env::{Env, LogLimit, RealEnv};
@@ -37,6 +38,7 @@ pub async fn serve(
     stop: impl Future<Output = ()>,
 ) {
     let (mut connections, log_limit) = (Connections::default(), LogLimit::new());
+    let spellings = Arc::new(crate::spelling::extensions().await);
     let admit = |tcp, peer: SocketAddr, stop| {
         let address = peer.ip().to_canonical();
         let Some(connection) = connections.admit(address) else {
@@ -47,7 +49,8 @@ pub async fn serve(
             );
             return None;
         };
-        let serve = serve_one(tcp, address, connection.clone(), tls.clone(), server.clone(), stop);
+        let shared = (tls.clone(), server.clone(), spellings.clone());
+        let serve = serve_one(tcp, address, connection.clone(), shared, stop);
         Some(async move {
             tokio::select! {
                 () = serve => {}
@@ -65,17 +68,22 @@ async fn serve_one(
     tcp: TcpStream,
     address: IpAddr,
     connection: Arc<Connection>,
-    tls: TlsAcceptor,
-    server: Arc<Server>,
+    (tls, server, spellings): (TlsAcceptor, Arc<Server>, Arc<Extensions>),
     mut stop: StopSignal,
 ) {
     let handshake = tls.accept(Socket { tcp, stalled: None });
     let Some(Ok(mut stream)) = RealEnv.timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };
     let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(connection.clone());
-        server.clone().respond(request.map(Into::into), address).map(Ok::<_, Infallible>).boxed()
+        let spellings = Extensions::clone(&spellings);
+        let spell = |mut response: s3s::HttpResponse| {
+            *response.extensions_mut() = spellings;
+            Ok::<_, Infallible>(response)
+        };
+        server.clone().respond(request.map(Into::into), address).map(spell).boxed()
     });
     let served = keyward_listener::http::http1()
+        .title_case_headers(false)
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(BUFFER_BYTES_MAX)
         .serve_connection(TokioIo::new(&mut stream), service);

@@ -4,7 +4,7 @@
 //! has their handlers. `store/` owns the data directory, and `format.rs` defines its encryption.
 //! `listener.rs` accepts connections, and `limits.rs` limits each client. `keyward.rs` calls
 //! Keyward, and `encryption.rs` gets the data keys from it. `peers.rs` reaches the servers of other
-//! Regions.
+//! Regions. `names.rs` and `xml.rs` keep the names of objects intact.
 
 mod api;
 mod cache;
@@ -17,16 +17,19 @@ mod front;
 mod keyward;
 mod limits;
 mod listener;
+mod names;
 mod operations;
 mod payload;
 mod peers;
 mod request;
+mod spelling;
 mod store;
 #[cfg(test)]
 #[path = "../../../tests/surface/command_line.rs"]
 mod surface;
 mod tls;
 mod transfer;
+mod xml;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

@@ -23,8 +23,6 @@ const LINE_BYTES_MAX: usize = 256;
 pub const DOCUMENT_BYTES: Shares = Shares { member: 3 << 20, group: 6 << 20, total: 18 << 20 };
 /// Bodies up to this size are smaller than a connection's buffer, and need no budget.
 pub const SMALL_DOCUMENT_BYTES: u64 = 64 << 10;
-/// A parsed element needs far more memory than its text. 10,000 parts have 80,000 tags.
-const XML_TAGS_MAX: usize = 90_000;
 const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the next bytes of a body, or `None` at its end.
@@ -58,20 +56,6 @@ pub async fn read_document(
             all.extend(batch);
         }
         verifier.finish(payload.finish().await?)?;
-        if all.iter().filter(|byte| **byte == b'<').count() > XML_TAGS_MAX {
-            return Err(s3_error!(MalformedXML, "The body has more than {XML_TAGS_MAX} tags."));
-        }
-        // The parser of `s3s` drops such parts of a text, so that a key would name another object.
-        let is_markup = |pair: &[u8]| pair == b"<!" || pair == b"<?";
-        let declaration = all.iter().position(|byte| *byte == b'<').map_or(0, |start| start + 1);
-        if request.operation.name != "PutBucketPolicy"
-            && all.windows(2).skip(declaration).any(is_markup)
-        {
-            return Err(s3_error!(
-                MalformedXML,
-                "Remove CDATA sections, comments and processing instructions."
-            ));
-        }
         Ok((all.into(), permits))
     };
     let late = || s3_error!(RequestTimeout, "Reading the body took over {DOCUMENT_TIMEOUT:?}.");

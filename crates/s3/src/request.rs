@@ -5,12 +5,10 @@ use std::net::IpAddr;
 use http::StatusCode;
 use http::request::Parts;
 use keyward_sigv4::{self as sigv4, Authorization, ParseError, Query};
-use percent_encoding::percent_decode_str;
-use s3s::dto::CopySource;
-use s3s::path::{ParseS3PathError, S3Path};
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::error::{custom, not_implemented};
+use crate::names::{self, ENCODING_RULE};
 use crate::operations::{CHOICES, CONDITIONS, COPY_SOURCE, Level, Operation};
 use crate::store::Pairs;
 
@@ -40,7 +38,7 @@ pub struct Request {
     pub bucket: String,
     /// Empty if the path names no object.
     pub key: String,
-    /// The query parameters, except those that begin with `x-amz-`.
+    /// The query parameters, except those that begin with `x-amz-` or have no effect.
     pub query: Query,
     /// The headers, and those that a presigned URL has in its query.
     pub headers: Pairs,
@@ -59,18 +57,14 @@ pub struct Proof {
 
 impl Request {
     pub fn parse(head: Parts, source_ip: IpAddr) -> S3Result<Self> {
-        let path = percent_decode_str(head.uri.path())
-            .decode_utf8()
-            .ok()
-            .filter(|path| !path.contains('\0'));
-        let path =
-            path.ok_or_else(|| s3_error!(InvalidURI, "The path must be UTF-8 without NUL."))?;
+        let path = names::decode(head.uri.path())
+            .ok_or_else(|| s3_error!(InvalidURI, "The path must be {ENCODING_RULE}."))?;
         let mut query =
             sigv4::parse_query(head.uri.query().unwrap_or_default()).ok_or_else(|| {
                 s3_error!(InvalidURI, "The query must be UTF-8 without repeated names.")
             })?;
-        let headers = read_headers(&head, &query)?;
-        let (level, bucket, key) = split_path(&path)?;
+        let mut headers = read_headers(&head, &query)?;
+        let (level, bucket, key) = names::split_path(&path)?;
         let has_source = headers.contains_key(COPY_SOURCE);
         let operation = Operation::find(head.method.as_str(), level, &query, has_source)
             .ok_or_else(|| {
@@ -80,7 +74,11 @@ impl Request {
                 })
             })?;
         let proof = Proof::read(&head, &path, &query, &headers)?;
-        query.retain(|name, _| !is_amz(name));
+        query.retain(|name, value| !is_amz(name) && !operation.ignores(name, value));
+        // Some clients send these without a value if they have none.
+        headers.retain(|name, value| {
+            !value.is_empty() || !matches!(name.as_str(), "x-amz-acl" | "x-amz-storage-class")
+        });
         let request = Self { head, source_ip, operation, bucket, key, query, headers, proof };
         request.check_support()?;
         Ok(request)
@@ -102,7 +100,7 @@ impl Request {
             self.headers.keys().filter(is_header).find(|name| !self.operation.accepts(name))
         {
             return Err(not_implemented(match name.contains("encryption-customer") {
-                true => "SSE-C. Use server-side encryption with aws:kms".into(),
+                true => "SSE-C. Use server-side encryption with AES256 or aws:kms".into(),
                 false => format!("the header {name} in {operation}"),
             }));
         }
@@ -162,15 +160,7 @@ impl Request {
 
     /// Returns the bucket and the key that the caller asks to copy.
     pub fn copy_source(&self) -> S3Result<(String, String)> {
-        match CopySource::parse(self.header(COPY_SOURCE).unwrap_or_default()) {
-            Ok(CopySource::Bucket { bucket, key, version_id: None }) if !key.is_empty() => {
-                Ok((bucket.into(), key.into()))
-            }
-            Ok(CopySource::Bucket { version_id: None, .. }) | Err(_) => {
-                Err(s3_error!(InvalidArgument, "{COPY_SOURCE} must be BUCKET/KEY."))
-            }
-            Ok(_) => Err(not_implemented("versions and access points")),
-        }
+        names::split_source(self.header(COPY_SOURCE).unwrap_or_default())
     }
 }
 
@@ -185,21 +175,6 @@ pub fn arn(bucket: &str, key: &str) -> String {
 
 fn is_amz(name: &str) -> bool {
     name.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("x-amz-"))
-}
-
-fn split_path(path: &str) -> S3Result<(Level, String, String)> {
-    match s3s::path::parse_path_style(path) {
-        Ok(S3Path::Root) => Ok((Level::Service, String::new(), String::new())),
-        Ok(S3Path::Bucket { bucket }) => Ok((Level::Bucket, bucket.into(), String::new())),
-        Ok(S3Path::Object { bucket, key }) => Ok((Level::Object, bucket.into(), key.into())),
-        Err(ParseS3PathError::KeyTooLong) => {
-            Err(s3_error!(KeyTooLongError, "A key has at most 1,024 bytes."))
-        }
-        Err(_) => Err(s3_error!(
-            InvalidBucketName,
-            "A bucket name has 3 to 63 lowercase letters, digits, dots and hyphens."
-        )),
-    }
 }
 
 /// Joins repeated headers with commas, as the signature does.

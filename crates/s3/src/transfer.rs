@@ -15,7 +15,7 @@ use crate::checksum::{Checksum, Verifier};
 use crate::error::StoreResult;
 use crate::format::{Codec, Content, random_id};
 use crate::payload::Payload;
-use crate::store::{NewFile, Pin, Reader, Store};
+use crate::store::{Envelope, NewFile, Pin, Reader, Store};
 
 /// The most bytes that one request uploads or copies.
 pub const CONTENT_MAX: u64 = 5 << 30;
@@ -29,16 +29,18 @@ pub struct Written {
 
 pub async fn write(
     store: &Arc<Store>,
-    codec: &Codec,
+    (codec, envelope): (&Codec, Option<&Envelope>),
     number: u16,
     mut payload: Payload,
     mut verifier: Verifier,
 ) -> S3Result<Written> {
-    let (codec, size, is_plain) = (codec.clone(), payload.remaining, codec.key.is_none());
+    let (codec, size) = (codec.clone(), payload.remaining);
+    // An MD5 digest confirms a guess of the content. But with AES256, clients compare it as in S3.
+    let etag_is_md5 = envelope.is_none_or(Envelope::is_aes256);
     if size > CONTENT_MAX {
         return Err(s3_error!(InvalidRequest, "The source exceeds 5 GiB. Copy it in parts."));
     }
-    if is_plain {
+    if etag_is_md5 {
         verifier.compute_md5();
     }
     let writer = store.run(move |store| store.create_file(&codec, number, size)).await?;
@@ -54,8 +56,7 @@ pub async fn write(
     }
     let (writer, verifier) = pending.await?;
     let (checksum, md5) = verifier.finish(payload.finish().await?)?;
-    // The MD5 digest of an encrypted object would confirm a guess of its content.
-    let etag = md5.filter(|_| is_plain).map_or_else(random_id, hex::encode);
+    let etag = md5.filter(|_| etag_is_md5).map_or_else(random_id, hex::encode);
     Ok(Written { file: start(|| writer.finish()).await?, checksum, etag })
 }
 

@@ -5,4 +5,5 @@ pub(crate) mod authenticate;
 pub(crate) mod authorize;
 pub(crate) mod call;
 pub(crate) mod holders;
+pub(crate) mod service_data;
 pub(crate) mod service_scope;

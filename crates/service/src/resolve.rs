@@ -310,6 +310,15 @@ pub(crate) fn key_type(request: &CreateKeyRequest) -> Result<KeyType, KmsError> 
     Ok(KeyType { spec, usage, origin })
 }
 
+/// Returns a service's value of `kms:ViaService`, or `None` if that could be another service's.
+pub(crate) fn via_service(service: &str, region: &keyward_model::Region) -> Option<String> {
+    match short_name(service) {
+        name if name.ends_with(".amazonaws.com") => None,
+        name if name == service => Some(name.to_owned()),
+        short => Some(format!("{short}.{region}.amazonaws.com")),
+    }
+}
+
 /// Returns `s3` for `s3.amazonaws.com`. Other names have no short form. Credential scopes and the
 /// aliases of AWS managed keys use this name.
 pub(crate) fn short_name(service: &str) -> &str {

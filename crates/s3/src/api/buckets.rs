@@ -12,7 +12,7 @@ use super::{Call, Response, empty, named};
 use crate::error::{custom, not_implemented};
 use crate::format::random_id;
 use crate::now;
-use crate::operations::{CONDITIONS, actions_on};
+use crate::operations::{AES256, AWS_KMS, CONDITIONS, actions_on};
 use crate::peers::Peer;
 use crate::request::arn;
 use crate::store::{Bucket, DefaultEncryption};
@@ -58,7 +58,8 @@ impl Call {
             id: random_id(),
             owner: self.caller.account.clone(),
             created: now(),
-            ..Bucket::default()
+            policy: None,
+            encryption: self.server.initial_encryption.clone(),
         };
         let location = Some(format!("/{}", bucket.name));
         let claim = self.server.peers.claim(&self.request).await?;
@@ -101,7 +102,11 @@ impl Call {
         let rules = vec![dto::ServerSideEncryptionRule {
             apply_server_side_encryption_by_default: Some(dto::ServerSideEncryptionByDefault {
                 kms_master_key_id: default.key_id,
-                sse_algorithm: dto::ServerSideEncryption::from_static("aws:kms"),
+                sse_algorithm: dto::ServerSideEncryption::from_static(if default.is_aes256 {
+                    AES256
+                } else {
+                    AWS_KMS
+                }),
             }),
             bucket_key_enabled: Some(default.bucket_key),
         }];
@@ -122,21 +127,36 @@ impl Call {
         };
         let default =
             rule.apply_server_side_encryption_by_default.as_ref().ok_or_else(malformed)?;
-        let (algorithm, key_id) =
-            (default.sse_algorithm.as_str(), default.kms_master_key_id.clone());
-        if algorithm != "aws:kms" {
-            return Err(not_implemented(format!("the SSEAlgorithm {algorithm}. Use aws:kms")));
-        }
+        let (is_aes256, key_id) =
+            match (default.sse_algorithm.as_str(), default.kms_master_key_id.as_deref()) {
+                (AWS_KMS, key_id) => (false, key_id.map(str::to_owned)),
+                (AES256, None | Some("")) => (true, None),
+                (AES256, Some(_)) => {
+                    return Err(s3_error!(
+                        InvalidArgument,
+                        "KMSMasterKeyID needs the SSEAlgorithm {AWS_KMS}."
+                    ));
+                }
+                (other, _) => {
+                    return Err(not_implemented(format!(
+                        "the SSEAlgorithm {other}. Use {AES256} or {AWS_KMS}"
+                    )));
+                }
+            };
         if key_id.as_ref().is_some_and(|id| !(1..=KEY_ID_BYTES_MAX).contains(&id.len())) {
             return Err(s3_error!(InvalidArgument, "KMSMasterKeyID is invalid. Use a key ARN."));
         }
-        let default =
-            DefaultEncryption { key_id, bucket_key: rule.bucket_key_enabled == Some(true) };
+        let default = DefaultEncryption {
+            key_id,
+            bucket_key: rule.bucket_key_enabled == Some(true),
+            is_aes256,
+        };
         self.update(move |bucket| bucket.encryption = Some(default.clone())).await
     }
 
     pub async fn delete_bucket_encryption(&self) -> Response<dto::DeleteBucketEncryptionOutput> {
-        self.update(|bucket| bucket.encryption = None).await
+        let initial = self.server.initial_encryption.clone();
+        self.update(move |bucket| bucket.encryption = initial.clone()).await
     }
 
     pub async fn get_bucket_policy(&self) -> Response<dto::GetBucketPolicyOutput> {
@@ -173,6 +193,9 @@ fn check_policy(bucket: &str, text: &str) -> Result<(), String> {
     }
     let policy =
         Policy::parse(PolicyKind::Resource, bucket, text).map_err(|error| error.to_string())?;
+    if let Some(error) = policy.forbidden(false).next() {
+        return Err(error.to_string());
+    }
     let document: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let own = arn(bucket, "");
     if let Some(action) = policy.inapplicable_action(actions_on) {
@@ -198,9 +221,11 @@ fn check_policy(bucket: &str, text: &str) -> Result<(), String> {
         for (key, _) in members(&statement["Condition"]).flat_map(|(_, keys)| members(keys)) {
             let is_supported = match key.to_ascii_lowercase().split_once(':') {
                 Some(("s3", name)) => CONDITIONS.contains(&name),
-                Some(("aws", _)) => {
-                    !matches!(ConditionKey::parse(key), Some(ConditionKey::Other(_)))
-                }
+                // AuthorizeRequest does not learn the caller's user agent.
+                Some(("aws", _)) => !matches!(
+                    ConditionKey::parse(key),
+                    Some(ConditionKey::Other(_) | ConditionKey::UserAgent)
+                ),
                 _ => false,
             };
             if !is_supported {

@@ -61,7 +61,7 @@ async fn open_source(
         return Err(preconditions::failed());
     }
     let copies = |directive| {
-        request.operation.accepts(directive) && request.header(directive) != Some("REPLACE")
+        request.operation.name == "CopyObject" && request.header(directive) != Some("REPLACE")
     };
     if copies(TAGGING_DIRECTIVE) && !object.attributes.tags.is_empty() {
         call.require("s3:GetObjectTagging", &key, conditions).await?;

@@ -5,7 +5,7 @@ use s3s::{S3Error, S3Response, S3Result, s3_error};
 
 use super::Response;
 use crate::checksum::Checksum;
-use crate::operations::{SSE, SSE_BUCKET_KEY, SSE_CONTEXT, SSE_KEY_ID};
+use crate::operations::{AES256, AWS_KMS, SSE, SSE_BUCKET_KEY, SSE_CONTEXT, SSE_KEY_ID};
 use crate::request::Request;
 use crate::store::{Attributes, Envelope, Object, Pairs};
 
@@ -67,8 +67,10 @@ impl Headers {
     /// Returns the headers that describe the encryption of an object.
     pub fn encryption(request: &Request, envelope: Option<&Envelope>) -> Self {
         let mut headers = Self::default();
-        if let Some(envelope) = envelope {
-            headers.set(SSE, "aws:kms");
+        if envelope.is_some_and(Envelope::is_aes256) {
+            headers.set(SSE, AES256);
+        } else if let Some(envelope) = envelope {
+            headers.set(SSE, AWS_KMS);
             headers.set(SSE_KEY_ID, &envelope.key_arn);
             if envelope.bucket_key {
                 headers.set(SSE_BUCKET_KEY, true);

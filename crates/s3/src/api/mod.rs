@@ -1,6 +1,7 @@
 //! The handlers of the operations. `front.rs` has authorized each request that arrives here.
 
 mod buckets;
+mod constants;
 mod copy;
 mod headers;
 mod listing;

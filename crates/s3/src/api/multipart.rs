@@ -10,11 +10,11 @@ use super::{Call, Response, empty, etag, named, owner, preconditions, set_checks
 use crate::checksum::{self, Algorithm, Checksum, Scheme, Verifier};
 use crate::error::no_such_upload;
 use crate::format::{Codec, Subject, random_id};
-use crate::now;
 use crate::payload::Payload;
 use crate::request::Request;
-use crate::store::{CompletedUpload, Object, Part, Upload};
+use crate::store::{CompletedUpload, Object, Part, Upload, Usage};
 use crate::transfer::{self, Written};
+use crate::{now, xml};
 
 const PARTS_MAX: u16 = 10_000;
 /// The least bytes in each part but the last.
@@ -69,7 +69,7 @@ impl Call {
         self.store(move |store, bucket, _| store.create_upload(bucket, &upload)).await?;
         headers.respond(dto::CreateMultipartUploadOutput {
             bucket: Some(request.bucket.clone()),
-            key: Some(request.key.clone()),
+            key: xml::echo(&request.key),
             upload_id: Some(id),
             checksum_algorithm: checksum.and_then(|scheme| named(scheme.algorithm.name())),
             checksum_type: checksum.and_then(|scheme| named(scheme.type_name())),
@@ -88,13 +88,21 @@ impl Call {
         verifier: Verifier,
     ) -> S3Result<(Part, Checksum)> {
         let (upload, number) = (self.upload()?.clone(), part_number(&self.request)?);
+        let space = self.server.store.reserve(self.bucket()?, Usage::file(payload.remaining))?;
         let codec = self.upload_codec().await?;
-        let Written { file, checksum, etag } =
-            transfer::write(&self.server.store, &codec, number, payload, verifier).await?;
+        let Written { file, checksum, etag } = transfer::write(
+            &self.server.store,
+            (&codec, upload.envelope.as_ref()),
+            number,
+            payload,
+            verifier,
+        )
+        .await?;
         let manifest = codec.seal(Subject::Part(&file.content), Some(&checksum));
         let part = Part { etag, modified: now(), content: file.content.clone(), manifest };
         self.store(move |store, bucket, _| {
             store.put_part(bucket, &upload, &part, file)?;
+            space.keep();
             Ok((part, checksum))
         })
         .await
@@ -133,7 +141,7 @@ impl Call {
         let mut output = dto::CompleteMultipartUploadOutput {
             location: self.request.header("host").map(|host| format!("https://{host}{path}")),
             bucket: Some(input.bucket),
-            key: Some(input.key),
+            key: xml::echo(&input.key),
             e_tag: etag(&object.etag),
             checksum_type: checksum.as_ref().and_then(|checksum| named(checksum.type_name())),
             ..Default::default()
@@ -218,7 +226,7 @@ impl Call {
         parts.truncate(size as usize);
         Ok(S3Response::new(dto::ListPartsOutput {
             bucket: Some(input.bucket),
-            key: Some(input.key),
+            key: xml::echo(&input.key),
             upload_id: Some(input.upload_id),
             initiator: Some(dto::Initiator { id: Some(initiator), display_name: None }),
             owner: owner(&self.bucket()?.owner),

@@ -13,10 +13,11 @@ use crate::checksum::{Checksum, Verifier};
 use crate::error::{custom, no_such_key, not_implemented};
 use crate::format::{Codec, Subject};
 use crate::keyward::{Denial, Permission, RESOURCES_MAX};
+use crate::names::NULL_VERSION;
 use crate::operations::EXPECTED_OWNER;
 use crate::payload::Payload;
 use crate::request::{Request, arn};
-use crate::store::{Attributes, Object, Pairs, Pin};
+use crate::store::{Attributes, Object, Pairs, Pin, Usage};
 use crate::transfer::{self, Written};
 
 const DELETE_KEYS_MAX: usize = 1000;
@@ -74,10 +75,12 @@ impl Call {
         verifier: Verifier,
     ) -> S3Result<(Object, Checksum)> {
         self.authorize_tags(&attributes).await?;
+        let space = self.server.store.reserve(self.bucket()?, Usage::file(payload.remaining))?;
         let (codec, envelope) =
             self.server.keys.create(&self.caller, self.bucket()?, &self.request).await?;
         let Written { file, checksum, etag } =
-            transfer::write(&self.server.store, &codec, 0, payload, verifier).await?;
+            transfer::write(&self.server.store, (&codec, envelope.as_ref()), 0, payload, verifier)
+                .await?;
         let contents = vec![file.content.clone()];
         let manifest = codec.seal(Subject::Object(&contents), Some(&checksum));
         let object = Object {
@@ -97,6 +100,7 @@ impl Call {
                 file,
                 preconditions::for_change(request),
             )?;
+            space.keep();
             Ok((object, checksum))
         })
         .await
@@ -183,16 +187,11 @@ impl Call {
         let dto::Delete { objects, quiet } = input.delete;
         let mut keys = Vec::new();
         for object in objects {
-            let dto::ObjectIdentifier {
-                key,
-                e_tag: None,
-                last_modified_time: None,
-                size: None,
-                version_id: None,
-            } = object
-            else {
+            let dto::ObjectIdentifier { key, e_tag, last_modified_time, size, version_id } = object;
+            let has_condition = e_tag.is_some() || last_modified_time.is_some() || size.is_some();
+            if has_condition || version_id.is_some_and(|id| id != NULL_VERSION) {
                 return Err(not_implemented("versions and conditions in DeleteObjects"));
-            };
+            }
             keys.push(key);
         }
         if !(1..=DELETE_KEYS_MAX).contains(&keys.len())

@@ -9,6 +9,7 @@ mod list;
 mod rows;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -25,6 +26,8 @@ pub use self::files::{BATCH, NewFile, Pin, Reader};
 use self::index::{INDEX_FILE, Index, Row, Transaction};
 pub use self::list::{Listing, Page};
 pub use self::rows::*;
+use self::usage::Accounts;
+pub use self::usage::Usage;
 use crate::error::{StoreError, StoreResult, no_such_bucket, no_such_key, no_such_upload};
 use crate::format::Content;
 
@@ -36,6 +39,7 @@ pub struct Store {
     /// Locked for reading between the lookup of an object and its pin.
     lookups: RwLock<()>,
     pins: Mutex<BTreeMap<String, Weak<Pin>>>,
+    accounts: Arc<Mutex<Accounts>>,
     _lock: File,
 }
 
@@ -76,6 +80,7 @@ impl Store {
             index,
             lookups: RwLock::default(),
             pins: Mutex::default(),
+            accounts: Arc::default(),
             _lock: lock,
         };
         store.remove_orphans()?;
@@ -107,15 +112,20 @@ impl Store {
 
     pub fn create_bucket(&self, bucket: &Bucket) -> StoreResult {
         self.index.require_reserve()?;
-        self.index.write(|rows| match rows.get::<Bucket>(&bucket.name)? {
-            None => rows.put(&bucket.name, bucket),
+        let create = |rows: &mut Transaction<'_>| match rows.get::<Bucket>(&bucket.name)? {
+            None => {
+                let space = self.reserve(bucket, Usage::ROW)?;
+                rows.put(&bucket.name, bucket).map(|()| space)
+            }
             Some(old) if old.owner == bucket.owner => {
                 Err(s3_error!(BucketAlreadyOwnedByYou, "You already own this bucket.").into())
             }
             Some(_) => {
                 Err(s3_error!(BucketAlreadyExists, "The name is taken. Choose another.").into())
             }
-        })
+        };
+        self.index.write(create)?.keep();
+        Ok(())
     }
 
     pub fn update_bucket(&self, bucket: &Bucket, update: impl Fn(&mut Bucket)) -> StoreResult {
@@ -128,21 +138,24 @@ impl Store {
 
     /// Deletes a bucket without objects, and aborts its uploads.
     pub fn delete_bucket(&self, bucket: &Bucket) -> StoreResult {
-        self.discard(self.index.write_with_reserve(|rows| {
+        let (unused, uploads) = self.index.write_with_reserve(|rows| {
             let prefix = rows.current(bucket)?.object_row("");
             if rows.scan::<Object>(&prefix, b"")?.next().is_some() {
                 return Err(s3_error!(BucketNotEmpty, "Delete the bucket's objects first.").into());
             }
-            let mut unused = Vec::new();
+            let (mut unused, mut uploads) = (Vec::new(), 0);
             // One at a time, because nothing limits the number of uploads.
             let first =
                 |rows: &Transaction<'_>| rows.scan::<Upload>(&prefix, b"")?.next().transpose();
             while let Some((_, upload)) = first(rows)? {
                 unused.extend(contents(rows.remove_upload(bucket, &upload)?));
+                uploads += 1;
             }
             rows.remove::<Bucket>(&bucket.name)?;
-            Ok(unused)
-        })?);
+            Ok((unused, uploads))
+        })?;
+        self.free_rows(bucket, 1 + uploads);
+        self.free(bucket, unused);
         Ok(())
     }
 
@@ -168,7 +181,8 @@ impl Store {
         mut file: NewFile,
         check: impl Fn(Option<&Object>) -> S3Result,
     ) -> StoreResult {
-        self.discard(self.index.write(|rows| rows.replace(bucket, key, Some(object), check))?);
+        let replaced = self.index.write(|rows| rows.replace(bucket, key, Some(object), check))?;
+        self.free(bucket, replaced);
         file.is_committed = true;
         Ok(())
     }
@@ -184,7 +198,7 @@ impl Store {
             let unused: Vec<_> = self.index.write_with_reserve(|rows| {
                 keys.iter().map(|key| rows.replace(bucket, key, None, &check)).collect()
             })?;
-            unused.into_iter().for_each(|contents| self.discard(contents));
+            unused.into_iter().for_each(|contents| self.free(bucket, contents));
         }
         Ok(())
     }
@@ -200,9 +214,12 @@ impl Store {
 
     pub fn create_upload(&self, bucket: &Bucket, upload: &Upload) -> StoreResult {
         self.index.require_reserve()?;
+        let space = self.reserve(bucket, Usage::ROW)?;
         self.index.write(|rows| {
             rows.put(&rows.current(bucket)?.upload_row(&upload.key, &upload.id), upload)
-        })
+        })?;
+        space.keep();
+        Ok(())
     }
 
     pub fn put_part(
@@ -212,7 +229,7 @@ impl Store {
         part: &Part,
         mut file: NewFile,
     ) -> StoreResult {
-        self.discard(self.index.write(|rows| {
+        let replaced = self.index.write(|rows| {
             rows.require_upload(bucket, upload)?;
             let name = upload.part_row(part.content.number);
             let old = rows.get::<Part>(&name)?;
@@ -222,7 +239,8 @@ impl Store {
             rows.put(&name, part)?;
             rows.put(&part.content.file, &UsedFile)?;
             Ok(contents(old))
-        })?);
+        })?;
+        self.free(bucket, replaced);
         file.is_committed = true;
         Ok(())
     }
@@ -251,15 +269,16 @@ impl Store {
         parts.retain(|part| {
             object.contents.binary_search_by_key(&part.number, |used| used.number).is_err()
         });
-        self.discard(replaced);
-        self.discard(parts);
+        self.free_rows(bucket, 1);
+        self.free(bucket, replaced);
+        self.free(bucket, parts);
         Ok(object)
     }
 
     pub fn abort_upload(&self, bucket: &Bucket, upload: &Upload) -> StoreResult {
-        self.discard(contents(
-            self.index.write_with_reserve(|rows| rows.remove_upload(bucket, upload))?,
-        ));
+        let parts = self.index.write_with_reserve(|rows| rows.remove_upload(bucket, upload))?;
+        self.free_rows(bucket, 1);
+        self.free(bucket, contents(parts));
         Ok(())
     }
 }

@@ -39,6 +39,9 @@ impl Bucket {
 pub struct DefaultEncryption {
     pub key_id: Option<String>,
     pub bucket_key: bool,
+    /// A server that lacks this field uses `aws:kms` with the managed key instead.
+    #[serde(default)]
+    pub is_aes256: bool,
 }
 
 /// An encrypted data key or Bucket Key.
@@ -48,7 +51,7 @@ pub struct Envelope {
     /// KMS's ciphertext, in Base64.
     pub encrypted_key: String,
     pub bucket_key: bool,
-    /// The client's part of the encryption context.
+    /// The encryption context without `aws:s3:arn`. For `AES256`, it is the server's mark.
     pub context: Pairs,
 }
 

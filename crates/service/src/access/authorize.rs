@@ -69,7 +69,9 @@ impl<'a> Requester<'a> {
         let policy_applies = operation.works_across_accounts() || key.account == check.account;
         Check {
             account: key.account,
-            policy: policy_applies.then(|| self.state.key_policy(key)),
+            policy: policy_applies.then(|| {
+                super::service_data::policy(self, key).unwrap_or_else(|| self.state.key_policy(key))
+            }),
             grants: self
                 .state
                 .grant_set(&key.id)

@@ -21,7 +21,7 @@ use crate::access::authorize::{Requester, principals};
 use crate::access::call::Caller;
 use crate::audit::Trace;
 use crate::digest::sha256;
-use crate::resolve::{account_in, short_name};
+use crate::resolve::{account_in, short_name, via_service};
 
 /// How long the sessions of services last.
 const SESSION_SECONDS: u32 = 15 * 60;
@@ -248,16 +248,13 @@ impl<E: Env> Identities<E> {
     ) -> Result<Json, KmsError> {
         let (caller, signer) = self.signer(ctx).await?.map_err(|Rejection(_, error)| error)?;
         self.action_limits.calls.take(&signer.source().arn, 1, self.host.boot_now())?;
-        let via = match short_name(ctx.service()) {
-            name if name.ends_with(".amazonaws.com") => {
-                return Err(KmsError::access_denied(format!(
-                    "{name} cannot act for a caller, because its name can be the kms:ViaService of \
-                     another service. Register a name such as s3.amazonaws.com or backup.example."
-                )));
-            }
-            name if name == ctx.service() => name.to_owned(),
-            short => format!("{short}.{}.amazonaws.com", ctx.requester.region),
-        };
+        let name = ctx.service();
+        let via = via_service(name, ctx.requester.region).ok_or_else(|| {
+            KmsError::access_denied(format!(
+                "{name} cannot act for a caller, because its name can be the kms:ViaService of \
+                 another service. Register a name such as s3.amazonaws.com or backup.example."
+            ))
+        })?;
         let (service, access_key) =
             (ctx.requester.identity.reference(), ctx.request.text("AccessKeyId").to_owned());
         let new = ctx.session(

@@ -1,11 +1,12 @@
 //! AWS managed keys. Each account has one for each service, with the alias `alias/aws/<service>`.
 //! The service's first call with that alias creates the key. Its key policy allows use only through
-//! the service, and allows nobody to change the key.
+//! the service, and allows nobody to change the key. `access/service_data.rs` has what the service may
+//! do as itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyward_api::Value as Member;
+use keyward_api::{Request, Value as Member};
 use keyward_env::Env;
 use keyward_model::{AccountId, AliasName, KeyId, KmsError, SERVICE_ARN_PREFIX, alias_arn};
 use keyward_policy::PolicyKind;
@@ -14,35 +15,49 @@ use serde_json::json;
 
 use super::Keys;
 use super::context::CallContext;
+use crate::access::service_data;
 use crate::errors::hsm_error;
-use crate::resolve::short_name;
+use crate::resolve::{account_in, short_name, via_service};
 
 /// An AWS managed key that a call needs, and that does not exist yet.
 pub(crate) struct MissingKey<'a> {
     alias: AliasName,
     service: &'a str,
+    account: AccountId,
     /// The value of `kms:ViaService`.
-    via: &'a str,
+    via: String,
 }
 
 impl<'a> CallContext<'a> {
     pub(crate) fn missing_managed_key(&self) -> Option<MissingKey<'a>> {
-        let SessionKind::Forwarded { service, via, .. } = self.requester.identity.session_kind()?
-        else {
-            return None;
+        let (service, is_for_caller) = match self.requester.identity.session_kind() {
+            Some(SessionKind::Forwarded { service, .. }) => {
+                (service.arn.as_str().strip_prefix(SERVICE_ARN_PREFIX)?, true)
+            }
+            _ => (service_data::own_service(&self.requester)?, false),
         };
         let name =
             self.request.key().filter(|name| name.alias && name.text.contains("alias/aws/"))?;
-        let service = short_name(service.arn.as_str().strip_prefix(SERVICE_ARN_PREFIX)?);
-        // An alias cannot have a dot, and the name of a service cannot have an underscore.
-        let alias: AliasName = format!("alias/aws/{}", service.replace('.', "_")).parse().ok()?;
-        let account = self.requester.account();
+        let alias: AliasName =
+            service_data::managed_alias(service).collect::<String>().parse().ok()?;
+        let account = if is_for_caller { self.requester.account() } else { account_in(name.text)? };
         let is_missing = self.state.alias(account, &alias).is_none()
             && (name.text == alias.as_str()
                 || name.text == alias_arn(self.region, account, &alias))
             && !self.operation.rpc().changes
-            && !matches!(self.request.member("dryRun"), Some(Member::Flag(true)));
-        is_missing.then_some(MissingKey { alias, service, via })
+            && !matches!(self.request.member("dryRun"), Some(Member::Flag(true)))
+            && (is_for_caller || self.is_for_service_data(account));
+        let via = is_missing.then(|| via_service(service, self.region))??;
+        Some(MissingKey { alias, service: short_name(service), account, via })
+    }
+
+    /// Returns whether a service asks for a data key of its own, in an account that is in use.
+    fn is_for_service_data(&self, account: AccountId) -> bool {
+        let (name, value) = service_data::MARK;
+        let request: &Request = self.request;
+        matches!(request, Request::GenerateDataKey(r)
+            if r.encryption_context.get(name).is_some_and(|found| found == value))
+            && self.state.entities_in(account).next().is_some()
     }
 }
 
@@ -82,7 +97,7 @@ impl<E: Env> Keys<E> {
     ) -> Result<Arc<State>, KmsError> {
         let mut bytes = [0; 16];
         self.host.entropy.fill(&mut bytes);
-        let (key, account) = (KeyId::from_random(bytes), ctx.requester.account());
+        let (key, account) = (KeyId::from_random(bytes), missing.account);
         let domain_key = self.host.active_domain_key(ctx.state).await?;
         let (material, token) =
             self.host.hsm.generate_backing_key(domain_key, key).map_err(|e| hsm_error(&e))?;
