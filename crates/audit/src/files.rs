@@ -22,7 +22,8 @@ const DIR_MODE: u32 = 0o750;
 /// File system operations on a directory. They may block on a disk, so do not call them on async
 /// threads.
 pub trait Files: Send + Sync + 'static {
-    /// Creates a directory with mode 0750, and its parents, unless it exists.
+    /// Creates a directory with mode 0750, and its parents, unless it exists. They survive a power
+    /// failure.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// Returns the names of the files in a directory, in any order.
@@ -108,7 +109,10 @@ pub struct RealFiles;
 
 impl Files for RealFiles {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)
+        let dir = std::path::absolute(dir)?;
+        let missing = dir.ancestors().take_while(|above| !above.exists()).count();
+        DirBuilder::new().recursive(true).mode(DIR_MODE).create(&dir)?;
+        dir.ancestors().skip(1).take(missing).try_for_each(|above| self.sync_dir(above))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {

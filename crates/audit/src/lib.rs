@@ -50,6 +50,7 @@ mod ring;
 mod scan;
 mod segment;
 mod shorten;
+mod sync_mark;
 pub mod testing;
 mod trail;
 mod verify;

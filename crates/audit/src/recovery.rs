@@ -1,5 +1,5 @@
-//! Recovery at start-up: truncates a record that the last run wrote only in part, and finds the
-//! next sequence number.
+//! Recovery at start-up: removes what a crash or a power cut left of unsynced records, reports
+//! damage to synced ones, and finds the next sequence number.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use keyward_model::NodeId;
 
-use crate::chain::ChainHash;
+use crate::chain::{ChainHash, ChainHead};
 use crate::compress::Stream;
 use crate::error::{AuditError, Damage};
 use crate::files::{Files, SegmentFile};
-use crate::ring;
+use crate::ring::{self, RingCursor};
 use crate::scan::{ScanItem, SegmentScanner};
 use crate::segment::{self, DamageKind};
+use crate::sync_mark;
 use crate::verify::node_of;
 
 /// The result of the recovery at start-up.
@@ -23,14 +24,17 @@ pub struct TrailRecovery {
     pub next_sequence: u64,
     /// The chain hash of the last record in a segment.
     pub(crate) hash: ChainHash,
+    /// Whether the last run did not close the trail. If the power failed, its unsynced records may
+    /// be lost. They leave no gap: their sequence numbers are used again.
+    pub crashed: bool,
     /// Number of records that were recovered from the ring, since no segment contained them yet.
     pub from_ring: u64,
     /// Number of existing segments.
     pub segments: usize,
     /// The bytes that were truncated from the last segment.
     pub truncated: Option<TruncatedRecord>,
-    /// Damage in the last segment, if valid records follow it. The damaged bytes are left
-    /// unchanged, because a crash does not cause such damage.
+    /// Damage to synced records of the last segment, which a crash does not cause. The records stay
+    /// damaged or missing, unless the ring still has them.
     pub damaged: Vec<Damage>,
     /// The file to which data was moved: a last segment without readable records, or the lines
     /// after its last valid record.
@@ -72,6 +76,7 @@ pub(crate) fn recover(
     let mut recovery = TrailRecovery {
         next_sequence: 1,
         hash: ChainHash::default(),
+        crashed: names.iter().any(|name| name == ring::FILE_NAME),
         from_ring: 0,
         segments: firsts.len(),
         truncated: None,
@@ -121,22 +126,33 @@ fn recover_last(
     let file = files.open(&path, true)?;
     let mut scanner = SegmentScanner::new(path.clone(), Arc::clone(&file), first, None);
     recovery.hash = segment::read_header(&*file)?.map(|header| header.previous).unwrap_or_default();
-    let crashed = files.list(dir)?.iter().any(|name| name == ring::FILE_NAME);
+    let crashed = recovery.crashed;
+    let mark = sync_mark::read(files, dir, first).filter(|_| crashed);
     let maybe_unsynced = file.length()?.saturating_sub(ring::BYTES_MAX);
     let mut records_end = 0;
     let mut damaged = Vec::new();
+    recovery.next_sequence = first;
     loop {
         match scanner.next(false)? {
             ScanItem::Record(_) => {
+                recovery.next_sequence = scanner.expected();
                 records_end = scanner.offset();
                 recovery.hash = ChainHash::stated_in(scanner.line());
                 recovery.damaged.append(&mut damaged);
             }
             ScanItem::Damage(damage) => {
-                // A power failure can lose unsynced pages and keep later ones. The chain cannot
+                // A power failure can damage unsynced pages and keep later ones. The chain cannot
                 // continue after such a hole.
-                let has_hole =
-                    crashed && damage.kind == DamageKind::Zeros && damage.offset >= maybe_unsynced;
+                let is_zeros = damage.kind == DamageKind::Zeros;
+                let has_hole = match mark {
+                    Some(mark) if recovery.next_sequence > mark.sequence => damage.offset > 0,
+                    Some(mark) => {
+                        is_zeros
+                            && recovery.damaged.is_empty()
+                            && ring_reaches(files, dir, recovery, mark)?
+                    }
+                    None => crashed && is_zeros && damage.offset >= maybe_unsynced,
+                };
                 damaged.push(damage);
                 if has_hole {
                     break;
@@ -145,7 +161,16 @@ fn recover_last(
             ScanItem::End => break,
         }
     }
-    recovery.next_sequence = scanner.expected();
+    let after_records = recovery.next_sequence;
+    if let Some(mark) = mark.filter(|mark| mark.sequence >= after_records) {
+        let found = mark.sequence.saturating_add(1);
+        let kind = DamageKind::Missing { expected: after_records, found };
+        recovery.damaged.push(Damage { file: path.clone(), offset: records_end, kind });
+        // New records must not take the numbers of lost ones. The gap keeps the loss visible.
+        if !ring_reaches(files, dir, recovery, mark)? {
+            (recovery.next_sequence, recovery.hash) = (found, mark.hash);
+        }
+    }
     // Damage after the last valid record comes from a crash, and is truncated. But without any
     // valid record, the header itself may be damaged. Then the file is renamed, and nothing is
     // deleted.
@@ -163,7 +188,7 @@ fn recover_last(
     }
     // A crash leaves at most a part of a line. Whole lines may be evidence of tampering.
     if !damaged.is_empty() && data_end > records_end {
-        let name = segment::damaged_path(files, dir, recovery.next_sequence)?;
+        let name = segment::damaged_path(files, dir, after_records)?;
         let mut copy = Stream { file: files.create(&name)?, offset: 0 };
         let rest = Stream { file: Arc::clone(&file), offset: records_end };
         io::copy(&mut rest.take(data_end - records_end), &mut copy)
@@ -187,6 +212,18 @@ fn recover_last(
     }
     file.sync()?;
     Ok(())
+}
+
+/// Returns whether the ring has all records from the next one up to `mark`.
+fn ring_reaches(
+    files: &dyn Files,
+    dir: &Path,
+    recovery: &TrailRecovery,
+    mark: ChainHead,
+) -> io::Result<bool> {
+    let start = RingCursor { position: 0, sequence: recovery.next_sequence, hash: recovery.hash };
+    let mut lines = ring::recover_lines(files, dir, start.sequence)?;
+    Ok(ring::retain_chained(&mut lines, start).sequence > mark.sequence)
 }
 
 /// Writes the bytes between two offsets again, unchanged.

@@ -688,6 +688,10 @@ async fn run_maintenance<E: Env>(env: E, inner: Arc<TrailInner>) {
             }
             if check_files {
                 inner.check_files();
+                let mark = inner.writer.lock().mark();
+                if let Some(mark) = mark {
+                    mark.sync();
+                }
             }
             inner.prepare();
             inner.writer.lock().take_rolled()

@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use keyward_model::NodeId;
 
-use crate::chain::ChainHash;
+use crate::chain::{ChainHash, ChainHead};
 use crate::config::{SEGMENT_BYTES_MIN, TrailConfig};
 use crate::error::AuditError;
 use crate::files::{Files, SegmentFile};
 use crate::record::RECORD_BYTES_MAX;
 use crate::ring::{Ring, RingCursor, to_usize};
 use crate::segment;
+use crate::sync_mark::{self, SyncMark};
 
 /// Maximum size of a single write in bytes. The longest record fits.
 const WRITE_BYTES_MAX: u64 = RECORD_BYTES_MAX as u64;
@@ -29,6 +30,7 @@ struct OpenSegment {
     length: u64,
     /// Number of bytes that are known to be on disk.
     synced: u64,
+    mark: Arc<SyncMark>,
 }
 
 impl OpenSegment {
@@ -114,6 +116,11 @@ impl SegmentWriter {
         self.segment.as_ref().map_or(0, |segment| segment.first.sequence)
     }
 
+    /// Returns the mark of the current segment, so that it can be synced without the writer.
+    pub(crate) fn mark(&self) -> Option<Arc<SyncMark>> {
+        self.segment.as_ref().map(|segment| Arc::clone(&segment.mark))
+    }
+
     pub(crate) fn is_syncing(&self) -> bool {
         self.syncing.is_some()
     }
@@ -160,10 +167,8 @@ impl SegmentWriter {
             if self.written.position == to.position {
                 self.written = to;
             } else {
-                let last = lines.rsplit(|byte| *byte == b'\n').nth(1).unwrap_or_default();
-                self.written.hash = ChainHash::stated_in(last);
-                let lines = lines.iter().filter(|byte| **byte == b'\n').count();
-                self.written.sequence += lines as u64;
+                let last = last_record(self.written, lines);
+                (self.written.sequence, self.written.hash) = (last.sequence + 1, last.hash);
             }
         }
         Ok(())
@@ -222,6 +227,7 @@ impl SegmentWriter {
         self.synced = sync.end;
         if let Some(segment) = &mut self.segment {
             segment.synced = sync.length;
+            segment.mark.raise(last_record(sync.end, &[]));
         }
         Ok(())
     }
@@ -302,7 +308,10 @@ impl SegmentWriter {
             let _ = self.files.remove(&unfinished);
         })?;
         if let Some(old) = self.segment.replace(segment)
-            && let Err(error) = old.file.truncate(old.synced)
+            && let Err(error) = old.file.truncate(old.synced).and_then(|()| {
+                // Otherwise a power cut could leave garbage where the unsynced records were.
+                if self.failed { old.file.sync() } else { Ok(()) }
+            })
         {
             tracing::warn!(%error, segment = %old.path.display(), "cannot free the unused space of an audit segment");
         }
@@ -328,10 +337,12 @@ impl SegmentWriter {
             .and_then(|()| file.write_at(header.len() as u64, lines))
             .map_err(to_error("write"))?;
         file.sync().map_err(to_error("sync"))?;
+        let mark = SyncMark::create(&*self.files, dir, first.sequence, last_record(first, lines))
+            .map_err(AuditError::file("write", sync_mark::path(dir)))?;
         self.files.rename(unfinished, &path).map_err(to_error("rename"))?;
         self.files.sync_dir(dir).map_err(AuditError::file("sync", dir.clone()))?;
         let header = header.len() as u64;
-        Ok(OpenSegment { file, path, first, header, length, synced: length })
+        Ok(OpenSegment { file, path, first, header, length, synced: length, mark: Arc::new(mark) })
     }
 
     /// Syncs the segment and frees its unused space.
@@ -339,10 +350,23 @@ impl SegmentWriter {
         self.sync()?;
         self.restore_removed()?;
         let Some(segment) = &self.segment else { return Ok(()) };
+        // A mark that cannot be removed is still true.
+        let _ = self.files.remove(&sync_mark::path(&self.dir));
         segment
             .file
             .truncate(segment.length)
             .map_err(AuditError::file("truncate", segment.path.clone()))
+    }
+}
+
+/// Returns the last record of `lines`, which begin at `start`. Without lines, that is the record
+/// before `start`.
+fn last_record(start: RingCursor, lines: &[u8]) -> ChainHead {
+    let count = lines.iter().filter(|byte| **byte == b'\n').count() as u64;
+    let last = lines.rsplit(|byte| *byte == b'\n').nth(1);
+    ChainHead {
+        sequence: start.sequence + count - 1,
+        hash: last.map_or(start.hash, ChainHash::stated_in),
     }
 }
 

@@ -59,7 +59,12 @@ pub fn write_text(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     options.write(true).create_new(true).mode(mode);
     let written = options.open(path).and_then(|mut file| {
         file.write_all(text.as_bytes())?;
-        file.sync_all()
+        file.sync_all()?;
+        // The directories may be new too. This process cannot have created one that it may not read.
+        for above in std::fs::canonicalize(path)?.ancestors().skip(1) {
+            let _ = std::fs::File::open(above).and_then(|above| above.sync_all());
+        }
+        Ok(())
     });
     written.map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))
 }

@@ -14,9 +14,9 @@ use keyward_console::output::{Format, outln, print_fields};
 use keyward_console::{Failure, NewFile, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, PrincipalArn, Timestamp};
-use keyward_raft::RocksStore;
+use keyward_raft::{RocksStore, state_after_log};
 use keyward_service::{QueuedOperator, open_authority};
-use keyward_state::{State, Table};
+use keyward_state::Table;
 use serde_json::json;
 
 use crate::config::{Config, Overrides};
@@ -56,8 +56,12 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
         return Err(Failure::new(format!("{} holds no data of a node", data.display())));
     }
     crate::data_version::check(&data).await?;
+    let log = data.join("log");
     let state = RealEnv
-        .blocking(move || State::load(&RocksStore::open(&directory, &Table::STATE)?))
+        .blocking(move || {
+            let log = RocksStore::open(&log, &Table::LOG)?;
+            state_after_log::<RealEnv>(&log, &RocksStore::open(&directory, &Table::STATE)?)
+        })
         .await
         .map_err(|e| {
             Failure::new(format!("cannot open the data directory: {e}"))

@@ -178,7 +178,7 @@ fn write_config(args: &NodeArgs, path: &Path, region: &Region) -> Result<(), Fai
     }
     let directory = path.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(directory)
-        .and_then(|()| fs::write(path, text))
+        .and_then(|()| keyward_console::replace_file(path, text.as_bytes()))
         .map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))
 }
 

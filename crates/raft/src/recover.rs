@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_model::{NodeId, Timestamp};
-use keyward_state::{Batch, Store, Table, codec};
+use keyward_state::{Batch, State, Store, Table, apply, codec};
 use openraft::entry::RaftEntry;
-use openraft::impls::BasicNode;
+use openraft::impls::{BasicNode, EntryPayload};
 use serde::{Deserialize, Serialize};
 
 use crate::log_store::{LAST_VOTE, RECOVERY, log_key};
@@ -31,9 +31,9 @@ pub struct StoresSummary {
     pub last: (u64, u64),
     /// Index of the last applied entry.
     pub applied: u64,
-    /// The latest Region time in the state.
+    /// The Region time after the last log entry.
     pub time: Timestamp,
-    /// The number of keys.
+    /// The number of keys after the last log entry.
     pub keys: usize,
     /// The term of the saved vote.
     vote: u64,
@@ -57,9 +57,31 @@ pub(crate) struct Recovery {
     pub(crate) lost: BTreeMap<NodeId, String>,
 }
 
+/// Returns the state of a stopped node after the last entry of its log. The stored state alone can
+/// lack acknowledged changes after a power cut. Changes neither store.
+pub fn state_after_log<E: Env>(log: &dyn Store, state: &dyn Store) -> io::Result<State> {
+    let (mut state, _) = state_machine::load(state)?;
+    apply_log::<E>(log, &mut state)?;
+    Ok(state)
+}
+
+fn apply_log<E: Env>(log: &dyn Store, state: &mut State) -> io::Result<()> {
+    log.scan(Table::Log, &mut |_, bytes| {
+        let entry: LogEntry<E> = wire::decode(bytes).map_err(io::Error::other)?;
+        if entry.log_id.index == state.applied + 1 {
+            if let EntryPayload::Normal(proposal) = &entry.payload {
+                drop(apply(state, &mut Batch::default(), &proposal.0));
+            }
+            state.applied = entry.log_id.index;
+        }
+        Ok(())
+    })
+}
+
 /// Summarizes the two stores of a stopped node.
 pub fn summarize_stores<E: Env>(log: &dyn Store, state: &dyn Store) -> io::Result<StoresSummary> {
-    let (loaded, (applied, stored)) = state_machine::load(state)?;
+    let (mut loaded, (applied, stored)) = state_machine::load(state)?;
+    apply_log::<E>(log, &mut loaded)?;
     let mut membership: Membership = stored.membership().clone();
     let mut last: Option<LogId> = applied;
     log.scan(Table::Log, &mut |_, bytes| {

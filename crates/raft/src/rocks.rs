@@ -6,6 +6,8 @@
 //! * `CURRENT-DB`: a file with the name of the subdirectory that has the database (`db-<n>`). To
 //!   install a checkpoint, the store replaces this file, which is one atomic step.
 //! * `checkpoint/`: the latest checkpoint. It is removed at the next start.
+//!
+//! `rocks/repair.rs` removes what a power cut left of unsynced writes.
 
 use std::fs;
 use std::io::{self, Read, Seek, Write};
@@ -18,15 +20,21 @@ use keyward_state::{Batch, Change, Checkpoint, Install, RowVisitor, SnapshotRead
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
     BottommostLevelCompaction, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBRecoveryMode, Direction, ErrorKind, FlushOptions, IteratorMode, Options, ReadOptions,
-    ReadTier, WriteBatch, WriteOptions,
+    DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Direction, ErrorKind, FlushOptions, IteratorMode,
+    Options, ReadOptions, ReadTier, WriteBatch, WriteOptions,
 };
 
 mod checksum;
 mod layout;
+#[cfg(test)]
+mod power_cut_tests;
+mod records;
+mod repair;
 mod snapshot;
+mod sync_mark;
 
 pub(crate) use snapshot::read_closed_store;
+use sync_mark::{SyncMark, WRITES};
 
 /// The file that names the database's subdirectory.
 const CURRENT: &str = "CURRENT-DB";
@@ -46,8 +54,8 @@ struct RocksShared {
     directory: PathBuf,
     tables: &'static [Table],
     db: ArcSwap<DB>,
-    /// The checksum of all rows (`checksum.rs`). Locked while a batch is written.
-    checksum: Mutex<u64>,
+    /// Locked while a batch is written.
+    written: Mutex<Written>,
     /// Locked while a checkpoint is made or installed, or tables are purged.
     maintenance: Mutex<()>,
     /// Locked for reading while a snapshot of the database is read. RocksDB keeps rows that are
@@ -81,8 +89,7 @@ fn options() -> Options {
     options.set_max_open_files(256);
     options.set_max_background_jobs(2);
     options.set_max_total_wal_size(16 * 1024 * 1024);
-    // A power cut can leave an incomplete record at the end of the write-ahead log. Any other
-    // damage in it is an error.
+    // `repair.rs` has removed the damage of a power cut. Any other damage is an error.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     // All tables are flushed together, and a missing write-ahead log is an error. Otherwise a
     // manifest that lost its end could restore old versions of some tables beside newer ones.
@@ -94,36 +101,120 @@ fn options() -> Options {
     options
 }
 
+/// Returns the error for a database that has lost data which was on disk.
+fn damaged(path: &Path, what: &str) -> io::Error {
+    other(format!("database {}: {what}", path.display()))
+}
+
+/// Returns whether a store has the Raft log. It syncs every write. The other store, the state, gets
+/// its unsynced writes back from the log.
+fn has_log(tables: &[Table]) -> bool {
+    tables.contains(&Table::Log)
+}
+
+/// What a database says about its own rows.
+struct Totals {
+    checksum: u64,
+    writes: u64,
+    /// Whether the rows have that checksum.
+    rows_match: bool,
+}
+
+impl Totals {
+    /// Reads every row once. That also reveals damage now, and not at a later compaction.
+    fn read<'a>(db: &DB, families: impl Iterator<Item = &'a str>) -> Result<Self, rocksdb::Error> {
+        let mut found = 0_u64;
+        for name in families.filter(|name| *name != DEFAULT_COLUMN_FAMILY_NAME) {
+            let Some(family) = db.cf_handle(name) else { continue };
+            let mut uncached = ReadOptions::default();
+            uncached.fill_cache(false);
+            for row in db.iterator_cf_opt(family, uncached, IteratorMode::Start) {
+                let (key, value) = row?;
+                found = found.wrapping_add(checksum::of_row(name, &key, &value));
+            }
+        }
+        let checksum = number(db, checksum::KEY)?;
+        Ok(Self { checksum, writes: number(db, WRITES)?, rows_match: checksum == found })
+    }
+
+    /// Checks that the rows are those after one of the writes, and not before the `synced` ones.
+    fn check(&self, synced: u64) -> Result<(), String> {
+        if !self.rows_match {
+            return Err(
+                "rows are missing or older than others: its manifest or a write-ahead log \
+                        has lost its end. Have the node join again under a new id (`keyward \
+                        cluster invite`)"
+                    .to_owned(),
+            );
+        }
+        check_writes(self.writes, synced)
+    }
+}
+
+fn check_writes(writes: u64, synced: u64) -> Result<(), String> {
+    match synced.saturating_sub(writes) {
+        0 => Ok(()),
+        lost => Err(format!(
+            "it lacks the last {lost} of {synced} writes that were synced. A power cut does not \
+             cause that: check the disk"
+        )),
+    }
+}
+
+/// Reads a number from the default column family. A missing row is zero.
+fn number(db: &DB, key: &[u8]) -> Result<u64, rocksdb::Error> {
+    Ok(db.get(key)?.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes))
+}
+
+/// What has been written to a database.
+struct Written {
+    /// The checksum of all rows (`checksum.rs`).
+    checksum: u64,
+    writes: u64,
+    synced: SyncMark,
+}
+
 /// Opens a database and verifies its rows. It creates only a `new` database: if files of an
 /// existing one are missing, the database is damaged.
-fn open_db(path: &Path, tables: &[Table], new: bool) -> io::Result<(DB, u64)> {
-    let families =
-        layout::hosts(tables).map(|table| ColumnFamilyDescriptor::new(table.name(), options()));
+fn open_db(path: &Path, tables: &[Table], new: bool) -> io::Result<(DB, Written)> {
+    let synced = match new {
+        true => 0,
+        false => {
+            let _lock = repair::lock(path)?;
+            repair::repair(path, has_log(tables))?
+        }
+    };
+    let names = || layout::hosts(tables).map(|table| table.name());
+    let families = names().map(|name| ColumnFamilyDescriptor::new(name, options()));
     let mut options = options();
     options.create_if_missing(new);
-    let failed = |e: rocksdb::Error| io::Error::other(format!("database {}: {e}", path.display()));
+    let failed = |e: rocksdb::Error| damaged(path, e.as_ref());
     let db = DB::open_cf_descriptors(&options, path, families).map_err(failed)?;
-    // Reading every row once, including overwritten ones, reveals damage now and not at a later
-    // compaction.
-    let mut found = 0_u64;
-    for table in layout::hosts(tables) {
-        let mut uncached = ReadOptions::default();
-        uncached.fill_cache(false);
-        for row in db.iterator_cf_opt(family(&db, table)?, uncached, IteratorMode::Start) {
-            let (key, value) = row.map_err(failed)?;
-            found = found.wrapping_add(checksum::of_row(table, &key, &value));
-        }
+    let totals = Totals::read(&db, names()).map_err(failed)?;
+    totals.check(synced).map_err(|what| damaged(path, &what))?;
+    // Opening has moved the write-ahead logs into synced table files.
+    let Totals { checksum, writes, .. } = totals;
+    Ok((db, Written { checksum, writes, synced: SyncMark::create(path, writes)? }))
+}
+
+impl RocksShared {
+    /// Moves all rows into table files. RocksDB then deletes the write-ahead log.
+    fn flush(&self, db: &DB) -> io::Result<()> {
+        let families = layout::hosts(self.tables)
+            .map(|table| family(db, table))
+            .chain(db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME).map(Ok))
+            .collect::<io::Result<Vec<_>>>()?;
+        db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(other)
     }
-    let stored = db.get(checksum::KEY).map_err(failed)?;
-    let stored = stored.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
-    if stored != found {
-        return Err(io::Error::other(format!(
-            "database {}: rows are missing or older than others: its manifest or a write-ahead log \
-             has lost its end. Have the node join again under a new id (`keyward cluster invite`)",
-            path.display()
-        )));
+
+    /// Flushes, and notes that the writes so far are on disk. The caller must hold `maintenance`.
+    fn flush_and_mark(&self, db: &DB) -> io::Result<()> {
+        let writes = self.written.lock().writes;
+        self.flush(db)?;
+        let mut written = self.written.lock();
+        written.synced.raise(writes);
+        written.synced.sync()
     }
-    Ok((db, found))
 }
 
 impl RocksStore {
@@ -131,15 +222,21 @@ impl RocksStore {
     pub fn open(directory: &Path, tables: &'static [Table]) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
         let current = read_current(directory)?;
-        let (db, checksum) = match current.strip_suffix(INCOMPLETE) {
+        let (db, written) = match current.strip_suffix(INCOMPLETE) {
             // Nothing in an incomplete database was ever acknowledged.
             Some(name) => {
                 remove_leftovers(directory, "")?;
                 let opened = open_db(&directory.join(name), tables, true)?;
                 set_current(directory, name)?;
+                // The directories above may be new as well. This process cannot have created one
+                // that it may not read.
+                for above in fs::canonicalize(directory)?.ancestors().skip(1) {
+                    drop(sync_directory(above));
+                }
                 opened
             }
             None => {
+                drop(repair::lock(&directory.join(&current))?);
                 remove_leftovers(directory, &current)?;
                 open_db(&directory.join(&current), tables, false)?
             }
@@ -148,7 +245,7 @@ impl RocksStore {
             directory: directory.to_owned(),
             tables,
             db: ArcSwap::from_pointee(db),
-            checksum: Mutex::new(checksum),
+            written: Mutex::new(written),
             maintenance: Mutex::new(()),
             snapshot_readers: RwLock::new(()),
             incoming: AtomicU64::new(0),
@@ -253,7 +350,7 @@ impl Store for RocksStore {
 
     fn write(&self, batch: Batch, sync: bool) -> io::Result<()> {
         let batch = layout::batch(batch);
-        let mut checksum = self.shared.checksum.lock();
+        let mut written = self.shared.written.lock();
         let db = self.shared.db.load();
         let mut rows = WriteBatch::default();
         for change in &batch.changes {
@@ -265,12 +362,22 @@ impl Store for RocksStore {
                 }
             }
         }
-        let after = checksum::after(&db, *checksum, &batch)?;
+        let after = checksum::after(&db, written.checksum, &batch)?;
+        let writes = written.writes + 1;
         rows.put(checksum::KEY, after.to_le_bytes());
+        rows.put(WRITES, writes.to_le_bytes());
+        let is_log = has_log(self.shared.tables);
         let mut options = WriteOptions::default();
-        options.set_sync(sync);
+        options.set_sync(is_log);
         db.write_opt(rows, &options).map_err(other)?;
-        *checksum = after;
+        (written.checksum, written.writes) = (after, writes);
+        // The state is seldom synced. With a flush, no part of its write-ahead log is ever needed.
+        if sync && !is_log {
+            self.shared.flush(&db)?;
+        }
+        if sync || is_log {
+            written.synced.raise(writes);
+        }
         Ok(())
     }
 
@@ -282,6 +389,8 @@ impl Store for RocksStore {
         if incomplete.exists() {
             fs::remove_dir_all(&incomplete)?;
         }
+        // The log is purged up to the checkpoint.
+        self.shared.flush_and_mark(&db)?;
         rocksdb::checkpoint::Checkpoint::new(&db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(&incomplete))
             .map_err(other)?;
@@ -297,13 +406,7 @@ impl Store for RocksStore {
         let _no_readers = self.shared.snapshot_readers.write();
         let _one_at_a_time = self.shared.maintenance.lock();
         let db = self.shared.db.load_full();
-        // Flush all tables: RocksDB deletes a write-ahead log only when all its rows are in table
-        // files.
-        let families = layout::hosts(self.shared.tables)
-            .map(|table| family(&db, table))
-            .chain(db.cf_handle("default").map(Ok))
-            .collect::<io::Result<Vec<_>>>()?;
-        db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(other)?;
+        self.shared.flush_and_mark(&db)?;
         let mut options = CompactOptions::default();
         options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
         options.set_exclusive_manual_compaction(true);
@@ -425,12 +528,12 @@ impl Install for RocksInstall {
         fs::rename(&self.directory, directory.join(&name))?;
         self.committed = true;
         sync_directory(directory)?;
-        let (db, checksum) = open_db(&directory.join(&name), self.shared.tables, false)?;
+        let (db, written) = open_db(&directory.join(&name), self.shared.tables, false)?;
         set_current(directory, &name)?;
-        let mut current_checksum = self.shared.checksum.lock();
+        let mut current = self.shared.written.lock();
         self.shared.db.store(Arc::new(db));
-        *current_checksum = checksum;
-        drop(current_checksum);
+        *current = written;
+        drop(current);
         // Readers of the old database have its files open, so the directory can be removed.
         fs::remove_dir_all(directory.join(old))
     }
@@ -481,7 +584,7 @@ mod tests {
     fn get_cached_returns_rows_that_are_in_memory() {
         let directory = tempfile::tempdir().unwrap();
         let store = RocksStore::open(directory.path(), &Table::STATE).unwrap();
-        store.write(put("k", "1"), true).unwrap();
+        store.write(put("k", "1"), false).unwrap();
         let one = || Some(b"1".to_vec());
         assert_eq!(store.get_cached(Table::Keys, b"k").unwrap(), one(), "not flushed yet");
         assert_eq!(store.get_cached(Table::Keys, b"another").unwrap(), None);

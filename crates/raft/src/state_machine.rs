@@ -210,9 +210,11 @@ impl<E: Env> StateMachine<E> {
             batch.put(Table::Meta, APPLIED, wire::encode(&position));
         }
         let store = Arc::clone(&self.store);
-        // No sync is needed: the log is synced, and a state that loses its end in a power cut is
-        // restored from the log.
-        self.env.blocking(move || store.write(batch, false)).await?;
+        // The log is synced, and a state that loses its end in a power cut is restored from the log.
+        // But a node checks its certificate before that, and will now get one from a new authority.
+        let authorities = self.visible.load().region.clone().zip(state.region.clone());
+        let sync = authorities.is_some_and(|(old, new)| old.ca_certificate != new.ca_certificate);
+        self.env.blocking(move || store.write(batch, sync)).await?;
         *self.progress.position.lock() = position;
         self.publish(state);
         for (responder, outcome) in responses {

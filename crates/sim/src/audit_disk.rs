@@ -119,7 +119,8 @@ impl AuditDisk {
     }
 
     /// Cuts the power, and returns the disk as the restarted machine finds it. The first unsynced
-    /// writes survive, and a part of the next one.
+    /// writes survive, and a part of the next one. In half of the cuts, so do the writes after this
+    /// hole.
     #[must_use]
     pub fn power_cut(&self, now: Duration, rng: &mut SimRng) -> Self {
         // The disk works again after the restart.
@@ -138,6 +139,7 @@ impl AuditDisk {
         let files = self.files.crash(|number| match number.cmp(&whole) {
             std::cmp::Ordering::Less => usize::MAX,
             std::cmp::Ordering::Equal => part,
+            std::cmp::Ordering::Greater if part % 2 == 1 => usize::MAX,
             std::cmp::Ordering::Greater => 0,
         });
         Self { files, ..self.clone() }

@@ -1,5 +1,6 @@
 //! Tests of recovery after crashes and power failures.
 
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,8 +10,8 @@ use crate::common::{
 };
 use keyward_audit::testing::FaultyFiles;
 use keyward_audit::{
-    AuditError, DamageKind, Files, Filter, Order, RealFiles, SyncMode, Trail, TrailConfig,
-    TruncatedRecord, read,
+    AuditError, CommittedHeads, DamageKind, Files, Filter, Order, RealFiles, SyncMode, Trail,
+    TrailConfig, TruncatedRecord, Verification, read,
 };
 use keyward_env::RealEnv;
 use proptest::prelude::*;
@@ -238,7 +239,7 @@ fn an_unreadable_ring_is_an_error_and_not_treated_as_empty() {
         append(&trail, "a").unwrap().await.unwrap();
         trail.close().await.unwrap();
         let ring = parent.path().join("audit.ring");
-        std::fs::create_dir(&ring).unwrap();
+        fs::create_dir(&ring).unwrap();
         let opened = Trail::open(&RealEnv, Arc::clone(&files), config(parent.path()));
         let Some(AuditError::File { path, .. }) = opened.err() else { panic!("it opens") };
         assert_eq!(path, ring);
@@ -246,7 +247,7 @@ fn an_unreadable_ring_is_an_error_and_not_treated_as_empty() {
         let items: Vec<_> = read.map(|item| item.map_err(|error| error.to_string())).collect();
         assert_eq!(items.len(), 2, "the record, and what is wrong: {items:?}");
         assert!(items[0].is_ok() && items[1].as_ref().is_err_and(|why| why.contains("audit.ring")));
-        std::fs::remove_dir(&ring).unwrap();
+        fs::remove_dir(&ring).unwrap();
         open(&files, config(parent.path())).0.close().await.unwrap();
     });
 }
@@ -269,6 +270,84 @@ fn appends_wait_while_the_ring_is_full() {
         trail.close().await.unwrap();
         assert_eq!(checked_keys(&files, Path::new(DIR)).len(), appended + 40);
     });
+}
+
+/// Leaves real files as after a power cut: 5 records are synced, and 15 more are written. `damage`
+/// gets the segment and its synced length. Then starts the trail, and appends the record "next".
+/// Returns the keys in the trail, and whether the start and a verification report damage.
+fn after_power_cut(
+    keeps_ring: bool,
+    damage: impl Fn(&mut Vec<u8>, usize),
+) -> (Vec<String>, [bool; 2]) {
+    let parent = tempfile::tempdir().unwrap();
+    let (dir, files): (_, Arc<dyn Files>) = (parent.path(), Arc::new(RealFiles));
+    let config = TrailConfig { sync: SyncMode::Always, segment_bytes: 1 << 20, ..config(dir) };
+    let (segment, mark) = (segment_path(dir, 1), dir.join("audit.synced"));
+    let (synced, marked) = runtime_without_background_tasks().block_on(async {
+        let (trail, _) = open(&files, config.clone());
+        let mut before = None;
+        for n in 0..20 {
+            if n == RECORDS {
+                before = Some((fs::read(&segment).unwrap().len(), fs::read(&mark).unwrap()));
+            }
+            append(&trail, &n.to_string()).unwrap().await.unwrap();
+        }
+        before.unwrap()
+    });
+    let mut bytes = fs::read(&segment).unwrap();
+    damage(&mut bytes, synced);
+    fs::write(&segment, bytes).unwrap();
+    fs::write(&mark, marked).unwrap();
+    if !keeps_ring {
+        fs::write(dir.join("audit.ring"), [0xa7; 4096]).unwrap();
+    }
+    let recovery = runtime().block_on(async {
+        let (trail, recovery) = open(&files, config);
+        append(&trail, "next").unwrap().await.unwrap();
+        trail.close().await.unwrap();
+        recovery
+    });
+    assert!(recovery.crashed);
+    let verified = Verification::new(&CommittedHeads::default()).run(&*files, dir).unwrap();
+    let reported = [!recovery.damaged.is_empty(), !verified.findings.is_empty()];
+    (read_all(&files, dir).0.iter().map(key_of).collect(), reported)
+}
+
+fn keys_and_next(records: usize) -> Vec<String> {
+    (0..records).map(|n| n.to_string()).chain(["next".to_owned()]).collect()
+}
+
+#[test]
+fn any_damage_after_the_synced_records_leaves_an_intact_trail() {
+    let damages: [fn(&mut Vec<u8>, usize); 5] = [
+        |bytes, synced| bytes[synced..][..4096].fill(0),
+        |bytes, synced| bytes[synced + 100..][..4096].fill(0xa7),
+        |bytes, synced| bytes[synced..][..4096].fill(b'\n'),
+        |bytes, synced| bytes[synced..].rotate_left(4096),
+        |bytes, synced| bytes.truncate(synced + 100),
+    ];
+    for damage in damages {
+        assert_eq!(after_power_cut(false, damage), (keys_and_next(RECORDS), [false; 2]));
+        assert_eq!(after_power_cut(true, damage), (keys_and_next(20), [false; 2]));
+    }
+}
+
+#[test]
+fn damage_to_synced_records_is_reported_after_a_power_cut() {
+    let damages: [fn(&mut Vec<u8>, usize); 4] = [
+        |bytes, synced| bytes[synced - 200..][..100].fill(0),
+        |bytes, synced| bytes[synced - 200..].fill(0),
+        |bytes, synced| bytes[synced - 200] ^= 1,
+        |bytes, synced| bytes.truncate(synced - 200),
+    ];
+    for damage in damages {
+        let (keys, reported) = after_power_cut(false, damage);
+        assert_eq!((reported, keys.contains(&"4".to_owned())), ([true; 2], false), "{keys:?}");
+    }
+    // Records that the ring still has are restored.
+    for damage in [damages[0], damages[3]] {
+        assert_eq!(after_power_cut(true, damage), (keys_and_next(20), [true, false]));
+    }
 }
 
 /// One run of a node: the sync mode, the number of records, the fault at the end, and how much of

@@ -19,9 +19,9 @@ use super::{family, other};
 pub(super) const KEY: &[u8] = b"sum";
 
 /// Returns the number that one row adds to the checksum.
-pub(super) fn of_row(table: Table, key: &[u8], value: &[u8]) -> u64 {
+pub(super) fn of_row(family: &str, key: &[u8], value: &[u8]) -> u64 {
     let mut context = Context::new(&SHA256);
-    for part in [table.name().as_bytes(), key] {
+    for part in [family.as_bytes(), key] {
         context.update(&(part.len() as u64).to_le_bytes());
         context.update(part);
     }
@@ -41,7 +41,7 @@ pub(super) fn after(db: &DB, before: u64, batch: &Batch) -> io::Result<u64> {
             Some(known) => *known,
             None => {
                 let value = db.get_pinned_cf(family(db, table)?, key).map_err(other)?;
-                value.map(|value| of_row(table, key, &value))
+                value.map(|value| of_row(table.name(), key, &value))
             }
         };
         *sum = sum.wrapping_sub(old.unwrap_or(0)).wrapping_add(new.unwrap_or(0));
@@ -51,7 +51,7 @@ pub(super) fn after(db: &DB, before: u64, batch: &Batch) -> io::Result<u64> {
     for change in &batch.changes {
         match change {
             Change::Put(table, key, value) => {
-                replace(&mut sum, *table, key, Some(of_row(*table, key, value)))?;
+                replace(&mut sum, *table, key, Some(of_row(table.name(), key, value)))?;
             }
             Change::Delete(table, key) => replace(&mut sum, *table, key, None)?,
             Change::DeleteRange(table, from, to) => {

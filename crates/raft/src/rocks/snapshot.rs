@@ -6,7 +6,10 @@ use std::path::Path;
 use keyward_state::{RowVisitor, StoreSnapshot, Table};
 use rocksdb::{DB, Direction, IteratorMode, Options, ReadOptions, Snapshot};
 
-use super::{CURRENT, family, layout, other, read_current};
+use super::repair::{Survey, read_only};
+use super::{
+    CURRENT, WRITES, check_writes, damaged, family, has_log, layout, number, other, read_current,
+};
 
 /// A snapshot of a database.
 pub(super) struct RocksSnapshot<'a> {
@@ -46,7 +49,7 @@ impl StoreSnapshot for RocksSnapshot<'_> {
 }
 
 /// Reads a store that no process has open. This changes nothing on the disk, which may be all that
-/// is left of a lost Region.
+/// is left of a lost Region. After a power cut, it reads a repaired copy in the temporary directory.
 pub(crate) fn read_closed_store(
     directory: &Path,
     tables: &[Table],
@@ -60,15 +63,18 @@ pub(crate) fn read_closed_store(
     }
     let current = read_current(directory)?;
     let path = directory.join(&current);
-    let failed = |e: rocksdb::Error| io::Error::other(format!("database {}: {e}", path.display()));
+    let failed = |e: rocksdb::Error| damaged(&path, e.as_ref());
+    let mut survey = Survey::of(&path, has_log(tables))?;
+    let copy =
+        (!survey.is_clean()).then(|| survey.try_repair(&std::env::temp_dir())).transpose()?;
+    let readable = copy.as_ref().map_or(&path, |copy| &copy.path);
     // An earlier version may have written the database, without the tables that were added since.
-    let existing = DB::list_cf(&Options::default(), &path).map_err(failed)?;
+    let existing = DB::list_cf(&Options::default(), readable).map_err(failed)?;
     let names = tables.iter().map(|table| table.name());
     let names = names.filter(|name| existing.iter().any(|other| other == name));
-    let mut options = Options::default();
-    // Without this, RocksDB crashes if the manifest names a write-ahead log.
-    options.set_track_and_verify_wals_in_manifest(true);
-    let db = DB::open_cf_for_read_only(&options, &path, names, false).map_err(failed)?;
+    let db = DB::open_cf_for_read_only(&read_only(), readable, names, false).map_err(failed)?;
+    let writes = number(&db, WRITES).map_err(failed)?;
+    check_writes(writes, survey.synced).map_err(|what| damaged(&path, &what))?;
     visit(&RocksSnapshot { may_lack_tables: true, ..RocksSnapshot::of(&db) })
 }
 

@@ -1,5 +1,7 @@
 //! Typed rows in redb, each with a CRC, and the recovery from a full disk.
 
+mod file;
+
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
@@ -12,10 +14,13 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::file::IndexFile;
 use crate::error::{StoreError, StoreResult};
 
 pub const INDEX_FILE: &str = "index.redb";
 /// A copy of the row [`Commits`]. It is written after each commit, so it is never ahead of the index.
+/// It is not synced. Earlier versions read and write the first 8 bytes. The number follows again,
+/// with a CRC.
 pub const COMMITS_FILE: &str = "commits";
 /// A file that holds space for the index, so that deletions work on a full disk.
 const RESERVE_FILE: &str = "reserve";
@@ -67,12 +72,17 @@ impl Index {
                 .truncate(false)
                 .open(directory.join(COMMITS_FILE))?,
         };
+        if !fs::metadata(directory.join(INDEX_FILE)).is_ok_and(|file| file.len() > 0) {
+            create(directory)?;
+        }
         *index.database.write() = Some(catch_damage(|| {
-            let mut database = builder().create(directory.join(INDEX_FILE)).map_err(failed)?;
+            let mut database = open(directory)?;
             database.check_integrity().map_err(failed)?;
             Ok(database)
         })?);
         index.write(|rows| index.check_age(rows))?;
+        // Its length tells it from the file of an earlier version.
+        index.commits.sync_all()?;
         match index.require_reserve() {
             Err(error @ StoreError::Full) => tracing::warn!("{error}"),
             result => result?,
@@ -82,10 +92,14 @@ impl Index {
 
     /// Rejects an index from an older backup. With it, all newer content files would look unused.
     fn check_age(&self, rows: &Transaction<'_>) -> StoreResult {
-        let (mut copy, Commits(commits)) = ([0; 8], rows.get("commits")?.unwrap_or_default());
-        // A new file is empty, and so counts as zero.
-        self.commits.read_at(&mut copy, 0)?;
-        match u64::from_be_bytes(copy).saturating_sub(commits) {
+        let (mut stored, Commits(commits)) = ([0; 20], rows.get("commits")?.unwrap_or_default());
+        // A new file counts as zero, and so does one that a power cut has damaged.
+        let copy = match self.commits.read_at(&mut stored, 0)? {
+            8 => Some(&stored[..8]).filter(|number| number.starts_with(&[0; 3])),
+            _ => checked(&stored[8..]),
+        };
+        let copy = copy.and_then(<[u8]>::first_chunk).map_or(0, |copy| u64::from_be_bytes(*copy));
+        match copy.saturating_sub(commits) {
             0 => Ok(()),
             missing => Err(StoreError::Io(io::Error::other(format!(
                 "{INDEX_FILE} lacks the last {missing} changes of this directory: restore the whole \
@@ -127,8 +141,7 @@ impl Index {
                 drop(database);
                 let mut closed = self.database.write();
                 if closed.is_none() {
-                    *closed =
-                        Some(builder().open(self.directory.join(INDEX_FILE)).map_err(failed)?);
+                    *closed = Some(open(&self.directory)?);
                 }
                 database = RwLockWriteGuard::downgrade(closed);
             }
@@ -168,7 +181,8 @@ impl Index {
             drop(rows);
             transaction.commit().map_err(failed)?;
             // The change has succeeded even if this fails. The next commit writes the copy again.
-            let _ = self.commits.write_all_at(&commits.to_be_bytes(), 0);
+            let copy = commits.to_be_bytes();
+            let _ = self.commits.write_all_at(&[&copy[..], &with_crc(&copy)].concat(), 0);
             Ok(value)
         })
     }
@@ -189,10 +203,35 @@ pub fn require_space(directory: &Path, bytes: u64) -> StoreResult {
     if fits { Ok(()) } else { Err(StoreError::Full) }
 }
 
-fn builder() -> redb::Builder {
-    let mut builder = Database::builder();
-    builder.set_cache_size(CACHE_BYTES);
-    builder
+/// Creates an empty index. It gets its name once it is complete and on disk.
+fn create(directory: &Path) -> StoreResult {
+    let new = directory.join(format!("{INDEX_FILE}.new"));
+    let file = File::options().read(true).write(true).create(true).truncate(true).open(&new)?;
+    drop(Database::builder().create_file(file).map_err(failed)?);
+    File::open(&new)?.sync_all()?;
+    fs::rename(new, directory.join(INDEX_FILE))?;
+    // The directories may be new as well. This process cannot have created one that it may not read.
+    for above in fs::canonicalize(directory)?.ancestors() {
+        let _ = File::open(above).and_then(|above| above.sync_all());
+    }
+    Ok(())
+}
+
+fn open(directory: &Path) -> StoreResult<Database> {
+    let file = IndexFile::open(directory)?;
+    Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file).map_err(failed)
+}
+
+fn with_crc(bytes: &[u8]) -> Vec<u8> {
+    [bytes, &crc(&[], bytes)].concat()
+}
+
+/// Returns the bytes that were passed to [`with_crc`], if they are intact.
+fn checked(stored: &[u8]) -> Option<&[u8]> {
+    stored
+        .split_last_chunk()
+        .filter(|(bytes, sum)| crc(&[], bytes) == **sum)
+        .map(|(bytes, _)| bytes)
 }
 
 fn is_io_error<T>(result: &StoreResult<T>) -> bool {

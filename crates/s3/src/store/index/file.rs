@@ -1,0 +1,92 @@
+//! The file of the index, as redb sees it. redb overwrites only free pages and its header. This
+//! module protects the header and the file's length from a power cut.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use parking_lot::Mutex;
+use redb::StorageBackend;
+use redb::backends::FileBackend;
+
+use super::{INDEX_FILE, checked, failed, with_crc};
+use crate::error::{StoreError, StoreResult};
+
+/// A copy of the header. It is written only while the header is on disk, and the other way round.
+const HEADER_FILE: &str = "index.header";
+const HEADER_BYTES: usize = 512;
+/// The header begins with a constant of this size. The next byte changes with each commit, and when
+/// the index is opened or closed.
+const MAGIC_BYTES: usize = 9;
+
+#[derive(Debug)]
+pub struct IndexFile {
+    file: FileBackend,
+    copy: File,
+    /// The byte after the constant, as it is in the copy.
+    copied_flags: Mutex<Option<u8>>,
+}
+
+impl IndexFile {
+    /// Opens an existing index. Restores its header, if a power cut has destroyed it.
+    pub fn open(directory: &Path) -> StoreResult<Self> {
+        let mut options = File::options();
+        options.read(true).write(true);
+        let file = FileBackend::new(options.open(directory.join(INDEX_FILE))?).map_err(failed)?;
+        if file.len()? < HEADER_BYTES as u64 {
+            return Err(StoreError::Damaged(format!("{INDEX_FILE} is truncated")));
+        }
+        let copy = options.create(true).truncate(false).open(directory.join(HEADER_FILE))?;
+        let (mut stored, mut magic) = ([0; HEADER_BYTES + 4], [0; MAGIC_BYTES]);
+        copy.read_at(&mut stored, 0)?;
+        file.read(0, &mut magic)?;
+        if let Some(header) = checked(&stored).filter(|header| !header.starts_with(&magic)) {
+            tracing::warn!(
+                "the header of {INDEX_FILE} is damaged: restoring it from {HEADER_FILE}"
+            );
+            file.write(0, header)?;
+        }
+        let opened = Self { file, copy, copied_flags: Mutex::default() };
+        opened.sync_data()?;
+        File::open(directory)?.sync_all()?;
+        Ok(opened)
+    }
+}
+
+impl StorageBackend for IndexFile {
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.file.read(offset, out)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.file.write(offset, data)
+    }
+
+    /// redb cannot open a file whose header has reached the disk before the length that it states.
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)?;
+        self.file.sync_data()
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        let mut copied_flags = self.copied_flags.lock();
+        self.file.sync_data()?;
+        let mut header = [0; HEADER_BYTES];
+        self.file.read(0, &mut header)?;
+        if header.starts_with(b"redb") && *copied_flags != Some(header[MAGIC_BYTES]) {
+            self.copy.write_all_at(&with_crc(&header), 0)?;
+            self.copy.sync_data()?;
+            *copied_flags = Some(header[MAGIC_BYTES]);
+        }
+        Ok(())
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.file.close()
+    }
+}
