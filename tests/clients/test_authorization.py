@@ -71,6 +71,33 @@ class TestTraps:
         dev.set_policy(reader.arn, allow("kms:Decrypt", key))
         assert reader.decrypt(blob) == MESSAGE
 
+    def test_denials_have_the_words_of_aws(self, dev, partner, key):
+        def ending(caller, operation, **request):
+            message = caller.denied(operation, **request)
+            return re.fullmatch(rf"User: {caller.arn} is not authorized to perform: (.*) \(request id {UUID}\)", message)[1]
+
+        user, blob = dev.user(allow("kms:CreateKey")), dict(CiphertextBlob=dev.encrypt(key))
+        of_blob = "on the resource associated with this ciphertext"
+        hidden = ("because the resource does not exist in this Region, no resource-based policies allow access, or a "
+                  "resource-based policy explicitly denies access")
+        elsewhere = dict(CiphertextBlob=dev.other.encrypt(dev.other.key()))
+        assert ending(user, "Decrypt", **blob) == (
+            f"kms:Decrypt {of_blob} because no identity-based policy allows the kms:Decrypt action")
+        assert ending(partner, "Decrypt", **blob) == f"kms:Decrypt {of_blob} {hidden}"
+        assert ending(dev, "Decrypt", **elsewhere) == f"kms:Decrypt {of_blob} {hidden}"
+        assert ending(partner, "ReEncrypt", DestinationKeyId=key, **blob) == f"kms:ReEncryptFrom {of_blob} {hidden}"
+        assert ending(partner, "DescribeKey", KeyId=key) == f"kms:DescribeKey on this resource {hidden}"
+        assert ending(user, "CreateKey", Tags=tags(a="1")) == (
+            "kms:TagResource because no identity-based policy allows the kms:TagResource action")
+
+    def test_a_delegate_cannot_create_access_keys(self, dev):
+        boundary = dev.managed_policy(ALL_KMS)
+        delegate = dev.user(allow("iam:*", StringEquals={"iam:PermissionsBoundary": boundary}))
+        user = dict(UserName=new_name())
+        assert not delegate.can("CreateUser", **user)
+        assert delegate.can("CreateUser", PermissionsBoundary=boundary, **user)
+        assert not delegate.can("CreateAccessKey", **user)
+
     def test_an_administrator_who_cannot_decrypt(self, dev):
         administrator = dev.principal(f"{DEV}-{new_name()}", "administrator")
         key = administrator.key()
@@ -163,6 +190,14 @@ class TestPolicies:
         user.denied("ReplicateKey", **replica)
         dev.set_policy(user.arn, allow(["kms:ReplicateKey", "kms:CreateKey"]))
         assert not user.can("ReplicateKey", Tags=tags(a="1"), **replica) and user.can("ReplicateKey", **replica)
+
+    def test_tags_of_a_new_key_are_authorized_on_all_keys(self, dev):
+        all_keys, user = f"arn:aws:kms:*:{ACCOUNT}:key/*", dev.user()
+        for statements, allowed in [([allow("kms:TagResource", all_keys)], True), ([allow("kms:TagResource")], True),
+                                    ([allow("kms:TagResource", dev.key())], False),
+                                    ([ALL_KMS, deny("kms:TagResource", all_keys)], False)]:
+            dev.set_policy(user.arn, allow("kms:CreateKey"), *statements)
+            assert user.can("CreateKey", Tags=tags(a="1")) == allowed, statements
 
     def test_groups_and_policy_versions(self, dev, key):
         user, group, managed = dev.user(), dict(GroupName=new_name()), dict(PolicyArn=dev.managed_policy(ALL_KMS))
@@ -507,6 +542,11 @@ class TestGrants:
             grant = dev.grant(key, grantee.arn, operation, RetiringPrincipal=retiring)
             assert caller.can("RetireGrant", GrantToken=grant["GrantToken"]) == allowed, (caller.arn, retiring)
             assert bool(dev.ListGrants(KeyId=key, GrantId=grant["GrantId"])["Grants"]) != allowed
+
+    def test_a_key_policy_cannot_deny_retirement(self, dev, key, shared_user):
+        grant = dev.grant(key, DEV, "Encrypt", RetiringPrincipal=shared_user.arn)
+        share(dev, key, deny("kms:RetireGrant", to="*"))
+        assert shared_user.can("RetireGrant", GrantToken=grant["GrantToken"])
 
     def test_retirable_grants_of_another_account(self, dev, partner, key):
         retiring = dict(RetiringPrincipal=partner.user().arn)

@@ -171,6 +171,8 @@ pub struct ClientDetails {
     pub ip: Option<IpAddr>,
     /// Whether the client uses TLS.
     pub is_secure: bool,
+    /// The client's user agent, as in its records.
+    pub user_agent: Option<Box<str>>,
 }
 
 impl ClientDetails {
@@ -178,13 +180,14 @@ impl ClientDetails {
     /// Records omit unknown values.
     #[must_use]
     pub fn new(ip: Option<IpAddr>, user_agent: Option<&str>, tls: Option<Tls<'_>>) -> Self {
+        let user_agent =
+            user_agent.map(|agent| &agent[..agent.floor_char_boundary(USER_AGENT_BYTES_MAX)]);
         let members = serialize(|out| {
             if let Some(ip) = ip {
                 json::member(out, "sourceIPAddress", &ip.to_string());
             }
             if let Some(agent) = user_agent {
-                let end = agent.floor_char_boundary(USER_AGENT_BYTES_MAX);
-                json::member(out, "userAgent", &agent[..end]);
+                json::member(out, "userAgent", agent);
             }
             if let Some(tls) = tls {
                 json::name(out, "tlsDetails");
@@ -193,16 +196,18 @@ impl ClientDetails {
                 json::object(out, &[("tlsVersion", Value::Str(tls.version)), suite, host]);
             }
         });
-        Self { members, ip, is_secure: tls.is_some_and(|tls| tls.version.starts_with("TLS")) }
+        let is_secure = tls.is_some_and(|tls| tls.version.starts_with("TLS"));
+        Self { members, ip, is_secure, user_agent: user_agent.map(Box::from) }
     }
 
     /// Serializes a client whose request another Region has forwarded. That Region reports the
     /// address, and whether the client uses TLS.
     #[must_use]
     pub fn forwarded(region: &str, ip: IpAddr, is_secure: bool, user_agent: Option<&str>) -> Self {
-        let mut members = Self::new(Some(ip), user_agent, None).members.into_vec();
+        let Self { members, user_agent, .. } = Self::new(Some(ip), user_agent, None);
+        let mut members = members.into_vec();
         json::member(&mut members, "forwardedByRegion", region);
-        Self { members: members.into(), ip: Some(ip), is_secure }
+        Self { members: members.into(), ip: Some(ip), is_secure, user_agent }
     }
 }
 

@@ -292,6 +292,11 @@ impl Trail {
         self.0.queue.lock().head.sequence
     }
 
+    /// Reads the records that match a filter. Blocks on the disk.
+    pub fn read(&self, filter: crate::Filter) -> Result<crate::TrailReader, crate::ReadError> {
+        crate::read(Arc::clone(&self.0.files), &self.0.config.dir, filter)
+    }
+
     /// Returns the record of the call with this request id (a UUID), as JSON. Searches older and
     /// older segments while `goes_on` returns true. Blocks on the disk.
     pub fn find_request(

@@ -58,18 +58,23 @@ condition_keys! {
         MessageType = "kms:MessageType",
         MacAlgorithm = "kms:MacAlgorithm",
         KeyAgreementAlgorithm = "kms:KeyAgreementAlgorithm",
+        EncapsulationAlgorithm = "kms:EncapsulationAlgorithm",
         DataKeyPairSpec = "kms:DataKeyPairSpec",
         ReEncryptOnSameKey = "kms:ReEncryptOnSameKey",
         GrantOperations = "kms:GrantOperations",
         GrantConstraintType = "kms:GrantConstraintType",
         GranteePrincipal = "kms:GranteePrincipal",
         RetiringPrincipal = "kms:RetiringPrincipal",
+        GranteeServicePrincipal = "kms:GranteeServicePrincipal",
+        RetiringServicePrincipal = "kms:RetiringServicePrincipal",
+        GrantConstraintSourceArn = "kms:GrantConstraintSourceArn",
         GrantIsForAwsResource = "kms:GrantIsForAWSResource",
         BypassPolicyLockoutSafetyCheck = "kms:BypassPolicyLockoutSafetyCheck",
         ReplicaRegion = "kms:ReplicaRegion",
         PrimaryRegion = "kms:PrimaryRegion",
         RotationPeriodInDays = "kms:RotationPeriodInDays",
         ScheduleKeyDeletionPendingWindowInDays = "kms:ScheduleKeyDeletionPendingWindowInDays",
+        TrailingDaysWithoutKeyUsage = "kms:TrailingDaysWithoutKeyUsage",
         ExpirationModel = "kms:ExpirationModel",
         ValidTo = "kms:ValidTo",
         WrappingAlgorithm = "kms:WrappingAlgorithm",
@@ -79,6 +84,7 @@ condition_keys! {
         PrincipalType = "aws:PrincipalType",
         PrincipalIsAwsService = "aws:PrincipalIsAWSService",
         PrincipalServiceName = "aws:PrincipalServiceName",
+        PrincipalServiceNamesList = "aws:PrincipalServiceNamesList",
         UserId = "aws:userid",
         UserName = "aws:username",
         CurrentTime = "aws:CurrentTime",
@@ -87,9 +93,11 @@ condition_keys! {
         MultiFactorAuthPresent = "aws:MultiFactorAuthPresent",
         SecureTransport = "aws:SecureTransport",
         SourceIp = "aws:SourceIp",
+        UserAgent = "aws:UserAgent",
         SourceArn = "aws:SourceArn",
         SourceAccount = "aws:SourceAccount",
         ViaAwsService = "aws:ViaAWSService",
+        ViaAwsMcpService = "aws:ViaAWSMCPService",
         CalledVia = "aws:CalledVia",
         CalledViaFirst = "aws:CalledViaFirst",
         CalledViaLast = "aws:CalledViaLast",
@@ -107,6 +115,7 @@ condition_keys! {
         PrincipalTag = "aws:PrincipalTag/",
         RequestTag = "aws:RequestTag/",
         ResourceTag = "aws:ResourceTag/",
+        IamResourceTag = "iam:ResourceTag/",
     }
 }
 
@@ -123,8 +132,6 @@ impl ConditionKey {
             Self::KeySpec
         } else if name.eq_ignore_ascii_case("kms:CustomerMasterKeyUsage") {
             Self::KeyUsage
-        } else if let Some(tag) = strip_prefix_ignore_case(name, "iam:ResourceTag/") {
-            Self::ResourceTag(tag.into())
         } else {
             Self::from_current_name(name)
         };

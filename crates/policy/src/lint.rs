@@ -79,6 +79,7 @@ fn limits_callers(condition: &Condition) -> bool {
             | PrincipalAccount
             | PrincipalArn
             | PrincipalServiceName
+            | ConditionKey::PrincipalServiceNamesList
             | SourceAccount
             | SourceArn
             | SourceIp

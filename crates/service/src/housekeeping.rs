@@ -27,6 +27,8 @@ const LEADER_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 impl<E: Env> Kms<E> {
     /// Connects the service to its node, and starts its background tasks.
     pub fn start(self: &Arc<Self>) {
+        // Before other nodes can ask for the uses.
+        self.keys.recover_key_uses();
         self.host.node.set_app_handler(Arc::new(PeerMessageHandler(Arc::downgrade(self))));
         let this = Arc::clone(self);
         self.host.env().spawn(async move { this.run_housekeeping().await });

@@ -34,7 +34,8 @@ pub(crate) enum AppRequest {
     TrailEnd,
     /// Asks for the audit record of a call. The sender has authorized its caller.
     FindRecord { request_id: String, timeout: Duration },
-    /// Asks the receiver to add its calls to the replicated totals of usage now.
+    /// Asks the receiver to add its calls to the replicated totals of usage, and to report the last
+    /// uses of keys, now.
     FlushUsage,
     /// Searches or verifies the receiver's audit trail. The sender has authorized the operator.
     ReadTrail { request: TrailRequest, timeout: Duration },

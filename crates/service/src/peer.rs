@@ -44,9 +44,14 @@ impl<E: Env> Kms<E> {
                 let found = self.analyses.find_own_record(searcher, request_id, timeout);
                 Ok(AppResponse::Record(found.await))
             }
-            AppRequest::FlushUsage => Ok(AppResponse::UsageFlushed(
-                self.usage.flush_usage(self.host.step_deadline()).await.is_ok(),
-            )),
+            AppRequest::FlushUsage => {
+                let deadline = self.host.step_deadline();
+                let (totals, keys) = futures_util::join!(
+                    self.usage.flush_for_report(deadline),
+                    self.keys.report_all_key_uses(deadline)
+                );
+                Ok(AppResponse::UsageFlushed(totals.and(keys).is_ok()))
+            }
             AppRequest::ReadTrail { request, timeout } => {
                 Ok(AppResponse::Trail(self.trails.read_own_trail(request, timeout).await))
             }

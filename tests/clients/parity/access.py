@@ -83,6 +83,14 @@ class Caller(Kms):
         """Asserts that a call is denied, and returns the message."""
         return self.fails("AccessDenied", operation, **request).message
 
+    def record(self, *rows):
+        """Notes rows of the parity table about policies, which the test has shown."""
+        self._evidence.implemented.update(rows)
+
+    def at(self, endpoint):
+        """Returns a gRPC client that calls only this node."""
+        return self._copy(_protocol="grpc", _variables=self._variables | dict(KEYWARD_ENDPOINTS=endpoint))
+
     def with_credentials(self, credentials, arn=None):
         """Returns a client of AWS's protocol, for an access key or a session."""
         return self._copy(arn=arn, credentials=credentials, _protocol="aws", _variables=dict(

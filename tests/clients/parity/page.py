@@ -2,7 +2,7 @@
 import collections
 import textwrap
 
-from . import actions
+from . import actions, conditions
 
 STATUSES = ["implemented", "refused", "cannot occur"]
 KINDS = {"operation": "operations", "member": "input members", "error": "declared errors", "value": "enum values"}
@@ -10,7 +10,8 @@ PAGE = """\
 # Parity with AWS KMS
 
 Keyward implements {implemented} of the {total} operations of AWS KMS (API model 2014-11-01).
-It also has {action_count} [actions of IAM and STS](#actions-of-iam-and-sts).
+It also has {action_count} [actions of IAM and STS](#actions-of-iam-and-sts). The last sections list the
+[resources](#resources) and [condition keys](#condition-keys) that policies see.
 
 {summary}
 
@@ -33,8 +34,6 @@ Keyward refuses these operations with all their members. Their other errors cann
 {refused}
 
 ## Implemented operations and their input members
-
-Keyward refuses the grant constraint SourceArn with UnsupportedOperation.
 
 {members}
 
@@ -60,11 +59,53 @@ such objects. Terraform calls them before it deletes a user or a role.
 Each action has all parameters of AWS, except these. Keyward refuses them with ValidationError.
 
 {parameters}
+
+## Resources
+
+Each action is authorized on these types of resource. The named test shows that a Deny on the
+resource denies the call, and that an Allow on it is necessary and enough.
+
+{resources}
+
+* CreateKey and ReplicateKey with tags need kms:TagResource on `arn:aws:kms:REGION:ACCOUNT:key/*`.
+  ReplicateKey needs it, and kms:CreateKey, in the replica's Region.
+* UpdateAlias needs both keys, and UpdatePrimaryRegion both the primary key and the replica.
+* A path is an ARN such as `arn:aws:iam::ACCOUNT:user/`, followed by the request's PathPrefix.
+* For the type none, a policy needs `"Resource": "*"`.
+
+## Condition keys
+
+These are all keys that AWS documents for the actions above, and its global keys. NAME is the name of
+a tag or of a pair in the encryption context. The named test shows the value of the key, and that
+other actions or callers do not have it. A key of an optional parameter without a default is absent if
+the parameter is.
+
+### Keys of actions
+
+{action_keys}
+
+AWS's reference omits kms:CallerAccount and kms:ViaService for ListRetirableGrants, kms:ViaService for
+GenerateRandom, and sts:ExternalId and sts:RoleSessionName for TagSession. Keyward supplies them.
+
+### Keys of callers
+
+A user's session has the keys of a user, and also aws:MultiFactorAuthPresent and aws:TokenIssueTime.
+So has a service that acts for a session. A service that acts as itself has no account, and so no
+kms:CallerAccount.
+
+{caller_keys}
+
+### Absent keys
+
+No request has these keys, as at AWS for such a caller. `keyward policy lint` warns about each.
+
+{absent_keys}
 """
 
 
 def bullet(text, indent=""):
-    return textwrap.fill(text, 100, initial_indent=f"{indent}* ", subsequent_indent=f"{indent}  ")
+    return textwrap.fill(text, 100, initial_indent=f"{indent}* ", subsequent_indent=f"{indent}  ",
+                         break_on_hyphens=False)
 
 
 def describe(result):
@@ -94,6 +135,37 @@ def summary(counts):
     return "\n".join(f"| {title:15} |" + "".join(f" {cell:>12} |" for cell in cells) for title, *cells in lines)
 
 
+def resources(table):
+    return grouped((row.name, row.parent, result) for row, result in table.items() if row.kind == "resource")
+
+
+def holders(names):
+    """Names the actions or callers that have a key. All actions on a type of resource count as one."""
+    groups = {"every action of KMS": conditions.ALL_KMS, "every caller": conditions.CALLERS}
+    groups |= {f"every action on a {name}": conditions.RESOURCES[name] for name in ["key", "user", "role", "policy"]}
+    titles = []
+    for title, group in groups.items():
+        if set(group) <= set(names):
+            titles, names = [*titles, title], [name for name in names if name not in group]
+    return ", ".join(titles + sorted(names, key=str.lower))
+
+
+def supplied_keys(table, keys):
+    """Formats keys with their holders. Keys with the same holders and tests share an entry."""
+    entries = collections.defaultdict(list)
+    for key in sorted(keys, key=str.lower):
+        tests = sorted({describe(table["key", key, holder]) for holder in keys[key]})
+        entries[f"{holders(keys[key])}: {', '.join(tests)}"].append(key)
+    return "\n".join(f"{bullet(', '.join(names))}\n{bullet(text, '  ')}" for text, names in entries.items())
+
+
+def absent_keys(table):
+    entries = collections.defaultdict(list)
+    for key, reason in conditions.ABSENT_KEYS.items():
+        entries[f"{reason} {describe(table['key', key, ''])}"].append(key)
+    return "\n".join(f"{bullet(', '.join(names))}\n{bullet(text, '  ')}" for text, names in entries.items())
+
+
 def render(table):
     counts = collections.Counter((row.kind, result.status) for row, result in table.items())
     operations = {row.parent: result for row, result in table.items() if row.kind == "operation"}
@@ -111,6 +183,10 @@ def render(table):
         actions=grouped((service(action), action, result) for action, _, result in entries("action")),
         parameters="\n".join(bullet(f"{action}: {', '.join(names)}") for action in sorted(actions.ACTIONS)
                              if (names := actions.unsupported(action))),
+        resources=resources(table),
+        action_keys=supplied_keys(table, conditions.ACTION_KEYS),
+        caller_keys=supplied_keys(table, conditions.CALLER_KEYS),
+        absent_keys=absent_keys(table),
         implemented=counts["operation", "implemented"],
         total=len(operations),
         summary=summary(counts),

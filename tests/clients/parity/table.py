@@ -11,17 +11,19 @@ in the test's `@shows`, which lists what the test asserts the effect of:
 `Kms.fails` is evidence for an error, and `Kms.refuses` for a refusal. All evidence must come from both protocols.
 
 An action of IAM or STS needs less: tests that name it in `@shows` must call it, and send each of its parameters.
+
+The rows about resources and condition keys come from `conditions.py`, and `test_conditions.py` shows them.
 """
 import collections
 import typing
 
-from . import actions, model, reasons
+from . import actions, conditions, model, reasons
 from .protocols import PROTOCOLS
 
 
 class Row(typing.NamedTuple):
-    kind: str  # operation, member, error, value, action or parameter
-    parent: str  # an operation, an enum or an action
+    kind: str  # operation, member, error, value, action, parameter, resource or key
+    parent: str  # an operation, an enum, an action or a condition key
     name: str = ""
 
 
@@ -41,6 +43,11 @@ def all_rows():
         yield Row("action", name)
         # Some lists never have a second page.
         yield from (Row("parameter", name, parameter) for parameter in action.optional if parameter != "Marker")
+    for action in conditions.keyward_actions():
+        yield from (Row("resource", action, name) for name in conditions.TYPES_OF.get(action, ["not in conditions.py"]))
+    for key, holders in (conditions.ACTION_KEYS | conditions.CALLER_KEYS).items():
+        yield from (Row("key", key, holder) for holder in holders)
+    yield from (Row("key", key) for key in conditions.ABSENT_KEYS)
 
 
 def value_rows(shape, value):
@@ -104,6 +111,7 @@ def best_tests(all_evidence):
     for test, by_protocol in runs.items():
         rows = set.intersection(*by_protocol.values())
         rows |= {row for row in by_protocol["aws"] if reasons.NOT_IN_GRPC & {row.parent, row.name}}
+        rows |= {row for row in by_protocol["aws"] if row.kind in ["resource", "key"]}
         sizes = collections.Counter(map(group, rows))
         for row in rows:
             candidates[row].append((-sizes[group(row)], test))

@@ -95,16 +95,53 @@ impl<'a> Requester<'a> {
     }
 
     pub(crate) fn denied(&self, action: &str, resource: &str, reason: &str) -> KmsError {
+        self.denied_on(action, Subject::Named(resource), reason)
+    }
+
+    fn denied_on(&self, action: &str, subject: Subject<'_>, reason: &str) -> KmsError {
         KmsError::access_denied(format!(
-            "User: {} is not authorized to perform: {action} on resource: {resource:.300} {reason}",
+            "User: {} is not authorized to perform: {action}{subject} {reason}",
             self.identity.arn()
         ))
     }
 
     /// Returns the error for a resource of another account that does not trust the caller. It is the
     /// same if the resource does not exist.
-    pub(crate) fn opaque_denial(&self, action: &str, resource: &str) -> KmsError {
-        self.denied(action, resource, &Denial::NoAllow(PolicyType::Resource).reason(action))
+    pub(crate) fn opaque_denial(&self, action: &str, subject: Subject<'_>) -> KmsError {
+        if !action.starts_with("kms:") {
+            let reason = Denial::NoAllow(PolicyType::Resource).reason(action);
+            return self.denied_on(action, subject, &reason);
+        }
+        self.denied_on(
+            action,
+            if matches!(subject, Subject::Named(_)) { Subject::Hidden } else { subject },
+            "because the resource does not exist in this Region, no resource-based policies allow \
+             access, or a resource-based policy explicitly denies access",
+        )
+    }
+}
+
+/// How a denial refers to its resource. The words are AWS's, because clients search for them.
+#[derive(Clone, Copy)]
+pub(crate) enum Subject<'a> {
+    /// An ARN, or `*`.
+    Named(&'a str),
+    /// A key of another account, or one that does not exist.
+    Hidden,
+    /// The key of a ciphertext, which the request does not name.
+    Ciphertext,
+    /// A key that the request would create.
+    NewKey,
+}
+
+impl std::fmt::Display for Subject<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Named(resource) => write!(f, " on resource: {resource:.300}"),
+            Self::Hidden => f.write_str(" on this resource"),
+            Self::Ciphertext => f.write_str(" on the resource associated with this ciphertext"),
+            Self::NewKey => Ok(()),
+        }
     }
 }
 
@@ -190,6 +227,7 @@ impl<'a> Check<'a> {
                 id: identity.id(),
                 session_arn: identity.session_arn,
                 service: identity.service(),
+                is_bound_by_name: principals::is_bound_by_name(self.requester.state, identity.entity),
             },
             policies: self.requester,
             action: self.action,
@@ -215,11 +253,16 @@ impl<'a> Check<'a> {
 
     /// Decides, and adds the reason to `decisions`.
     pub(crate) fn enforce(&self, decisions: &Decisions) -> Result<(), KmsError> {
-        self.enforce_as(self.resource, decisions)
+        self.enforce_as(Subject::Named(self.resource), decisions)
     }
 
-    /// Like [`Self::enforce`], but the error shows `name` if the caller must not learn the ARN.
-    pub(crate) fn enforce_as(&self, name: &str, decisions: &Decisions) -> Result<(), KmsError> {
+    /// Like [`Self::enforce`], but the error refers to the resource as `subject`.
+    pub(crate) fn enforce_as(
+        &self,
+        subject: Subject<'_>,
+        decisions: &Decisions,
+    ) -> Result<(), KmsError> {
+        let denied = |reason: &str| self.requester.denied_on(self.action, subject, reason);
         let refusal = match self.within_budget(decisions, |budget| self.verdict(budget))? {
             Ok(_) if let Some(reason) = self.link_denial() => {
                 let explanation =
@@ -227,8 +270,7 @@ impl<'a> Check<'a> {
                 let denial =
                     RecordedDenial { account: self.account, is_hidden: false, explanation };
                 decisions.reasons.lock().denial = Some(Box::new(denial));
-                let reason = format!("because {reason}");
-                return Err(self.requester.denied(self.action, self.resource, &reason));
+                return Err(denied(&format!("because {reason}")));
             }
             Ok(allowed) => {
                 decisions.record_allowed([allowed.by_resource, allowed.by_identity]);
@@ -247,9 +289,8 @@ impl<'a> Check<'a> {
         })?;
         decisions.reasons.lock().denial =
             Some(Box::new(RecordedDenial { account: self.account, is_hidden, explanation }));
-        let denied = |reason: &str| self.requester.denied(self.action, self.resource, reason);
         Err(match refusal {
-            _ if is_hidden => self.requester.opaque_denial(self.action, name),
+            _ if is_hidden => self.requester.opaque_denial(self.action, subject),
             Refusal::Denied(denial) => denied(&denial.reason(self.action)),
             Refusal::TwoSpellings(_) => denied(spellings::REASON),
         })

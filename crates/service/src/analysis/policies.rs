@@ -283,6 +283,9 @@ impl Analysis {
                     Some((ConditionKey::ScheduleKeyDeletionPendingWindowInDays, "30"))
                 }
                 Operation::EnableKeyRotation => Some((ConditionKey::RotationPeriodInDays, "365")),
+                Operation::Encapsulate | Operation::Decapsulate => {
+                    Some((ConditionKey::EncapsulationAlgorithm, "ML_KEM"))
+                }
                 Operation::PutKeyPolicy => {
                     Some((ConditionKey::BypassPolicyLockoutSafetyCheck, "false"))
                 }

@@ -123,6 +123,8 @@ impl<'a> ActionContext<'a> {
         match (self.target, request.action.handler) {
             (Some(target), _) => target.arn.clone(),
             (None, Handler::AssumeRole) => request.text("RoleArn").to_owned(),
+            (None, Handler::List(EntityKind::Policy)) => "*".to_owned(),
+            (None, Handler::ListVirtualMfaDevices) => format!("arn:aws:iam::{}:mfa/", self.account),
             (None, Handler::List(kind)) => {
                 kind.arn(self.account, request.get("PathPrefix").unwrap_or("/"))
             }

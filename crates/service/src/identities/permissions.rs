@@ -6,7 +6,7 @@ use keyward_state::{BUILT_IN_PREFIX, SessionKind};
 
 use super::context::ActionContext;
 use crate::access::authorize::conditions::ActionParameters;
-use crate::access::authorize::{Check, Decisions};
+use crate::access::authorize::{Check, Decisions, Subject};
 
 impl ActionContext<'_> {
     /// Decides who may call the action. The first arm that matches applies.
@@ -20,12 +20,15 @@ impl ActionContext<'_> {
                 Err(requester.denied(action.permission, resource, &format!("because {reason}")))
             }
         };
-        let parameters = &ActionParameters { request, target: *target, tags };
+        let enforce_one = |check: Check<'_>| {
+            let parameters =
+                &ActionParameters { request, action: check.action, target: *target, tags };
+            Check { parameters, ..check }.enforce(decisions)
+        };
         let enforce = |check: Check<'_>, tagging: Option<&str>| {
-            Check { parameters, ..check }.enforce(decisions)?;
+            enforce_one(check)?;
             let tagging = tagging.filter(|_| !tags.is_empty());
-            tagging
-                .map_or(Ok(()), |action| Check { action, parameters, ..check }.enforce(decisions))
+            tagging.map_or(Ok(()), |action| enforce_one(Check { action, ..check }))
         };
         let check = Check {
             tags: target.map(|target| &target.tags),
@@ -52,8 +55,9 @@ impl ActionContext<'_> {
                 require(false, "break-glass cannot assume roles")
             }
             (H::AssumeRole, _) => {
-                let role =
-                    target.ok_or_else(|| requester.opaque_denial(action.permission, resource))?;
+                let role = target.ok_or_else(|| {
+                    requester.opaque_denial(action.permission, Subject::Named(resource))
+                })?;
                 enforce(requester.role_check(action.permission, role), Some("sts:TagSession"))
             }
             (H::OpenBreakGlass, _) => {
@@ -90,6 +94,8 @@ impl ActionContext<'_> {
                 require(false, "it belongs to another Region: call IAM at that Region's endpoint")
             }
             (H::Write(_, Write::Create), _) => {
+                // A new entity has the tags of its request.
+                let check = Check { tags: Some(tags), ..check };
                 enforce(check, Some(&action.permission.replace("Create", "Tag")))
             }
             _ => enforce(check, None),

@@ -47,6 +47,8 @@ impl<'a> CallContext<'a> {
 pub(crate) struct PermittedKey {
     pub(crate) key: Arc<Key>,
     pub(crate) arn: KeyArn,
+    /// Whether a policy has tested when the key was last used.
+    pub(crate) tests_last_use: bool,
 }
 
 /// Creates the error for a handler that uses a key which its operation does not declare.

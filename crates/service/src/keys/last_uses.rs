@@ -1,16 +1,17 @@
-//! The last use of each key, for GetKeyLastUsage.
+//! The last use of each key, for GetKeyLastUsage and `kms:TrailingDaysWithoutKeyUsage`.
 //!
 //! Each node remembers the last uses that it served, and reports them to the leader every minute.
-//! So no call writes a Raft entry. If a node crashes, its uses of the last minute are missing here,
-//! and only the audit trail has them.
+//! So no call writes a Raft entry. The first use of an idle key is reported within seconds, since it
+//! matters most if the node is lost. After a crash, `lost_uses.rs` finds the rest in the audit trail.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_api::{GetKeyLastUsageRequest, GetKeyLastUsageResponse, KeyLastUsageData, date};
 use keyward_env::Env;
-use keyward_model::{KeyId, KmsError};
+use keyward_model::{ErrorCode, KeyId, KmsError, NodeId, Timestamp};
+use keyward_raft::Member;
 use keyward_state::{Command, KeyUse};
 use parking_lot::Mutex;
 
@@ -18,23 +19,39 @@ use super::Keys;
 use super::context::CallContext;
 use crate::audit::uuid;
 use crate::host::USES_PER_COMMAND;
+use crate::messages::{AppRequest, AppResponse};
 
 /// The number of maps, each with its own lock. So calls with different keys rarely wait for each
 /// other.
 const SHARDS: usize = 64;
 /// Time between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+/// A key is idle if its last reported use, or its creation, is this long ago.
+const IDLE_MS: i64 = 3_600_000;
+/// How long a node may take to report on request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a requested report looks whether the audit trail has been read.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The last uses that this node served and has not reported yet.
 pub(crate) struct KeyUses {
     shards: [Mutex<BTreeMap<KeyId, KeyUse>>; SHARDS],
     /// When the next report is due, in seconds of boot time.
     next_report: AtomicU64,
+    /// Held during a report, whose uses are neither here nor in the state.
+    reporting: tokio::sync::Mutex<()>,
+    /// Whether the node still searches its audit trail for uses from before its start.
+    pub(super) is_recovering: AtomicBool,
 }
 
 impl Default for KeyUses {
     fn default() -> Self {
-        Self { shards: std::array::from_fn(|_| Mutex::default()), next_report: AtomicU64::new(0) }
+        Self {
+            shards: std::array::from_fn(|_| Mutex::default()),
+            next_report: AtomicU64::new(0),
+            reporting: Default::default(),
+            is_recovering: AtomicBool::new(false),
+        }
     }
 }
 
@@ -44,13 +61,15 @@ impl KeyUses {
         &self.shards[usize::from(key.bytes()[15]) % SHARDS]
     }
 
-    /// Remembers a use.
-    pub(crate) fn record(&self, key: KeyId, used: KeyUse) {
+    /// Remembers a use. Returns whether it is the key's first since the last report.
+    pub(crate) fn record(&self, key: KeyId, used: KeyUse) -> bool {
         let mut shard = self.shard(&key).lock();
+        let count = shard.len();
         let last = shard.entry(key).or_insert(used);
         if last.at < used.at {
             *last = used;
         }
+        shard.len() > count
     }
 
     fn get(&self, key: &KeyId) -> Option<KeyUse> {
@@ -59,6 +78,11 @@ impl KeyUses {
 
     fn take(&self) -> Vec<(KeyId, KeyUse)> {
         self.shards.iter().flat_map(|shard| std::mem::take(&mut *shard.lock())).collect()
+    }
+
+    /// Makes the next report due within a second.
+    fn hurry(&self, now: Duration) {
+        self.next_report.fetch_min(now.as_secs() + 1, Ordering::Relaxed);
     }
 
     /// Returns whether a report is due. The next one is due a minute later.
@@ -73,17 +97,65 @@ impl KeyUses {
     }
 }
 
+/// The uses of a report. They return to the node's memory if the report fails or is cancelled.
+struct Unreported<'a> {
+    of: &'a KeyUses,
+    uses: Vec<(KeyId, KeyUse)>,
+}
+
+impl Drop for Unreported<'_> {
+    fn drop(&mut self) {
+        for (key, used) in &self.uses {
+            self.of.record(*key, *used);
+        }
+    }
+}
+
+fn not_reported() -> KmsError {
+    KmsError::new(ErrorCode::DependencyTimeoutException, "the uses of keys are not reported yet")
+}
+
 impl<E: Env> Keys<E> {
-    pub(crate) async fn report_key_uses(&self, deadline: Duration) -> Result<(), KmsError> {
-        let uses = self.key_uses.take();
-        for (number, chunk) in uses.chunks(USES_PER_COMMAND).enumerate() {
-            let command = Command::RecordKeyUses { uses: chunk.to_vec() };
-            if let Err(error) = self.host.change(deadline, command).await {
-                for (key, used) in &uses[number * USES_PER_COMMAND..] {
-                    self.key_uses.record(*key, *used);
-                }
-                return Err(error);
+    /// Has every member report its uses. Returns the members that have not done so in time.
+    pub(super) async fn collect_key_uses(&self, deadline: Duration) -> Vec<NodeId> {
+        // The call needs the other half of its time.
+        let timeout = REQUEST_TIMEOUT.min(self.host.remaining(deadline) / 2);
+        let report = |Member { node, address, .. }| async move {
+            let has_reported = match node == self.host.node.id() {
+                true => self.report_all_key_uses(self.host.boot_now() + timeout).await.is_ok(),
+                false => matches!(
+                    self.host.call_peer(node, &address, &AppRequest::FlushUsage, timeout).await,
+                    Ok(AppResponse::UsageFlushed(true))
+                ),
+            };
+            (!has_reported).then_some(node)
+        };
+        let reports = self.host.node.members().into_iter().map(report);
+        futures_util::future::join_all(reports).await.into_iter().flatten().collect()
+    }
+
+    /// Like [`Self::report_key_uses`], but waits for the uses from before the node's start.
+    pub(crate) async fn report_all_key_uses(&self, deadline: Duration) -> Result<(), KmsError> {
+        while self.key_uses.is_recovering.load(Ordering::Acquire) {
+            if self.host.boot_now() >= deadline {
+                return Err(not_reported());
             }
+            self.host.env().sleep(POLL_INTERVAL).await;
+        }
+        self.report_key_uses(deadline).await
+    }
+
+    /// Returns once the state of every serving node has the uses that this node remembers.
+    pub(crate) async fn report_key_uses(&self, deadline: Duration) -> Result<(), KmsError> {
+        let turn = self.key_uses.reporting.lock();
+        let turn = self.host.env().timeout(self.host.remaining(deadline), turn).await;
+        let _turn = turn.ok_or_else(not_reported)?;
+        let mut left = Unreported { of: &self.key_uses, uses: self.key_uses.take() };
+        while !left.uses.is_empty() {
+            let first = left.uses.len().saturating_sub(USES_PER_COMMAND);
+            let command = Command::RecordKeyUses { uses: left.uses[first..].to_vec() };
+            self.host.change(deadline, command).await?;
+            left.uses.truncate(first);
         }
         Ok(())
     }
@@ -97,7 +169,9 @@ impl<E: Env> Keys<E> {
         let uses = [ctx.state.key_use(&key.id).copied(), self.key_uses.get(&key.id)];
         let last = uses.into_iter().flatten().max_by_key(|used| used.at);
         let since = ctx.state.key_uses_since.unwrap_or(ctx.state.time);
+        let known_until = last.map_or(key.created, |used| used.at);
         Ok(GetKeyLastUsageResponse {
+            not_covered: ctx.state.unknown_key_uses(known_until, self.host.node.wall_now()),
             key_id: key.id.to_string(),
             key_last_usage: last.map(|used| KeyLastUsageData {
                 operation: used.operation.name().to_owned(),
@@ -112,7 +186,15 @@ impl<E: Env> Keys<E> {
 
     /// Remembers a use of a key.
     pub(crate) fn record_key_use(&self, key: KeyId, used: KeyUse) {
-        self.key_uses.record(key, used);
+        if !self.key_uses.record(key, used) {
+            return;
+        }
+        let state = self.host.node.state();
+        let created = || state.key(&key).map(|key| key.created);
+        let known = state.key_use(&key).map(|known| known.at).or_else(created);
+        if known.is_some_and(|known| known <= Timestamp(used.at.0 - IDLE_MS)) {
+            self.key_uses.hurry(self.host.boot_now());
+        }
     }
 
     /// Returns whether the uses must be reported now.
@@ -124,7 +206,6 @@ impl<E: Env> Keys<E> {
 #[cfg(test)]
 mod tests {
     use keyward_api::Operation;
-    use keyward_model::Timestamp;
 
     use super::*;
 
@@ -138,8 +219,9 @@ mod tests {
             event_id: None,
         };
         let key = KeyId::from_random([7; 16]);
-        uses.record(key, used(2, Operation::Decrypt));
-        uses.record(key, used(1, Operation::Encrypt));
+        assert!(uses.record(key, used(2, Operation::Decrypt)));
+        assert!(!uses.record(key, used(1, Operation::Encrypt)));
+        drop(Unreported { of: &uses, uses: uses.take() });
         assert_eq!(uses.get(&key), Some(used(2, Operation::Decrypt)));
         assert_eq!(uses.take(), [(key, used(2, Operation::Decrypt))]);
         assert!(uses.take().is_empty() && uses.get(&key).is_none());
@@ -151,6 +233,8 @@ mod tests {
         let at = Duration::from_secs;
         assert!(!uses.is_due(at(100)) && !uses.is_due(at(159)));
         assert!(uses.is_due(at(160)) && !uses.is_due(at(219)) && uses.is_due(at(220)));
+        uses.hurry(at(230));
+        assert!(!uses.is_due(at(230)) && uses.is_due(at(231)) && !uses.is_due(at(232)));
     }
 
     #[test]

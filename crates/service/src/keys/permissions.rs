@@ -1,20 +1,23 @@
 //! The permissions that each KMS operation needs. No handler runs before they are checked.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
-use keyward_api::{KeyName, Operation, Request, RetireGrantRequest};
+use keyward_api::{KeyName, Operation, Request, RetireGrantRequest, Value};
 use keyward_env::Env;
-use keyward_model::{ErrorCode, KeyId, KmsError, alias_arn, key_arn};
-use keyward_policy::{Denial, GrantOperations, GrantSet, GrantTerms, GrantUse};
+use keyward_model::{AccountId, ErrorCode, KeyId, KmsError, alias_arn, key_arn};
+use keyward_policy::{Denial, GrantOperations, GrantSet, GrantTerms, GrantUse, PolicyType};
 use keyward_state::Key;
 
 use super::Keys;
 use super::context::{CallContext, PermittedKey};
 use super::crypto::encryption::{has_symmetric_ciphertext, parse_blob};
 use super::grants;
-use crate::access::authorize::conditions::{KmsParameters, NO_CONTEXT};
+use crate::access::authorize::conditions::{
+    KmsParameters, NO_CONTEXT, RetiredGrant, days_without_use,
+};
 use crate::access::authorize::principals::EMPTY_POLICY;
-use crate::access::authorize::{Check, Refusal, Requester};
+use crate::access::authorize::{Check, Refusal, Requester, Subject};
 use crate::resolve;
 use crate::resolve::region_name;
 
@@ -45,6 +48,55 @@ impl<E: Env> Keys<E> {
         (ctx.key, ctx.ciphertext_key) = again.await?;
         Ok(())
     }
+
+    /// Repeats a decision that has tested `kms:TrailingDaysWithoutKeyUsage`, with the uses that nodes
+    /// had not reported yet. If a member does not report, the key counts as used today.
+    ///
+    /// Only callers whom the first decision has allowed can cause these reports.
+    pub(crate) async fn confirm_last_use(&self, ctx: &CallContext<'_>) -> Result<(), KmsError> {
+        let key = Arc::clone(&ctx.key()?.key);
+        let days_in = |state| days_without_use(state, &key, ctx.requester.now);
+        if days_in(ctx.state) == 0 {
+            return Ok(());
+        }
+        let silent = self.collect_key_uses(ctx.deadline).await.first().copied();
+        let reported = self.host.admit(ctx.deadline).await?;
+        let days = if silent.is_some() { 0 } else { days_in(&reported) };
+        if days == days_in(ctx.state) {
+            return Ok(());
+        }
+        let (request, operation) = (Arc::clone(ctx.request), ctx.operation);
+        let (env, costly) = (self.host.env(), &self.host.costly_decisions);
+        let again = ctx.requester.decide_again(
+            env,
+            costly,
+            ctx.decisions,
+            move |_, requester, decisions| {
+                let (action, arn) =
+                    (operation.action(), key_arn(requester.region, key.account, key.id));
+                let parameters = &KmsParameters {
+                    action,
+                    days_without_use: Some(days),
+                    ..KmsParameters::of(&request)
+                };
+                let check = requester.key_check(
+                    (operation, action),
+                    &key,
+                    &arn,
+                    GrantUse::Context(&NO_CONTEXT),
+                );
+                Check { parameters, ..check }.enforce(decisions)
+            },
+        );
+        again.await.map_err(|error| match silent {
+            Some(node) if error.code == ErrorCode::AccessDeniedException => KmsError::access_denied(format!(
+                "{}. The key counts as used today, because node {node} has not reported its last uses: \
+                 start or remove that node, and try again",
+                error.message
+            )),
+            _ => error,
+        })
+    }
 }
 
 impl CallContext<'_> {
@@ -72,6 +124,13 @@ impl CallContext<'_> {
             Request::RetireGrant(r) => {
                 return self.permit_retirement(r).map(|key| self.key = Some(key));
             }
+            Request::ListRetirableGrants(r) if self.retiring_service(r).is_some() => return Ok(()),
+            Request::ListRetirableGrants(_)
+                if let Some(Value::Text(principal)) = request.member("retiringPrincipal") =>
+            {
+                let account = principal.parse().ok().map(|account: AccountId| account.root_arn());
+                return self.permit(action, account.as_deref().unwrap_or(principal));
+            }
             // A deleted key has no policy any more.
             Request::GetKeyDeletionStatus(r) if let Some(deleted) = self.tombstone(&r.key_id) => {
                 return self.permit(action, &key_arn(self.region, deleted.account, deleted.key));
@@ -83,6 +142,10 @@ impl CallContext<'_> {
         if let Request::ReplicateKey(r) = request {
             let there = Requester { region: &region_name(&r.replica_region)?, ..self.requester };
             self.permit_new_key(&there, Some(&permitted.key), !r.tags.is_empty())?;
+        }
+        if let Request::UpdatePrimaryRegion(r) = request {
+            let there = Requester { region: &region_name(&r.primary_region)?, ..self.requester };
+            self.permit_new_primary(&there, &permitted.key)?;
         }
         self.key = Some(permitted);
         Ok(())
@@ -107,14 +170,44 @@ impl CallContext<'_> {
         primary: Option<&Key>,
         has_tags: bool,
     ) -> Result<(), KmsError> {
-        let parameters = &KmsParameters::of(self.request);
-        let check =
-            Check { key: primary, parameters, ..requester.identity_check("kms:CreateKey", "*") };
-        check.enforce(self.decisions)?;
+        let enforce = |action, resource: &str, subject| {
+            let parameters = &KmsParameters { action, ..KmsParameters::of(self.request) };
+            Check { key: primary, parameters, ..requester.identity_check(action, resource) }
+                .enforce_as(subject, self.decisions)
+        };
+        enforce("kms:CreateKey", "*", Subject::Named("*"))?;
         if has_tags {
-            Check { action: "kms:TagResource", ..check }.enforce(self.decisions)?;
+            let any_key = format!("arn:aws:kms:{}:{}:key/*", requester.region, requester.account());
+            enforce("kms:TagResource", &any_key, Subject::NewKey)?;
         }
         Ok(())
+    }
+
+    /// Checks UpdatePrimaryRegion on the replica that is to become the primary key. Only the replica's
+    /// Region knows its policy and tags. So those of `primary` stand in for them, and only the
+    /// caller's own policies can deny.
+    fn permit_new_primary(&self, there: &Requester<'_>, primary: &Key) -> Result<(), KmsError> {
+        let action = self.operation.action();
+        let arn = key_arn(there.region, primary.account, primary.id);
+        let check = there.key_check(
+            (self.operation, action),
+            primary,
+            &arn,
+            GrantUse::Context(&NO_CONTEXT),
+        );
+        let check = Check { parameters: &KmsParameters::of(self.request), ..check };
+        // An explicit Deny in the key policy would hide one of the caller.
+        let without_policy = Check { policy: None, ..check };
+        if let Err(Refusal::Denied(Denial::Explicit(_))) = without_policy.decide(self.decisions)? {
+            return without_policy.enforce(self.decisions);
+        }
+        match check.decide(self.decisions)? {
+            Ok(())
+            | Err(Refusal::Denied(Denial::Explicit(_) | Denial::NoAllow(PolicyType::Resource))) => {
+                Ok(())
+            }
+            Err(_) => check.enforce(self.decisions),
+        }
     }
 
     fn action(&self, is_source: bool) -> &'static str {
@@ -127,12 +220,13 @@ impl CallContext<'_> {
 
     fn permit_named(&self, name: KeyName<'_>, is_source: bool) -> Result<PermittedKey, KmsError> {
         let key = self.resolver().find(&name)?;
-        let key =
-            key.ok_or_else(|| self.requester.opaque_denial(self.action(is_source), name.text))?;
+        let key = key
+            .ok_or_else(|| self.requester.opaque_denial(self.action(is_source), Subject::Hidden))?;
         self.permit_key(key, name.text, is_source)
     }
 
-    /// Checks the operation on one key. `is_source` is true for the key of a ciphertext.
+    /// Checks the operation on one key. `is_source` is true for the key of a ciphertext, and
+    /// `key_name` is empty if the request does not name it.
     fn permit_key(
         &self,
         key: &Arc<Key>,
@@ -140,7 +234,11 @@ impl CallContext<'_> {
         is_source: bool,
     ) -> Result<PermittedKey, KmsError> {
         let (request, decisions): (&Request, _) = (self.request, self.decisions);
-        let permitted = PermittedKey { key: Arc::clone(key), arn: self.resolver().arn(key) };
+        let permitted = PermittedKey {
+            key: Arc::clone(key),
+            arn: self.resolver().arn(key),
+            tests_last_use: false,
+        };
         if self.requester.identity.is_break_glass()
             && self.requester.narrow_links().next().is_none()
             && key.account == self.requester.account()
@@ -155,7 +253,16 @@ impl CallContext<'_> {
             let other = self.ciphertext_key.as_ref().map(|source| &source.key).or_else(destination);
             other.is_some_and(|other| other.id == key.id)
         });
-        let parameters = &KmsParameters { request, key_name, is_source, is_same_key };
+        let (action, tests_last_use) = (self.action(is_source), Cell::new(false));
+        let parameters = &KmsParameters {
+            request,
+            action,
+            key_name,
+            is_source,
+            is_same_key,
+            days_without_use: None,
+            tests_last_use: Some(&tests_last_use),
+        };
         let constraint;
         let grant_use = match request {
             Request::CreateGrant(r) => {
@@ -163,18 +270,21 @@ impl CallContext<'_> {
                 GrantUse::Child {
                     operations: grants::operations(r),
                     constraint: constraint.as_ref(),
+                    source_arn: grants::source_arn(r),
                 }
             }
             _ => GrantUse::Context(parameters.encryption_context()),
         };
         let check = self.requester.key_check(
-            (self.operation, self.action(is_source)),
+            (self.operation, action),
             key,
             permitted.arn.as_str(),
             grant_use,
         );
-        Check { parameters, ..check }.enforce_as(key_name, decisions)?;
-        Ok(permitted)
+        let subject =
+            if key_name.is_empty() { Subject::Ciphertext } else { Subject::Named(check.resource) };
+        Check { parameters, ..check }.enforce_as(subject, decisions)?;
+        Ok(PermittedKey { tests_last_use: tests_last_use.get(), ..permitted })
     }
 
     /// Checks the use of the key that decrypts the ciphertext in a request. A symmetric ciphertext
@@ -196,16 +306,9 @@ impl CallContext<'_> {
         let id = parse_blob(blob).map(|blob| blob.key_id());
         let key = id.as_ref().ok().and_then(|id| self.state.key(id));
         let Some(name) = name else {
-            let inaccessible = || {
-                KmsError::access_denied(
-                    "The ciphertext refers to a customer master key that does not exist, does not \
-                     exist in this region, or you are not allowed to access.",
-                )
-            };
+            let missing = || self.requester.opaque_denial(self.action(true), Subject::Ciphertext);
             id?;
-            return self
-                .permit_key(key.ok_or_else(inaccessible)?, "", true)
-                .map_err(|_| inaccessible());
+            return self.permit_key(key.ok_or_else(missing)?, "", true);
         };
         // Here a bare id can name a key of another account.
         if let Some(key) = key.filter(|key| {
@@ -227,7 +330,7 @@ impl CallContext<'_> {
     }
 
     /// Checks RetireGrant. The grant allows it to the retiring principal, to the issuing account, and
-    /// perhaps to the grantee. The key policy can only deny it.
+    /// perhaps to the grantee. The key policy has no effect.
     fn permit_retirement(&self, request: &RetireGrantRequest) -> Result<PermittedKey, KmsError> {
         let (key, grant) = self.grant_to_retire(request)?;
         let (arn, grant_use) = (self.resolver().arn(key), GrantUse::Context(&NO_CONTEXT));
@@ -244,22 +347,22 @@ impl CallContext<'_> {
                 grantee_ids: grant.retiring_ids.clone(),
                 operations: GrantOperations::named("RetireGrant").unwrap_or_default(),
                 constraint: None,
+                source_arn: None,
             }));
         }
-        let mut check = self.requester.key_check(
+        let check = self.requester.key_check(
             (self.operation, self.operation.action()),
             key,
             arn.as_str(),
             grant_use,
         );
-        check.grants = Some((&retirers, grant_use));
-        if !matches!(
-            check.decide(self.decisions)?,
-            Err(Refusal::Denied(Denial::Explicit(_)) | Refusal::TwoSpellings(_))
-        ) {
-            check.policy = Some(&EMPTY_POLICY);
+        Check {
+            policy: Some(&EMPTY_POLICY),
+            grants: Some((&retirers, grant_use)),
+            parameters: &RetiredGrant(grant.terms.constraint.as_ref()),
+            ..check
         }
-        check.enforce(self.decisions)?;
-        Ok(PermittedKey { key: Arc::clone(key), arn })
+        .enforce(self.decisions)?;
+        Ok(PermittedKey { key: Arc::clone(key), arn, tests_last_use: false })
     }
 }

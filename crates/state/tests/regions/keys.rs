@@ -609,6 +609,20 @@ fn a_region_that_lost_its_replica_creates_it_again_and_accepts_the_offer() {
 }
 
 #[test]
+fn a_new_history_restarts_the_tracking_of_uses_from_version_6() {
+    let mut region = TestRegion::new(0);
+    let mut restarts = |command| {
+        region.run(command).expect("applied");
+        region.state.key_uses_since == Some(Timestamp(region.now))
+    };
+    let recover = |id| Command::Recover { history: [id; 16], lost: BTreeMap::new() };
+    assert!(!restarts(recover(7)) && !restarts(Command::BeginHistory { history: [8; 16] }));
+    let version = keyward_state::RegionVersion::SAFE_RETRIES;
+    assert!(!restarts(Command::FinalizeUpgrade { version, nodes: [1].into() }));
+    assert!(restarts(recover(9)) && restarts(Command::BeginHistory { history: [10; 16] }));
+}
+
+#[test]
 fn a_restored_region_learns_of_its_replicas_from_regions_with_the_key() {
     let mut test = MultiRegionTest::new();
     test.regions[0].create(0).expect("created");

@@ -1,14 +1,17 @@
-//! The values of condition keys. Each is looked up only if a policy tests it.
+//! The values of condition keys. Each is looked up only if a policy tests it. A key exists for
+//! exactly the actions for which AWS supplies it: `docs/parity.md` has the list.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use keyward_api::actions::{Handler, Write};
 use keyward_api::{ActionRequest, Request, Value as Member};
 use keyward_model::limits::{PENDING_WINDOW_DAYS_DEFAULT, ROTATION_PERIOD_DAYS_DEFAULT};
-use keyward_model::{EntityKind, KeyType, SERVICE_ARN_PREFIX};
+use keyward_model::{EntityKind, KeyType, SERVICE_ARN_PREFIX, Timestamp};
 use keyward_policy::{
-    ConditionKey, ConditionKey as C, Context, Value, eq_ignore_case, search_steps,
+    ConditionKey, ConditionKey as C, Context, GrantConstraint, Value, eq_ignore_case, search_steps,
 };
-use keyward_state::{Entity, SessionKind};
+use keyward_state::{Entity, Key, SessionKind, State};
 
 use super::Check;
 use crate::resolve::key_type;
@@ -55,6 +58,52 @@ fn key_property(key: &C, key_type: KeyType, is_primary: Option<bool>, visit: Vis
     }
 }
 
+/// Returns whether an action has `kms:TrailingDaysWithoutKeyUsage`.
+fn has_trailing_days(action: &str) -> bool {
+    matches!(action, "kms:DisableKey" | "kms:ScheduleKeyDeletion")
+}
+
+/// Returns the whole days since the last reported use of a key, its creation, or the start of
+/// tracking, whichever is the latest.
+pub(crate) fn days_without_use(state: &State, key: &Key, now: Timestamp) -> i64 {
+    let tracked = state.key_uses_since.unwrap_or(state.time).max(key.created);
+    let since = state.key_use(&key.id).map_or(tracked, |used| used.at.max(tracked));
+    (now.0 - since.0).max(0) / Timestamp::DAY_MS
+}
+
+/// Returns whether an action has `iam:PermissionsBoundary`. Otherwise a delegate whose permissions
+/// require a boundary could, for example, create access keys for all users that have it.
+fn has_boundary_key(action: &str) -> bool {
+    matches!(
+        action,
+        "iam:AttachRolePolicy"
+            | "iam:AttachUserPolicy"
+            | "iam:CreateRole"
+            | "iam:CreateUser"
+            | "iam:DeleteRole"
+            | "iam:DeleteRolePermissionsBoundary"
+            | "iam:DeleteRolePolicy"
+            | "iam:DeleteUserPermissionsBoundary"
+            | "iam:DeleteUserPolicy"
+            | "iam:DetachRolePolicy"
+            | "iam:DetachUserPolicy"
+            | "iam:GetRole"
+            | "iam:PutRolePermissionsBoundary"
+            | "iam:PutRolePolicy"
+            | "iam:PutUserPermissionsBoundary"
+            | "iam:PutUserPolicy"
+            | "iam:UpdateAssumeRolePolicy"
+            | "iam:UpdateRole"
+            | "iam:UpdateRoleDescription"
+    )
+}
+
+/// Returns whether a resource has `iam:ResourceTag`: only users and roles have.
+fn has_iam_tags(arn: &str) -> bool {
+    let name = arn.strip_prefix("arn:aws:iam::").and_then(|rest| rest.split_once(':'));
+    name.is_some_and(|(_, name)| name.starts_with("user/") || name.starts_with("role/"))
+}
+
 /// The keys of the caller, the connection and the resource.
 impl Context for Check<'_> {
     fn values(&self, key: &C, visit: Visit<'_>) {
@@ -68,6 +117,7 @@ impl Context for Check<'_> {
         let (session, is_service) = (identity.session(), entity.kind == EntityKind::Service);
         let is_forwarded = matches!(identity.session_kind(), Some(SessionKind::Forwarded { .. }));
         match (key, identity.session_kind()) {
+            (C::CallerAccount, _) if !self.action.starts_with("kms:") => {}
             (C::CallerAccount | C::PrincipalAccount, _) if !is_service => {
                 visit(Value::Account(entity.account))
             }
@@ -75,7 +125,9 @@ impl Context for Check<'_> {
             (C::PrincipalType, _) if entity.kind == EntityKind::User => visit(Value::Text("User")),
             (C::PrincipalType, _) if !is_service => visit(Value::Text("AssumedRole")),
             (C::PrincipalIsAwsService, _) => visit(Value::Bool(is_service)),
-            (C::PrincipalServiceName, _) => texts(identity.service(), visit),
+            (C::PrincipalServiceName | C::PrincipalServiceNamesList, _) => {
+                texts(identity.service(), visit)
+            }
             (C::PrincipalTag(name), _) => {
                 // A session tag replaces the role's tag.
                 let tags = session
@@ -98,6 +150,7 @@ impl Context for Check<'_> {
             (C::MultiFactorAuthPresent, Some(_)) => visit(Value::Bool(false)),
 
             (C::ViaAwsService, _) => visit(Value::Bool(is_forwarded)),
+            (C::ViaAwsMcpService, _) => visit(Value::Bool(false)),
             (C::GrantIsForAwsResource, _)
                 if matches!(
                     self.action,
@@ -127,6 +180,9 @@ impl Context for Check<'_> {
             (C::SecureTransport, _) => {
                 visit(Value::Bool(requester.client.is_none_or(|client| client.is_secure)))
             }
+            (C::UserAgent, _) => {
+                texts(requester.client.and_then(|client| client.user_agent.as_deref()), visit)
+            }
             // The address of a forwarded call is the service's, and says nothing about the principal.
             (C::SourceIp, _) if !is_forwarded => requester
                 .client
@@ -136,7 +192,16 @@ impl Context for Check<'_> {
 
             (C::ResourceAccount, _) => visit(Value::Account(self.account)),
             (C::ResourceTag(name), _) => stored_tag(self.tags.unwrap_or(&NO_CONTEXT), name, visit),
-            (C::ResourceAliases, _) => {
+            (C::IamResourceTag(name), _) if has_iam_tags(self.resource) => {
+                stored_tag(self.tags.unwrap_or(&NO_CONTEXT), name, visit)
+            }
+            (C::TrailingDaysWithoutKeyUsage, _) if has_trailing_days(self.action) => self
+                .key
+                .map(|key| Value::Number(days_without_use(requester.state, key, requester.now)))
+                .into_iter()
+                .for_each(visit),
+            // A new replica has the properties of its primary key, but neither its tags nor its aliases.
+            (C::ResourceAliases, _) if self.tags.is_some() => {
                 texts(
                     self.key
                         .iter()
@@ -166,14 +231,16 @@ impl Context for Check<'_> {
                 let of_session = identity.session().map_or(0, |session| session.tags.len());
                 search_steps(of_session + identity.entity.map_or(0, |one| one.tags.len()), name)
             }
-            C::ResourceTag(name) => search_steps(self.tags.map_or(0, BTreeMap::len), name),
+            C::ResourceTag(name) | C::IamResourceTag(name) => {
+                search_steps(self.tags.map_or(0, BTreeMap::len), name)
+            }
             _ => 0,
         };
         own + self.parameters.lookup_steps(key)
     }
 
     fn has_two_spellings(&self, key: &C) -> bool {
-        self.parameters.has_two_spellings(key)
+        matches!(key, C::IamResourceTag(_)) || self.parameters.has_two_spellings(key)
     }
 
     fn is_known(&self, key: &C) -> bool {
@@ -188,11 +255,15 @@ impl Context for Check<'_> {
             | C::PrincipalType
             | C::PrincipalIsAwsService
             | C::PrincipalServiceName
+            | C::PrincipalServiceNamesList
+            | C::ViaAwsMcpService
             | C::UserName
             | C::RequestedRegion
             | C::ResourceAccount
             | C::ResourceTag(_)
+            | C::IamResourceTag(_)
             | C::ResourceAliases
+            | C::TrailingDaysWithoutKeyUsage
             | C::KeyOrigin
             | C::KeySpec
             | C::KeyUsage
@@ -214,17 +285,31 @@ impl Context for NoParameters {
 #[derive(Clone, Copy)]
 pub(crate) struct KmsParameters<'a> {
     pub(crate) request: &'a Request,
+    /// The action that is checked, if the request needs several.
+    pub(crate) action: &'a str,
     /// How the request names the key.
     pub(crate) key_name: &'a str,
     /// For ReEncrypt: whether the key is the source.
     pub(crate) is_source: bool,
     /// For ReEncrypt: whether source and destination are the same key.
     pub(crate) is_same_key: Option<bool>,
+    /// The value of `kms:TrailingDaysWithoutKeyUsage`, if it is not that of the state.
+    pub(crate) days_without_use: Option<i64>,
+    /// Becomes true if a policy tests that key.
+    pub(crate) tests_last_use: Option<&'a Cell<bool>>,
 }
 
 impl<'a> KmsParameters<'a> {
     pub(crate) const fn of(request: &'a Request) -> Self {
-        Self { request, key_name: "", is_source: false, is_same_key: None }
+        Self {
+            request,
+            action: "",
+            key_name: "",
+            is_source: false,
+            is_same_key: None,
+            days_without_use: None,
+            tests_last_use: None,
+        }
     }
 
     pub(crate) fn encryption_context(&self) -> &'a BTreeMap<String, String> {
@@ -258,12 +343,26 @@ impl Context for KmsParameters<'_> {
     fn lookup_steps(&self, key: &C) -> usize {
         match key {
             C::EncryptionContext(name) => search_steps(self.encryption_context().len(), name),
-            C::RequestTag(name) => search_steps(self.tags().size_hint().0, name),
+            C::RequestTag(name) | C::ResourceTag(name) => {
+                search_steps(self.tags().size_hint().0, name)
+            }
             _ => 0,
         }
     }
 
     fn values(&self, key: &C, visit: Visit<'_>) {
+        // CreateKey and ReplicateKey need several actions, and each has only its own keys.
+        match (key, self.action) {
+            (C::RequestTag(_) | C::TagKeys, "kms:ReplicateKey")
+            | (C::BypassPolicyLockoutSafetyCheck, "kms:ReplicateKey" | "kms:TagResource")
+            | (C::ReplicaRegion, "kms:CreateKey" | "kms:TagResource") => return,
+            (C::ResourceTag(name), "kms:CreateKey") => return named(self.tags(), name, visit),
+            (C::TrailingDaysWithoutKeyUsage, action) if has_trailing_days(action) => {
+                self.tests_last_use.inspect(|tests| tests.set(true));
+                return self.days_without_use.map(Value::Number).into_iter().for_each(visit);
+            }
+            _ => {}
+        }
         let symmetric = Value::Text("SYMMETRIC_DEFAULT");
         // Most keys are a member of the request. As in AWS, an absent one has its default.
         let (member, default) = match (key, self.request) {
@@ -283,11 +382,21 @@ impl Context for KmsParameters<'_> {
             (C::MessageType, _) => ("messageType", Some(Value::Text("RAW"))),
             (C::MacAlgorithm, _) => ("macAlgorithm", None),
             (C::KeyAgreementAlgorithm, _) => ("keyAgreementAlgorithm", None),
+            (C::EncapsulationAlgorithm, _) => ("encapsulationAlgorithm", None),
             (C::DataKeyPairSpec, _) => ("keyPairSpec", None),
             (C::GrantOperations, _) => ("operations", None),
             (C::GrantConstraintType, _) => ("constraints", None),
             (C::GranteePrincipal, Request::CreateGrant(_)) => ("granteePrincipal", None),
             (C::RetiringPrincipal, Request::CreateGrant(_)) => ("retiringPrincipal", None),
+            (C::GranteeServicePrincipal, Request::CreateGrant(_)) => {
+                ("granteeServicePrincipal", None)
+            }
+            (C::RetiringServicePrincipal, Request::CreateGrant(_)) => {
+                ("retiringServicePrincipal", None)
+            }
+            (C::GrantConstraintSourceArn, Request::CreateGrant(r)) => {
+                return texts(r.constraints.as_ref().and_then(|of| of.source_arn.as_ref()), visit);
+            }
             (C::BypassPolicyLockoutSafetyCheck, _) => ("bypassPolicyLockoutSafetyCheck", None),
             (C::ReplicaRegion, _) => ("replicaRegion", None),
             (C::PrimaryRegion, _) => ("primaryRegion", None),
@@ -340,9 +449,41 @@ impl Context for KmsParameters<'_> {
     }
 }
 
+/// The keys of RetireGrant. They describe the grant's constraint on the encryption context.
+pub(crate) struct RetiredGrant<'a>(pub(crate) Option<&'a GrantConstraint>);
+
+impl Context for RetiredGrant<'_> {
+    fn lookup_steps(&self, key: &C) -> usize {
+        match (key, self.0) {
+            (
+                C::EncryptionContext(name),
+                Some(GrantConstraint::Equals(pairs) | GrantConstraint::Subset(pairs)),
+            ) => search_steps(pairs.len(), name),
+            _ => 0,
+        }
+    }
+
+    fn values(&self, key: &C, visit: Visit<'_>) {
+        let (kind, pairs) = match self.0 {
+            Some(GrantConstraint::Equals(pairs)) => ("EncryptionContextEquals", pairs),
+            Some(GrantConstraint::Subset(pairs)) => ("EncryptionContextSubset", pairs),
+            _ => return,
+        };
+        match key {
+            C::GrantConstraintType => visit(Value::Text(kind)),
+            C::EncryptionContext(name) => named(pairs, name, visit),
+            C::EncryptionContextKeys => texts(pairs.keys(), visit),
+            _ => {}
+        }
+    }
+}
+
 /// The keys that the parameters of an action of IAM or STS set.
+#[derive(Clone, Copy)]
 pub(crate) struct ActionParameters<'a> {
     pub(crate) request: &'a ActionRequest,
+    /// The action that is checked. A request with tags needs a second one.
+    pub(crate) action: &'a str,
     /// The entity that the action reads or changes.
     pub(crate) target: Option<&'a Entity>,
     /// The tags that the action sets.
@@ -359,15 +500,20 @@ impl Context for ActionParameters<'_> {
     }
 
     fn values(&self, key: &C, visit: Visit<'_>) {
-        let Self { request, target, tags } = *self;
+        let Self { request, action, target, tags } = *self;
         match key {
             C::ExternalId => texts(request.get("ExternalId"), visit),
             C::RoleSessionName => texts(request.get("RoleSessionName"), visit),
             C::TransitiveTagKeys => texts(request.list("TransitiveTagKeys"), visit),
-            C::PolicyArn if target.is_some_and(|target| target.kind != EntityKind::Policy) => {
+            C::PolicyArn
+                if matches!(
+                    request.action.handler,
+                    Handler::Write(_, Write::Attach | Write::Detach)
+                ) =>
+            {
                 texts(request.get("PolicyArn"), visit)
             }
-            C::PermissionsBoundary => texts(
+            C::PermissionsBoundary if has_boundary_key(action) => texts(
                 request.get("PermissionsBoundary").or_else(|| target?.boundary.as_deref()),
                 visit,
             ),

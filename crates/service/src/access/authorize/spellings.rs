@@ -24,7 +24,8 @@ impl Context for Detector<'_> {
             visit(value);
         });
         if count > 1 && self.context.has_two_spellings(key) {
-            let is_of_resource = matches!(key, ConditionKey::ResourceTag(_));
+            let is_of_resource =
+                matches!(key, ConditionKey::ResourceTag(_) | ConditionKey::IamResourceTag(_));
             self.found.set(Some(if is_of_resource { Side::Resource } else { Side::Caller }));
         }
     }
