@@ -9,6 +9,7 @@ mod services;
 mod shares;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use keyward_client::Client;
@@ -77,6 +78,27 @@ impl AccessCommand {
             Self::Explain { .. } => "keyward audit query",
             Self::Approval(_) => "keyward approval list, keyward principal list",
             Self::BreakGlass(_) => "keyward break-glass status",
+        }
+    }
+
+    /// Returns the file with the policy that the command sends.
+    pub(crate) fn policy_file(&self) -> Option<&PathBuf> {
+        use identities::RoleCommand as Role;
+        use policies::PolicyCommand as Policy;
+        match self {
+            Self::Role(args) => match &args.command {
+                Role::Create { trust: file, .. } | Role::SetTrust { file, .. } => Some(file),
+                Role::Assume { policy, .. } => policy.as_ref(),
+                _ => None,
+            },
+            Self::Policy(args) => match &args.command {
+                Policy::Create { file, .. }
+                | Policy::Update { file, .. }
+                | Policy::Put { file, .. } => Some(file),
+                Policy::Lint(args) => args.file.as_ref(),
+                _ => None,
+            },
+            _ => None,
         }
     }
 

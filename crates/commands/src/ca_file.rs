@@ -6,10 +6,9 @@ use keyward_authority::fingerprint;
 use keyward_client::{Client, Retry};
 use keyward_console::output::{Format, outln, print_fields};
 use keyward_console::{Failure, pem, replace_file};
+use keyward_input::{Input, Kind};
 use keyward_proto::v1;
 use serde_json::json;
-
-const CA_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// What clients should do after a node was removed.
 pub const AFTER_REMOVAL: [&str; 4] = [
@@ -22,13 +21,16 @@ pub const AFTER_REMOVAL: [&str; 4] = [
 /// Returns whether replacing the file would lose more than certificates.
 fn holds_something_else(path: &Path) -> bool {
     let Ok(file) = std::fs::metadata(path) else { return false };
-    if !file.is_file() || file.len() > CA_FILE_BYTES_MAX {
-        return true;
-    }
-    let bytes = std::fs::read(path).unwrap_or_default();
-    let text = String::from_utf8_lossy(&bytes);
-    let blocks = text.matches("-----BEGIN ").count();
-    file.len() > 0 && (blocks == 0 || blocks != text.matches("-----BEGIN CERTIFICATE-----").count())
+    !file.is_file()
+        || pem::has_more_than_certificates(path)
+        || file.len() > 0 && !has_certificate(path)
+}
+
+/// A damaged certificate counts, since the command can repair its file.
+fn has_certificate(path: &Path) -> bool {
+    Input::file(path, Kind::PEM).is_ok_and(|file| {
+        file.authorities().is_ok() || file.text().is_ok_and(|text| text.contains("-----BEGIN "))
+    })
 }
 
 /// Prints the Region's current authority, or writes it to `out`.

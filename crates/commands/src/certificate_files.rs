@@ -1,22 +1,16 @@
 //! The files of a new certificate: its private key, its signing request and the certificate.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use keyward_authority::{requested_key_sha256, signing_request, signing_request_for};
 use keyward_client::CallError;
 use keyward_console::output::{Format, print_fields};
 use keyward_console::{Failure, NewFile, pem};
+use keyward_input::{Input, Kind};
 use serde_json::json;
 use zeroize::Zeroizing;
 
 use crate::pending::{PendingFile, with_suffix};
-
-/// Maximum size of a file with a signing request.
-const REQUEST_BYTES_MAX: u64 = 64 * 1024;
 
 /// The files for a certificate that is about to be issued.
 pub struct CertificateFiles {
@@ -86,20 +80,14 @@ impl CertificateFiles {
 
 /// Reads a signing request in PEM or DER, and verifies its signature.
 fn read_request(path: &Path) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Zeroizing::new(Vec::new());
-    File::open(path)
-        .and_then(|file| file.take(REQUEST_BYTES_MAX).read_to_end(&mut bytes))
-        .map_err(|e| Failure::new(format!("cannot read {}: {e}", path.display())))?;
-    let from_pem = || {
-        let (_, rest) = str::from_utf8(&bytes).ok()?.split_once("CERTIFICATE REQUEST-----")?;
-        let digits: String = rest.split_once("-----END")?.0.split_whitespace().collect();
-        STANDARD.decode(digits).ok()
-    };
-    let der = from_pem().unwrap_or_else(|| bytes.to_vec());
-    requested_key_sha256(&der).map(|_| der).map_err(|_| {
-        Failure::new(format!("{} holds no valid signing request (PKCS #10)", path.display()))
+    let invalid = |why: String| {
+        Failure::new(format!("{} holds no valid signing request (PKCS #10): {why}", path.display()))
             .next("its holder makes one with `keyward certificate request --out PREFIX`")
-    })
+    };
+    let der = Input::file(path, Kind::PEM)?.signing_request().map_err(|e| invalid(e.detail()))?;
+    requested_key_sha256(&der)
+        .map_err(|_| invalid("it cannot be parsed, or its signature is wrong".to_owned()))?;
+    Ok(der)
 }
 
 /// Writes a new private key to PREFIX.key, and its signing request to PREFIX.csr.

@@ -12,6 +12,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_proto::v1;
 use serde_json::{Value, json};
+use zeroize::Zeroizing;
 
 /// The commands of `keyward certificate`.
 #[derive(Subcommand)]
@@ -106,6 +107,11 @@ async fn renew(
     let cannot_write = |path: &Path, e: &std::io::Error| {
         Failure::new(format!("cannot write {}: {e}", path.display()))
     };
+    // A file that also holds the private key keeps it.
+    let kept_key = match pem::has_more_than_certificates(path) {
+        true => pem::read_private_key(path)?,
+        false => Vec::new().into(),
+    };
     // The file is opened first: if that fails, no certificate is requested in vain.
     let certificate = AtomicFile::open(path).map_err(|e| {
         cannot_write(path, &e).next("run the command as a user who may write to that directory")
@@ -113,13 +119,21 @@ async fn renew(
     let renewed = Client::new(&config)?
         .operator(Retry::IfUnsent, request, |mut c, r| async move { c.renew_certificate(r).await })
         .await?;
+    let text = pem::encode("CERTIFICATE", &renewed.certificate);
     certificate
-        .write(pem::encode("CERTIFICATE", &renewed.certificate).as_bytes())
+        .write(&Zeroizing::new([text.as_bytes(), &kept_key].concat()))
         .map_err(|e| cannot_write(path, &e))?;
     let authority = pem::encode("CERTIFICATE", &renewed.ca_certificate);
     if let Some(ca) = &connect.ca
         && authority.as_bytes() != config.authority
     {
+        if pem::has_more_than_certificates(ca) {
+            return Err(Failure::new(format!(
+                "the certificate was renewed, but {} also holds a key, so it is not replaced",
+                ca.display()
+            ))
+            .next("give the authority a file of its own: `keyward cluster ca --out ca.pem`"));
+        }
         replace_file(ca, authority.as_bytes()).map_err(|e| {
             cannot_write(ca, &e).next(
                 "the certificate was renewed, but this file still holds the Region's old \

@@ -52,7 +52,6 @@ use shared_secrets::SharedSecretCommand;
 use signatures::SignatureCommand;
 
 pub use grants::GrantCommand;
-pub use input::read_input;
 pub use policy::{print_policy, read_policy};
 
 /// Parses `NAME=VALUE`, for encryption contexts and tags.
@@ -514,6 +513,17 @@ fn show_deletion(format: Format, status: v1::GetKeyDeletionStatusResponse) {
     outln!("\nBackups taken before the deletion still hold the key.");
 }
 
+impl KeyCommand {
+    /// Returns the file with the policy that the command sends.
+    pub(crate) fn policy_file(&self) -> Option<&PathBuf> {
+        match self {
+            Self::Create { policy, .. } => policy.as_ref(),
+            Self::Policy(args) => args.policy_file(),
+            _ => None,
+        }
+    }
+}
+
 pub async fn key(
     connect: &ConnectArgs,
     format: Format,
@@ -803,6 +813,7 @@ async fn last_usage(client: &Client, format: Format, key_id: String) -> Result<(
             ("KmsRequestId", json!(last.kms_request_id)),
             ("TrackingStartDate", json!(date(response.tracking_start_date.as_ref()))),
             ("KeyCreationDate", json!(date(response.key_creation_date.as_ref()))),
+            ("NotCovered", json!(response.not_covered)),
         ],
     );
     Ok(())

@@ -25,6 +25,7 @@ mod certificate_files;
 mod certificates;
 mod cluster;
 mod file;
+mod gaps;
 mod keys;
 mod pending;
 mod principals;
@@ -129,8 +130,21 @@ impl Command {
     /// Runs the command.
     pub fn run(self, connect: &ConnectArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
         let list_commands = self.list_commands();
+        let policy_file = match &self {
+            Self::Key(command) => command.policy_file().cloned(),
+            Self::Access(command) => command.policy_file().cloned(),
+            _ => None,
+        };
         Box::pin(async move {
-            self.dispatch(connect).await.map_err(|failure| failure.with_list_hint(list_commands))
+            self.dispatch(connect).await.map_err(|failure| {
+                // The Region's message has the position in the policy, but not its file.
+                let is_malformed =
+                    failure.code().is_some_and(|code| code.starts_with("MalformedPolicy"));
+                match policy_file.filter(|file| is_malformed && file.as_os_str() != "-") {
+                    Some(file) => failure.about(file.display()),
+                    None => failure.with_list_hint(list_commands),
+                }
+            })
         })
     }
 

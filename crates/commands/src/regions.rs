@@ -2,16 +2,15 @@
 
 mod trust;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
 use keyward_console::Failure;
 use keyward_console::output::{Format, date, errln, outln, print_done, print_fields, print_list};
 use keyward_env::{Env, RealEnv};
+use keyward_input::{Input, Kind, TokenFormat};
 use keyward_proto::v1;
 use prost::Message;
 use serde_json::{Value, json};
@@ -19,8 +18,7 @@ use serde_json::{Value, json};
 use crate::upgrade::VERSION_OF_0_1_0;
 use trust::TrustOptions;
 
-/// The prefix of every peer bundle: its type and version.
-const BUNDLE_PREFIX: &str = "keyward-region-1.";
+const BUNDLE: TokenFormat = TokenFormat { name: "peer bundle", prefix: "keyward-region-1." };
 /// The interval between checks while primaries move.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -161,53 +159,28 @@ command only if you know that the disks are up to date."
     },
 }
 
-fn checksum(bytes: &[u8]) -> [u8; 4] {
-    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
-    let mut checksum = [0; 4];
-    checksum.copy_from_slice(&digest.as_ref()[..4]);
-    checksum
-}
-
-/// Encodes a peer bundle: the message and its checksum, in URL-safe base64 (RFC 4648, section 5).
+/// Returns a peer bundle as one line of text.
 pub fn encode_bundle(bundle: &v1::PeerBundle) -> String {
-    let mut bytes = bundle.encode_to_vec();
-    let checksum = checksum(&bytes);
-    bytes.extend_from_slice(&checksum);
-    format!("{BUNDLE_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+    BUNDLE.encode(&bundle.encode_to_vec()).to_string()
 }
 
-fn decode_bundle(text: &str) -> Result<v1::PeerBundle, Failure> {
-    let wrong = |why: &str| {
-        Failure::new(format!("this is not a valid peer bundle: {why}")).next(
+fn decode_bundle(input: &Input) -> Result<v1::PeerBundle, Failure> {
+    let decoded = BUNDLE.decode(input).and_then(|message| {
+        v1::PeerBundle::decode(&message[..]).map_err(|_| {
+            input.error("this is not a valid peer bundle: its content cannot be decoded")
+        })
+    });
+    decoded.map_err(|error| {
+        Failure::from(error).next(
             "pass the whole line that `keyward region peer-bundle` printed in the other Region",
         )
-    };
-    let digits = text
-        .trim()
-        .strip_prefix(BUNDLE_PREFIX)
-        .ok_or_else(|| wrong("it does not start with the prefix of a peer bundle"))?;
-    let bytes =
-        URL_SAFE_NO_PAD.decode(digits).map_err(|_| wrong("a character or the end is missing"))?;
-    let cut = bytes.len().checked_sub(4).ok_or_else(|| wrong("it is too short"))?;
-    let (body, sum) = bytes.split_at(cut);
-    if checksum(body) != sum {
-        return Err(wrong("its checksum is wrong, so a part of it is missing or changed"));
-    }
-    v1::PeerBundle::decode(body).map_err(|_| wrong("its content cannot be decoded"))
+    })
 }
 
 /// Returns the SHA-256 fingerprint of the authority's certificate, which two operators can compare
 /// by telephone.
 fn fingerprint(bundle: &v1::PeerBundle) -> String {
     hex::encode(ring::digest::digest(&ring::digest::SHA256, &bundle.ca_certificate))
-}
-
-fn read_file(path: &Path) -> Result<String, Failure> {
-    let failed = |e: std::io::Error| Failure::new(format!("cannot read {}: {e}", path.display()));
-    if path == Path::new("-") {
-        return std::io::read_to_string(std::io::stdin()).map_err(failed);
-    }
-    std::fs::read_to_string(path).map_err(failed)
 }
 
 /// Calls an operation that changes something.
@@ -285,7 +258,7 @@ pub async fn region(
             }
         }
         RegionCommand::Add { bundle: path, endpoints, trust } => {
-            let mut bundle = decode_bundle(&read_file(&path)?)?;
+            let mut bundle = decode_bundle(&Input::argument(path, Kind::TOKEN)?)?;
             if !endpoints.is_empty() {
                 bundle.endpoints = endpoints;
             }
@@ -619,11 +592,13 @@ mod tests {
             endpoints: vec!["host:1".to_owned()],
         };
         let text = encode_bundle(&bundle);
+        let decode_bundle =
+            |text: &str| decode_bundle(&Input::memory("f", text.as_bytes(), Kind::TOKEN)?);
         assert_eq!(decode_bundle(&format!(" {text}\n")).unwrap(), bundle);
-        for cut in [0, 5, BUNDLE_PREFIX.len(), BUNDLE_PREFIX.len() + 3, text.len() - 1] {
+        for cut in [0, 5, BUNDLE.prefix.len(), BUNDLE.prefix.len() + 3, text.len() - 1] {
             assert!(decode_bundle(&text[..cut]).is_err(), "cut at {cut}");
         }
-        for at in BUNDLE_PREFIX.len()..text.len() {
+        for at in BUNDLE.prefix.len()..text.len() {
             let other = if text[at..].starts_with('A') { "B" } else { "A" };
             let changed = [&text[..at], other, &text[at + 1..]].concat();
             assert!(decode_bundle(&changed).is_err(), "changed at {at}");

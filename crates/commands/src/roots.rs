@@ -1,5 +1,7 @@
 //! `keyward root`: manages the root keys, for which the domain keys are sealed.
 
+use std::io::IsTerminal;
+
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
 use keyward_console::Failure;
@@ -7,7 +9,9 @@ use keyward_console::output::{
     Format, check_secret_output, format_fields, outln, print_done, print_fields, print_list,
     print_secret,
 };
-use keyward_node::RootSpec;
+use keyward_hsm::Sharing;
+use keyward_input::{Input, Kind};
+use keyward_node::{RootSpec, prompt};
 use keyward_proto::v1;
 use serde_json::{Value, json};
 
@@ -210,20 +214,28 @@ pub async fn root(client: &Client, format: Format, command: RootCommand) -> Resu
             )?;
         }
         RootCommand::SubmitShare { node, root } => {
-            let share = rpassword::prompt_password("Share: ")
-                .or_else(|_| std::io::read_to_string(std::io::stdin()))
-                .map_err(|e| Failure::new(format!("cannot read the share: {e}")))?;
-            let request = v1::SubmitShareRequest {
-                node_id: node,
-                root_id: root,
-                share: share.trim().to_owned(),
+            let sharing = Sharing::new().map_err(Failure::from_error)?;
+            let input = match std::io::stdin().is_terminal() {
+                true => prompt::paste("Share", &|input| sharing.find(input).is_ok())?,
+                false => Input::argument("-", Kind::TOKEN)?,
             };
+            // Without a share the node is still asked, since the root may need none.
+            let found = sharing.find(&input);
+            let share = found.as_ref().map(|share| String::from_utf8_lossy(share.expose()));
+            let share = share.unwrap_or_default().into_owned();
+            let request = v1::SubmitShareRequest { node_id: node, root_id: root, share };
             let progress =
                 client
                     .operator(Retry::IfUnsent, request, |mut c, r| async move {
                         c.submit_share(r).await
                     })
-                    .await?;
+                    .await
+                    .map_err(|error| match found {
+                        Err(why) if error.message.contains("invalid share") => {
+                            Failure::from(error).with_message_of(&why)
+                        }
+                        _ => error.into(),
+                    })?;
             if progress.given >= progress.needed {
                 print_done(format, "the root is open");
             } else {

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use keyward_client::{Client, ClientConfig};
+use keyward_client::{Client, ClientConfig, ConfigError};
 
-use crate::Failure;
 use crate::output::Format;
+use crate::{Failure, pem};
 
 /// The options that connect a command to a Region.
 #[derive(Args, Clone, Debug)]
@@ -75,14 +75,21 @@ pub struct ConnectArgs {
     pub output: Format,
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|e| Failure::new(format!("cannot read {}: {e}", path.display())))
+/// Returns a client. Errors about the credentials name their `files`.
+fn client(config: &ClientConfig, files: [&Option<PathBuf>; 2]) -> Result<Client, Failure> {
+    Client::new(config).map_err(|error| match (&error, files) {
+        (ConfigError::Expired(_), [Some(cert), _]) => Failure::from(error).about(cert.display()),
+        (ConfigError::KeyMismatch | ConfigError::Tls(_), [Some(cert), Some(key)]) => {
+            Failure::from(error).about(format_args!("{} and {}", cert.display(), key.display()))
+        }
+        _ => error.into(),
+    })
 }
 
 impl ConnectArgs {
     /// Returns a client that calls as the principal of `--cert`.
     pub fn client(&self) -> Result<Client, Failure> {
-        Ok(Client::new(&self.config()?)?)
+        client(&self.config()?, [&self.cert, &self.key])
     }
 
     /// Returns the configuration of the client that [`Self::client`] returns.
@@ -108,7 +115,9 @@ impl ConnectArgs {
     /// Returns a client that calls as an operator.
     pub fn operator(&self) -> Result<Client, Failure> {
         match (&self.operator_cert, &self.operator_key) {
-            (Some(_), Some(_)) => Ok(Client::new(&self.operator_config()?)?),
+            (Some(_), Some(_)) => {
+                client(&self.operator_config()?, [&self.operator_cert, &self.operator_key])
+            }
             _ => self.client(),
         }
     }
@@ -130,9 +139,11 @@ impl ConnectArgs {
         }
         Ok(ClientConfig {
             endpoints: self.endpoint.clone(),
-            authority: read(self.ca.as_deref().ok_or_else(|| missing("--ca (KEYWARD_CA)"))?)?,
-            certificate: read(cert.ok_or_else(|| missing(names.0))?)?,
-            private_key: read(key.ok_or_else(|| missing(names.1))?)?.into(),
+            authority: pem::read_authorities(
+                self.ca.as_deref().ok_or_else(|| missing("--ca (KEYWARD_CA)"))?,
+            )?,
+            certificate: pem::read_chain(cert.ok_or_else(|| missing(names.0))?)?,
+            private_key: pem::read_private_key(key.ok_or_else(|| missing(names.1))?)?,
             timeout: Duration::from_secs(self.timeout),
         })
     }

@@ -89,6 +89,13 @@ impl Failure {
         self
     }
 
+    /// Begins the message with the name of the file that it is about.
+    #[must_use]
+    pub fn about(mut self, file: impl fmt::Display) -> Self {
+        self.message = format!("{file}: {}", self.message);
+        self
+    }
+
     /// If something was not found, adds a hint to the commands that list what exists.
     #[must_use]
     pub fn with_list_hint(mut self, commands: &str) -> Self {
@@ -193,6 +200,12 @@ impl From<keyward_client::CallError> for Failure {
         let message = error.to_string();
         let next = next.map(ToOwned::to_owned);
         Self { message, next, exit, code: error.code, retryable: error.retryable }
+    }
+}
+
+impl From<keyward_input::InputError> for Failure {
+    fn from(error: keyward_input::InputError) -> Self {
+        Self::new(error.to_string())
     }
 }
 

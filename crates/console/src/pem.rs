@@ -5,47 +5,42 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use keyward_input::{Input, Kind};
+pub use keyward_input::{encode_certificates as encode_chain, encode_pem as encode};
 
 use crate::Failure;
 
-/// Encodes a PEM block.
-pub fn encode(label: &str, der: &[u8]) -> zeroize::Zeroizing<String> {
-    let digits = zeroize::Zeroizing::new(STANDARD.encode(der));
-    let mut text = zeroize::Zeroizing::new(format!("-----BEGIN {label}-----\n"));
-    let mut rest = digits.as_str();
-    while !rest.is_empty() {
-        let (line, after) = rest.split_at(rest.len().min(64));
-        text.push_str(line);
-        text.push('\n');
-        rest = after;
-    }
-    text.push_str(&format!("-----END {label}-----\n"));
-    text
-}
-
-/// Encodes a certificate chain (DER).
-pub fn encode_chain(chain: &[Vec<u8>]) -> String {
-    chain.iter().map(|der| encode("CERTIFICATE", der).to_string()).collect()
-}
-
-/// Returns the DER of a PEM file that holds exactly one certificate.
+/// Returns the DER of a file that holds exactly one certificate.
 pub fn certificate(path: &Path) -> Result<Vec<u8>, Failure> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|e| Failure::new(format!("cannot read {} as PEM: {e}", path.display())))?;
-    let wrong = |what: &str| {
-        Failure::new(format!("{} {what}", path.display()))
-            .next("pass a PEM file with exactly one certificate (-----BEGIN CERTIFICATE-----)")
-    };
-    let (begin, end) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----");
-    let (_, after) = text.split_once(begin).ok_or_else(|| wrong("holds no certificate"))?;
-    let (body, rest) = after.split_once(end).ok_or_else(|| wrong("is cut off"))?;
-    if rest.contains(begin) {
-        return Err(wrong("holds several certificates"));
-    }
-    let digits: String = body.split_whitespace().collect();
-    STANDARD.decode(digits).map_err(|_| wrong("holds a certificate that is not valid base64"))
+    Ok(Input::file(path, Kind::PEM)?.certificate()?)
+}
+
+/// Returns the certificates of a CA file as DER, the latest first.
+pub fn authorities(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
+    Ok(Input::file(path, Kind::PEM)?.authorities()?)
+}
+
+/// Returns the certificates of a CA file as clean PEM, the latest first.
+pub fn read_authorities(path: &Path) -> Result<Vec<u8>, Failure> {
+    Ok(encode_chain(&authorities(path)?).into_bytes())
+}
+
+/// Returns a certificate and its issuers as clean PEM, in the order of TLS.
+pub fn read_chain(path: &Path) -> Result<Vec<u8>, Failure> {
+    Ok(encode_chain(&Input::file(path, Kind::PEM)?.chain()?).into_bytes())
+}
+
+/// Returns a private key as clean PEM.
+pub fn read_private_key(path: &Path) -> Result<keyward_input::Bytes, Failure> {
+    Ok(Input::file(path, Kind::PEM)?.private_key()?.to_pem())
+}
+
+/// Returns whether a file has a private key or another block that is no certificate. Replacing the
+/// file would lose it.
+#[must_use]
+pub fn has_more_than_certificates(path: &Path) -> bool {
+    path.is_file()
+        && Input::file(path, Kind::PEM).is_ok_and(|file| file.has_more_than_certificates())
 }
 
 /// Writes a PEM block to a new file.

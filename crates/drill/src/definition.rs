@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use keyward_console::Failure;
+use keyward_input::{Input, Kind};
 use keyward_load::parse_duration;
 use serde::Deserialize;
 use toml::Spanned;
@@ -356,8 +357,7 @@ impl Drill {
     /// The file is unreadable or invalid. The message has all errors, with line, column and fix.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let file = path.display().to_string();
-        let text = std::fs::read_to_string(path)
-            .map_err(|e| Failure::new(format!("cannot read {file}: {e}")))?;
+        let text = Input::file(path, Kind::CONFIGURATION)?.text()?;
         Self::parse(&file, &text).map_err(|diagnostics| {
             Failure::new(diagnostics.to_string())
                 .next("correct the file, then run `keyward drill check FILE`")

@@ -41,6 +41,7 @@ use clap::Subcommand;
 use keyward_console::Failure;
 use keyward_console::output::{Format, outln, print_fields, print_list};
 use keyward_env::{Env, LocalBoxFuture, RealEnv};
+use keyward_input::{Input, Kind};
 use serde_json::{Value, json};
 
 use self::definition::Drill;
@@ -168,8 +169,7 @@ async fn run(
             outln!("{line}");
         }
     };
-    let text = std::fs::read_to_string(file)
-        .map_err(|e| Failure::new(format!("cannot read {}: {e}", file.display())))?;
+    let text = Input::file(file, Kind::CONFIGURATION)?.text()?.to_owned();
     // The directories are created first, so that a drill does not run if its report cannot be
     // written.
     for dir in [report_dir, &dir.join("work")] {

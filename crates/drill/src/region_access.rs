@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use keyward_client::{Client, ClientConfig};
-use keyward_console::Failure;
+use keyward_console::{Failure, pem};
 
 use super::definition::{AttachedRegion, SpannedString};
 
@@ -32,10 +32,6 @@ pub struct RegionAccess {
     /// The name of the Region.
     pub name: String,
     environment: BTreeMap<&'static str, String>,
-}
-
-fn read(path: &str) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|e| Failure::new(format!("cannot read {path}: {e}")))
 }
 
 impl RegionAccess {
@@ -117,9 +113,9 @@ impl RegionAccess {
         };
         let config = ClientConfig {
             endpoints,
-            authority: read(self.get("KEYWARD_CA")?)?,
-            certificate: read(certificate)?,
-            private_key: read(private_key)?.into(),
+            authority: pem::read_authorities(self.get("KEYWARD_CA")?.as_ref())?,
+            certificate: pem::read_chain(certificate.as_ref())?,
+            private_key: pem::read_private_key(private_key.as_ref())?,
             timeout,
         };
         Ok(Client::new(&config)?)
@@ -147,12 +143,9 @@ impl RegionAccess {
 
     /// Returns the operator's certificate and private key, as PEM.
     pub fn operator_pem(&self) -> Result<(String, String), Failure> {
-        let text = |variable| {
-            let path = self.get(variable)?;
-            std::fs::read_to_string(path)
-                .map_err(|e| Failure::new(format!("cannot read {path}: {e}")))
-        };
-        Ok((text("KEYWARD_OPERATOR_CERT")?, text("KEYWARD_OPERATOR_KEY")?))
+        let certificate = pem::read_chain(self.get("KEYWARD_OPERATOR_CERT")?.as_ref())?;
+        let key = pem::read_private_key(self.get("KEYWARD_OPERATOR_KEY")?.as_ref())?;
+        Ok((String::from_utf8_lossy(&certificate).into(), String::from_utf8_lossy(&key).into()))
     }
 }
 

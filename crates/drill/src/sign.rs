@@ -5,6 +5,7 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use keyward_console::Failure;
+use keyward_input::{Input, Kind};
 use ring::signature::{
     ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, UnparsedPublicKey,
 };
@@ -83,16 +84,11 @@ impl ReportSigner {
 /// # Errors
 /// The report is unreadable, or was changed after it was signed.
 pub fn verify(dir: &Path) -> Result<(Value, String), Failure> {
-    let read = |name: &str| {
-        let path = dir.join(name);
-        std::fs::read_to_string(&path)
-            .map_err(|e| Failure::new(format!("cannot read {}: {e}", path.display())))
-    };
     let invalid = |problem: &str| {
         Failure::new(format!("{}: {problem}", dir.join(JSON).display()))
             .next("use the original report, or run the drill again")
     };
-    let signed: Value = serde_json::from_str(&read(JSON)?)
+    let signed: Value = serde_json::from_str(&Input::file(dir.join(JSON), Kind::REPORT)?.text()?)
         .map_err(|e| invalid(&format!("the file is not a report: {e}")))?;
     let text = |path: &[&str]| {
         let value = path.iter().fold(&signed, |value, name| &value[*name]);
@@ -113,7 +109,12 @@ pub fn verify(dir: &Path) -> Result<(Value, String), Failure> {
     key.verify(&signed_bytes(&signed["Report"]), &value).map_err(|_| {
         invalid("the signature does not match: the report was changed after it was signed")
     })?;
-    if sha256_hex(&read(HISTORY)?) != text(&["Report", "HistorySha256"])? {
+    let history = Input::file(dir.join(HISTORY), Kind::HISTORY)?;
+    let sha256 = text(&["Report", "HistorySha256"])?;
+    // A history is large, so it is decoded only if its bytes differ.
+    if !str::from_utf8(history.bytes()).is_ok_and(|exact| sha256_hex(exact) == sha256)
+        && sha256_hex(&history.text()?) != sha256
+    {
         return Err(invalid(&format!("{HISTORY} was changed after the report was signed")));
     }
     let fingerprint = hex::encode(ring::digest::digest(&ring::digest::SHA256, &certificate));

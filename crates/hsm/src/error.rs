@@ -391,6 +391,9 @@ pub enum RootError {
         /// The system's error.
         source: std::io::Error,
     },
+    /// A file with a PIN or with parameters cannot be used.
+    #[error(transparent)]
+    Input(#[from] keyward_input::InputError),
     /// The text is not a root id.
     #[error("{}", RootIdError)]
     Id,

@@ -91,8 +91,8 @@ pub use reseal::{ResealRequest, ResealSecret};
 pub use root::{
     ArgonParams, FileRoot, MemoryRoot, PASSPHRASE_BYTES_MIN, PKCS11_TIMEOUT_DEFAULT,
     PassphraseRoot, PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root, RootFuture,
-    RootId, RootKind, RootProvider, SHARES_MAX, ShamirRoot, Share, ShareProgress, ShareText,
-    Shares, Sharing, TokenName, finalize_pkcs11_modules, read_credential,
+    RootId, RootKind, RootProvider, SHARE_CHARS, SHARES_MAX, ShamirRoot, Share, ShareProgress,
+    ShareText, Shares, Sharing, TokenName, finalize_pkcs11_modules,
 };
 pub use secret_vec::SecretVec;
 pub use watch::{EnvClock, RootClock, RootHealth, RootStatus, RootWatchConfig};

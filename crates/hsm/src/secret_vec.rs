@@ -29,14 +29,6 @@ impl SecretVec {
         &mut self.0
     }
 
-    /// Wipes and removes all bytes after the first `len`.
-    pub(crate) fn truncate(&mut self, len: usize) {
-        if let Some(rest) = self.0.get_mut(len..) {
-            rest.zeroize();
-        }
-        self.0.truncate(len);
-    }
-
     /// Returns the bytes for a response that is about to be sent. They are no longer wiped on drop.
     #[must_use]
     pub fn into_unprotected(mut self) -> Vec<u8> {
@@ -67,11 +59,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn truncate_and_into_unprotected_keep_the_right_bytes() {
-        let mut secret = SecretVec::new(b"hunter2\n".to_vec());
-        secret.truncate(7);
+    fn into_unprotected_keeps_the_bytes() {
+        let secret = SecretVec::new(b"hunter2".to_vec());
         assert_eq!(secret.expose(), b"hunter2");
-        secret.truncate(100);
         assert_eq!(secret.len(), 7);
         assert!(!secret.is_empty());
         assert_eq!(secret.into_unprotected(), b"hunter2");

@@ -371,6 +371,24 @@ fn a_pin_that_is_corrected_in_its_file_is_tried() {
 }
 
 #[test]
+fn a_pin_file_from_windows_works_whether_or_not_the_token_has_its_carriage_return() {
+    let test = "a_pin_file_from_windows_works_whether_or_not_the_token_has_its_carriage_return";
+    with_token(test, 2, |fixture, step| {
+        if step == 2 {
+            let initialized = Command::new("softhsm2-util")
+                .args(["--init-token", "--token", "keyward", "--label", "keyward"])
+                .args(["--so-pin", "31415926", "--pin", &format!("{PIN}\r")])
+                .output()
+                .unwrap();
+            assert!(initialized.status.success(), "{}", text(&initialized));
+        }
+        let path = fixture.dir.join("pin");
+        fs::write(&path, format!("{PIN}\r\n")).unwrap();
+        fixture.create(fixture.config(PinSource::File(path))).unwrap();
+    });
+}
+
+#[test]
 fn a_token_that_is_disconnected_returns_errors_until_it_is_connected_again() {
     let test = "a_token_that_is_disconnected_returns_errors_until_it_is_connected_again";
     with_token(test, 1, |fixture, _| {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use keyward_audit::{BUDGET_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SyncMode};
 use keyward_hsm::RootWatchConfig;
+use keyward_input::{Input, Kind};
 use keyward_model::{NodeId, Region};
 use keyward_state::Timers;
 use keyward_usage::Grouping;
@@ -384,9 +385,11 @@ impl Config {
         let wrong = |why: String| ConfigError { path: path.to_owned(), why };
         // The stored path must stay valid if the working directory changes.
         let path = &std::path::absolute(path).map_err(|e| wrong(e.to_string()))?;
-        let text = std::fs::read_to_string(path).map_err(|e| wrong(e.to_string()))?;
-        // toml's error message includes the line, the column and the invalid text.
-        let mut config: Self = toml::from_str(&text).map_err(|e| wrong(e.to_string()))?;
+        let text = Input::file(path, Kind::CONFIGURATION)
+            .and_then(|file| file.text())
+            .map_err(|e| wrong(e.detail()))?;
+        let mut config: Self = toml::from_str(&text)
+            .map_err(|e| wrong(text.toml_error(e.span(), e.message()).detail()))?;
         let directory = path.parent().unwrap_or(Path::new("."));
         config.resolve_paths(directory);
         config.apply(overrides);

@@ -15,7 +15,6 @@ use keyward_console::{Failure, pem, replace_file};
 use keyward_service::{NodeCredentials, QueuedOperator};
 
 use crate::config::Config;
-use crate::snapshot::inspect::read_certificate;
 
 /// The renewed certificate, in the data directory.
 const RENEWED: &str = "node-certificate.pem";
@@ -68,8 +67,15 @@ impl NodeCredentials for Credentials {
     }
 
     fn store_authority(&self, certificate: &[u8]) -> Result<(), String> {
-        if read_certificate(&self.ca_file).is_ok_and(|stored| stored == certificate) {
+        if pem::authorities(&self.ca_file).is_ok_and(|all| all.iter().any(|one| one == certificate))
+        {
             return Ok(());
+        }
+        if pem::has_more_than_certificates(&self.ca_file) {
+            return Err(format!(
+                "{} also holds a key, so it is not replaced",
+                self.ca_file.display()
+            ));
         }
         // A symbolic link stays one.
         let path = fs::canonicalize(&self.ca_file).unwrap_or_else(|_| self.ca_file.clone());

@@ -11,7 +11,7 @@
 //! # Files
 //! * `server.rs` starts a node, and `observe.rs` serves its metrics and health checks.
 //! * `setup.rs` creates a Region or joins one.
-//! * `roots/spec.rs` has the options of each root provider.
+//! * `roots/spec.rs` has the options of each root provider. `prompt.rs` reads secrets at a terminal.
 //! * `snapshot/` saves, verifies and restores backups.
 //! * `stopped.rs` opens the disks of a stopped node, for the commands that repair it.
 
@@ -27,6 +27,7 @@ mod metric_help;
 mod notify;
 mod observe;
 mod old_metrics;
+pub mod prompt;
 mod readdress;
 mod recover;
 mod recover_operator;

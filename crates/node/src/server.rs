@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::future::{self, OptionFuture};
 use keyward_audit::{RealFiles, Retention, Trail, TrailConfig};
 use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles};
-use keyward_console::Failure;
 use keyward_console::output::{Format, print_line};
+use keyward_console::{Failure, pem};
 use keyward_env::{BoxFuture, Env, LocalBoxFuture, RealEnv};
 use keyward_hsm::{ArenaConfig, EnvClock, Hsm, HsmConfig};
 use keyward_model::{NodeId, Timestamp};
@@ -31,13 +31,12 @@ use crate::{notify, observe};
 /// Interval between checks whether consensus has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Reads a PEM file. Rejects a private key that other users can read.
-fn read_file(path: &Path, private: bool) -> Result<Vec<u8>, Failure> {
-    let read =
-        || -> std::io::Result<(Vec<u8>, u32)> { Ok((fs::read(path)?, fs::metadata(path)?.mode())) };
-    let (bytes, mode) =
-        read().map_err(|e| Failure::new(format!("cannot read {}: {e}", path.display())))?;
-    if private && mode & 0o077 != 0 {
+/// Reads a private key. Rejects one that other users can read.
+fn read_private_key(path: &Path) -> Result<PrivateKeyPem, Failure> {
+    let key = pem::read_private_key(path)?;
+    let file = fs::metadata(path);
+    let mode = file.map_err(|e| Failure::new(format!("cannot read {}: {e}", path.display())))?.mode();
+    if mode & 0o077 != 0 {
         return Err(Failure::new(format!(
             "{} has mode {:04o}: other users can read the private key",
             path.display(),
@@ -45,15 +44,15 @@ fn read_file(path: &Path, private: bool) -> Result<Vec<u8>, Failure> {
         ))
         .next(format!("chmod 600 {}", path.display())));
     }
-    Ok(bytes)
+    Ok(PrivateKeyPem::new(key.to_vec()))
 }
 
 /// Reads the certificate files that the configuration names. Prefers the renewed certificate.
 pub fn tls_files(config: &Config) -> Result<TlsFiles, Failure> {
     let configured = TlsFiles {
-        certificate: read_file(&config.tls.certificate, false)?,
-        private_key: PrivateKeyPem::new(read_file(&config.tls.private_key, true)?),
-        authority: read_file(&config.tls.authority, false)?,
+        certificate: pem::read_chain(&config.tls.certificate)?,
+        private_key: read_private_key(&config.tls.private_key)?,
+        authority: pem::read_authorities(&config.tls.authority)?,
     };
     Ok(credentials::with_renewed(configured, config))
 }
@@ -286,6 +285,7 @@ async fn run_node(
     kms.certificates.set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), &config)));
     kms.start();
     if mode == RunMode::Serve {
+        kms.stock_rsa_keys();
         RealEnv.spawn(register_queued_operator(Arc::clone(&kms), config.node.data.clone()));
     }
     if let Some(listener) = observe_listener {

@@ -8,8 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Args;
 use keyward_authority::{Authority, signing_request};
 use keyward_client::{CallError, Client, ClientConfig, Retry, host_and_port};
@@ -18,6 +16,7 @@ use keyward_console::output::{
 };
 use keyward_console::{Failure, NewFile, pem};
 use keyward_env::{Env, RealEnv};
+use keyward_input::{Input, Kind, TokenFormat};
 use keyward_model::{AccountId, ErrorCode, PrincipalArn, Region, Timestamp};
 use keyward_proto::v1;
 use prost::Message;
@@ -30,7 +29,6 @@ use crate::config::{
 use crate::roots::{FileOptions, RootSpec};
 use crate::server;
 use crate::snapshot::file_rollback::FileRollback;
-use crate::snapshot::inspect::read_certificate;
 
 /// The settings that Keyward 0.1.0 lacks. A new configuration has them as comments, because a node
 /// that joins during an upgrade must be able to go back to the previous binary.
@@ -47,9 +45,7 @@ const AUTHORITY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a joining node retries while the Region's state does not allow it to enter.
 const STATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The prefix of every invitation: its type and version.
-const INVITATION_PREFIX: &str = "keyward-invite-1.";
-/// The length of the checksum at the end of an invitation, in bytes.
-const CHECKSUM_BYTES: usize = 4;
+const INVITATION: TokenFormat = TokenFormat { name: "invitation", prefix: "keyward-invite-1." };
 
 /// The settings for a node that has no configuration file yet.
 #[derive(Args, Clone, Debug)]
@@ -461,61 +457,33 @@ pub async fn invite(client: &Client, format: Format, seconds: u32) -> Result<(),
     Ok(())
 }
 
-fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
-    let mut sum = [0; CHECKSUM_BYTES];
-    sum.copy_from_slice(&digest.as_ref()[..CHECKSUM_BYTES]);
-    sum
-}
-
-/// Encodes an invitation as text: the message and its checksum, in URL-safe base64 (RFC 4648,
-/// section 5).
 fn encode_invitation(invited: &v1::InviteResponse) -> zeroize::Zeroizing<String> {
-    let mut bytes = zeroize::Zeroizing::new(invited.encode_to_vec());
-    let sum = checksum(&bytes);
-    bytes.extend_from_slice(&sum);
-    zeroize::Zeroizing::new(format!("{INVITATION_PREFIX}{}", URL_SAFE_NO_PAD.encode(&*bytes)))
+    INVITATION.encode(&zeroize::Zeroizing::new(invited.encode_to_vec()))
 }
 
-fn decode_invitation(text: &str) -> Result<v1::InviteResponse, Failure> {
-    let wrong = |why: &str| {
-        Failure::new(format!("this is not a valid invitation: {why}"))
-            .next("pass the whole line that `keyward cluster invite` printed")
-    };
-    let digits = text
-        .trim()
-        .strip_prefix(INVITATION_PREFIX)
-        .ok_or_else(|| wrong("it does not start with the prefix of an invitation"))?;
-    let bytes = zeroize::Zeroizing::new(
-        URL_SAFE_NO_PAD.decode(digits).map_err(|_| wrong("a character or the end is missing"))?,
-    );
-    let cut = bytes.len().checked_sub(CHECKSUM_BYTES).ok_or_else(|| wrong("it is too short"))?;
-    let (body, sum) = bytes.split_at(cut);
-    if checksum(body) != sum {
-        return Err(wrong("its checksum is wrong, so a part of it is missing or changed"));
-    }
-    v1::InviteResponse::decode(body).map_err(|_| wrong("it cannot be decoded"))
+fn decode_invitation(input: &Input) -> Result<v1::InviteResponse, Failure> {
+    let decoded = INVITATION.decode(input).and_then(|message| {
+        v1::InviteResponse::decode(&message[..])
+            .map_err(|_| input.error("this is not a valid invitation: it cannot be decoded"))
+    });
+    decoded.map_err(|error| {
+        Failure::from(error).next("pass the whole line that `keyward cluster invite` printed")
+    })
 }
 
 /// Reads the invitation from a file, a pipe or a prompt, where other users cannot see it.
-fn read_invitation(file: &Path) -> Result<zeroize::Zeroizing<String>, Failure> {
-    if file.to_string_lossy().starts_with(INVITATION_PREFIX) {
+fn read_invitation(file: &Path) -> Result<Input, Failure> {
+    if file.to_string_lossy().starts_with(INVITATION.prefix) {
         return Err(Failure::usage(
             "an invitation is a secret, but every user of this machine can read the arguments of a \
              process",
         )
         .next("omit it: `keyward cluster join` asks for it, or reads it from a pipe or a file"));
     }
-    let text = if file != Path::new("-") {
-        fs::read_to_string(file)
-    } else if std::io::stdin().is_terminal() {
-        rpassword::prompt_password("Invitation: ")
-    } else {
-        std::io::read_to_string(std::io::stdin())
-    };
-    let unread =
-        |e| Failure::new(format!("cannot read the invitation from {}: {e}", file.display()));
-    text.map(Into::into).map_err(unread)
+    if file != Path::new("-") || !std::io::stdin().is_terminal() {
+        return Ok(Input::argument(file, Kind::TOKEN)?);
+    }
+    crate::prompt::paste("Invitation", &|input| INVITATION.decode(input).is_ok())
 }
 
 /// Decides whether a joining node tries again to enter the Region.
@@ -558,8 +526,8 @@ pub async fn join(args: JoinArgs, format: Format) -> Result<(), Failure> {
     let mut rollback = FileRollback::default();
     let config = prepare(&args.node, &region, &mut rollback)?;
     let tls = &config.tls;
-    let knows_authority =
-        tls.authority.exists() && read_certificate(&tls.authority)? == invited.ca_certificate;
+    let knows_authority = tls.authority.exists()
+        && pem::authorities(&tls.authority)?.contains(&invited.ca_certificate);
     // The data directory is empty, so existing files belong to a lost node. The Region may have
     // replaced its authority since that node joined.
     let mut aside = Vec::new();
@@ -729,6 +697,8 @@ mod tests {
             ..v1::InviteResponse::default()
         };
         let token = encode_invitation(&invited);
+        let decode_invitation =
+            |text: &str| decode_invitation(&Input::memory("f", text.as_bytes(), Kind::TOKEN)?);
         assert_eq!(decode_invitation(&format!("  {}\n", *token)).unwrap(), invited);
         for end in 0..token.len() {
             assert!(decode_invitation(&token[..end]).is_err(), "cut at {end}");
@@ -750,8 +720,8 @@ mod tests {
         };
         let sample = encode_invitation(&invited).as_bytes().to_vec();
         crate::fuzz::fuzz(&[sample], |bytes| {
-            if let Ok(text) = std::str::from_utf8(bytes) {
-                let _ = decode_invitation(text);
+            if let Ok(input) = Input::memory("f", bytes, Kind::TOKEN) {
+                let _ = decode_invitation(&input);
             }
         });
     }

@@ -7,29 +7,23 @@ use std::time::Duration;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use keyward_input::{Input, Kind};
 use rustls::crypto::ring::default_provider;
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::PrivateKeyDer;
 use tokio_rustls::TlsAcceptor;
 
-use crate::config::{StartError, TlsConfig, unusable};
+use crate::config::{StartError, TlsConfig, read, unusable};
 use crate::listener::HEADER_TIMEOUT;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub type Client = legacy::Client<HttpsConnector<HttpConnector>, s3s::Body>;
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, StartError> {
-    let all: Vec<_> = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
-        .map_err(|error| unusable(path, error))?;
-    if all.is_empty() { Err(unusable(path, "it has no PEM certificate")) } else { Ok(all) }
-}
-
 pub fn acceptor(files: &TlsConfig) -> Result<TlsAcceptor, StartError> {
-    let chain = certificates(&files.certificate)?;
-    let key =
-        PrivateKeyDer::from_pem_file(&files.key).map_err(|error| unusable(&files.key, error))?;
+    let chain = read(&files.certificate, Kind::PEM, Input::chain)?;
+    let chain = chain.into_iter().map(Into::into).collect();
+    let key = read(&files.key, Kind::PEM, Input::private_key)?.der.to_vec();
+    let key = PrivateKeyDer::try_from(key).map_err(|error| unusable(&files.key, error))?;
     let config = rustls::ServerConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
@@ -40,8 +34,8 @@ pub fn acceptor(files: &TlsConfig) -> Result<TlsAcceptor, StartError> {
 /// Returns a client that trusts only the authorities in a file.
 pub fn client(authority: &Path) -> Result<Client, StartError> {
     let mut roots = rustls::RootCertStore::empty();
-    for certificate in certificates(authority)? {
-        roots.add(certificate).map_err(|error| unusable(authority, error))?;
+    for certificate in read(authority, Kind::PEM, Input::authorities)? {
+        roots.add(certificate.into()).map_err(|error| unusable(authority, error))?;
     }
     let config = rustls::ClientConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()

@@ -73,9 +73,9 @@ pub struct LintArgs {
     key_id: Option<String>,
     /// Check only this policy document; - for standard input
     #[arg(long, conflicts_with = "key_id")]
-    file: Option<PathBuf>,
+    pub(super) file: Option<PathBuf>,
     /// Type of the policy in the file [default: guessed from its principals and resources]
-    #[arg(long = "type", value_name = "TYPE", requires = "file", value_parser = ["key", "identity", "trust"])]
+    #[arg(long = "type", value_name = "TYPE", requires = "file", value_parser = ["key", "identity", "trust", "resource"])]
     policy_type: Option<String>,
 }
 
@@ -103,6 +103,7 @@ fn guess_type(document: &str) -> &'static str {
     match (has("Principal"), has("Resource")) {
         (false, _) => "identity",
         (true, false) => "trust",
+        (true, true) if document.contains("\"s3:") && !document.contains("\"kms:") => "resource",
         (true, true) => "key",
     }
 }

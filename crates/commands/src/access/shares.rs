@@ -5,15 +5,13 @@ use std::path::PathBuf;
 
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::{SHARES_MAX, Share, Shares, Sharing};
+use keyward_hsm::{SHARE_CHARS, SHARES_MAX, Share, Shares, Sharing};
+use keyward_input::{Input, Kind};
 use ring::digest::{Digest, SHA256, digest};
 use zeroize::Zeroizing;
 
-use crate::keys::read_input;
-
-/// How the shares of earlier releases begin.
-const OLD_PREFIX: &[u8] = b"keyward-break-glass-v1-";
-const FILE_BYTES_MAX: usize = 1024;
+/// The length of a share of earlier releases, which follows `keyward-break-glass-v1-`.
+const OLD_SHARE_CHARS: usize = 100;
 
 pub(super) fn sha256(bytes: &[u8]) -> Digest {
     digest(&SHA256, bytes)
@@ -41,10 +39,10 @@ pub(super) fn generate(count: u8, threshold: u8) -> Result<Shares, Failure> {
 /// Reads a share. An old one has, in hex: the id (8 bytes), the threshold, its number and value (33
 /// bytes), and the first 8 bytes of the SHA-256 of all that.
 fn parse(sharing: &Sharing, text: &[u8]) -> Option<Share> {
-    let Some(digits) = text.trim_ascii().strip_prefix(OLD_PREFIX) else {
+    if text.len() != OLD_SHARE_CHARS {
         return sharing.parse(text).ok();
-    };
-    let bytes = Zeroizing::new(hex::decode(digits).ok()?);
+    }
+    let bytes = Zeroizing::new(hex::decode(text).ok()?);
     let (body, _) = bytes
         .split_at_checked(42)
         .filter(|(body, checksum)| sha256(body).as_ref()[..8] == **checksum)?;
@@ -55,9 +53,15 @@ fn parse(sharing: &Sharing, text: &[u8]) -> Option<Share> {
 pub(super) fn combine(files: &[PathBuf]) -> Result<Zeroizing<String>, Failure> {
     let (sharing, mut shares) = (Sharing::new().map_err(Failure::from_error)?, Vec::<Share>::new());
     for file in files {
-        let text = Zeroizing::new(read_input(Some(file), FILE_BYTES_MAX)?);
-        let share = parse(&sharing, &text).ok_or_else(|| {
-            Failure::new(format!("{} is damaged, or is not a break-glass share", file.display()))
+        let input = Input::file(file, Kind::TOKEN)?;
+        let text =
+            input.share(&[SHARE_CHARS, OLD_SHARE_CHARS], &|text| parse(&sharing, text).is_some());
+        let share = text.and_then(|text| {
+            parse(&sharing, &text).ok_or_else(|| input.error("it cannot be parsed"))
+        });
+        let share = share.map_err(|error| {
+            let (file, why) = (file.display(), error.detail());
+            Failure::new(format!("{file} is damaged, or is not a break-glass share: {why}"))
                 .next("copy the file again, or use another share")
         })?;
         if shares

@@ -6,10 +6,8 @@ use std::path::{Path, PathBuf};
 use keyward_console::{Failure, NewFile};
 use keyward_crypto::{Key, PublicKey};
 use keyward_env::{Env, RealEnv};
+use keyward_input::{Input, InputError, Kind};
 use keyward_model::{Algorithm, KeySpec, MessageType};
-use zeroize::Zeroizing;
-
-use crate::keys::input::read_key;
 
 const SPECS: [KeySpec; 3] = [KeySpec::Rsa2048, KeySpec::Rsa3072, KeySpec::Rsa4096];
 const ALGORITHM: Algorithm = Algorithm::RsaPkcs1Sha256;
@@ -29,10 +27,14 @@ pub fn write_new(path: &Path, content: &[u8]) -> Result<(), Failure> {
     NewFile::open(path, 0o640)?.write(content)
 }
 
-fn read_pem(path: &PathBuf, label: &str, option: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    read_key(Some(path), label).map_err(|failure| {
-        failure.next(format!("{option} needs a {}: check {}", label.to_lowercase(), path.display()))
-    })
+fn read_pem<T>(
+    path: &Path,
+    read: fn(&Input) -> Result<T, InputError>,
+    needs: &str,
+) -> Result<T, Failure> {
+    let file = Input::file(path, Kind::PEM)
+        .map_err(|error| Failure::from(error).next(format!("{needs}: check {}", path.display())))?;
+    read(&file).map_err(|error| Failure::usage(error.to_string()).next(needs))
 }
 
 fn not_rsa(path: &Path) -> Failure {
@@ -45,8 +47,8 @@ fn not_rsa(path: &Path) -> Failure {
 pub struct FileSigner(Key);
 
 impl FileSigner {
-    pub fn read(path: &PathBuf) -> Result<Self, Failure> {
-        let der = read_pem(path, "PRIVATE KEY", "--signing-key")?;
+    pub fn read(path: &Path) -> Result<Self, Failure> {
+        let der = read_pem(path, Input::pkcs8, "--signing-key needs a private key")?;
         let key = SPECS.into_iter().find_map(|spec| Key::parse(spec, &der).ok());
         key.map(Self).ok_or_else(|| not_rsa(path))
     }
@@ -69,17 +71,17 @@ impl FileSigner {
 pub struct FileVerifier(PublicKey);
 
 impl FileVerifier {
-    pub fn read(path: &PathBuf) -> Result<Self, Failure> {
-        let der = read_pem(path, "PUBLIC KEY", "--public-key")?;
+    pub fn read(path: &Path) -> Result<Self, Failure> {
+        let der = read_pem(path, Input::public_key, "--public-key needs a public key")?;
         let key = SPECS.into_iter().find_map(|spec| PublicKey::parse(spec, &der).ok());
         key.map(Self).ok_or_else(|| not_rsa(path))
     }
 
     /// Returns the signature beside the file `path`, if it is valid for `message`.
     pub fn verify(&self, path: &Path, message: &[u8]) -> Result<String, String> {
-        let text = std::fs::read_to_string(signature_path(path))
-            .map_err(|error| format!("cannot read the signature: {error}"))?;
-        let signature = hex::decode(text.trim()).unwrap_or_default();
+        let signature = Input::file(signature_path(path), Kind::DIGITS)
+            .and_then(|file| file.hex())
+            .map_err(|error| format!("cannot read the signature: {}", error.detail()))?;
         match self.0.verify(ALGORITHM, MessageType::Raw, message, &signature) {
             Ok(()) => Ok(hex::encode(signature)),
             Err(_) => {

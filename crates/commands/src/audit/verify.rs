@@ -5,16 +5,19 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use futures_util::future::join_all;
 use keyward_audit::{RealFiles, Verification, node_of};
-use keyward_console::output::{Format, outln, print_done, print_list};
+use keyward_console::output::{Format, objects, outln, print_done, print_json, print_list};
 use keyward_console::{ConnectArgs, Failure, with_spinner};
 use keyward_env::{Env, RealEnv};
+use keyward_input::{Input, Kind};
 use keyward_model::NodeId;
+use keyward_usage::{Gap, GapKind};
 use serde_json::{Value, json};
 
-use super::print_one_line;
 use super::remote::{RegionHeads, about_node, verify_node};
 use super::signing::{FileSigner, FileVerifier, write_new};
 use super::verify_export::verify_export;
+use super::{coverage, print_one_line};
+use crate::gaps::Strictness;
 
 /// The options of `keyward audit verify`.
 #[derive(Args)]
@@ -35,6 +38,8 @@ pub struct VerifyArgs {
     /// Public key of the signer of the heads or the export (PEM)
     #[arg(long, value_name = "FILE", requires = "signed")]
     public_key: Option<PathBuf>,
+    #[command(flatten)]
+    strictness: Strictness,
 }
 
 /// The options of `keyward audit heads`.
@@ -60,30 +65,46 @@ pub async fn save_heads(connect: &ConnectArgs, args: HeadsArgs) -> Result<(), Fa
 
 fn load_heads(path: &Path, key: &FileVerifier) -> Result<RegionHeads, Failure> {
     let load = || {
-        let json = std::fs::read(path).map_err(|error| error.to_string())?;
-        key.verify(path, &json)?;
-        serde_json::from_slice(&json).map_err(|error| error.to_string())
+        let file = Input::file(path, Kind::REPORT).and_then(|file| file.text());
+        let json = file.map_err(|error| error.detail())?;
+        key.verify(path, json.as_bytes())?;
+        serde_json::from_str(&json).map_err(|error| error.to_string())
     };
     load().map_err(|why| Failure::new(format!("cannot use the heads in {}: {why}", path.display())))
 }
 
 pub async fn verify(connect: &ConnectArgs, args: VerifyArgs) -> Result<(), Failure> {
-    let key = args.public_key.as_ref().map(FileVerifier::read).transpose()?;
+    let key = args.public_key.as_deref().map(FileVerifier::read).transpose()?;
     let heads = match (key, args.export, args.heads) {
-        (Some(key), Some(export), _) => return verify_export(connect.output, export, key).await,
+        (Some(key), Some(export), _) => {
+            return verify_export(connect.output, export, key, args.strictness).await;
+        }
         (Some(key), _, Some(path)) => load_heads(&path, &key)?,
         _ => RegionHeads::fetch(&connect.operator()?).await?,
     };
+    let mut gaps = Vec::new();
     let (reader, results) = if let Some(directory) = args.directory {
-        let (node, result) = verify_directory(&heads, args.node, directory).await?;
+        let (node, result) = verify_directory(&heads, args.node, directory.clone()).await?;
+        gaps.extend(coverage::removed_in(&directory, node));
         ("This machine compared the files", vec![(node, Ok(result))])
     } else {
         let client = &connect.operator()?;
-        let nodes = heads.select(args.node.as_slice()).into_iter();
-        let checks = nodes.map(|node| async move { (node, verify_node(client, node).await) });
-        ("Each node compared its files", with_spinner("verifying", join_all(checks)).await)
+        let nodes = heads.select(args.node.as_slice());
+        let checks =
+            nodes.iter().map(|node| async move { (*node, verify_node(client, *node).await) });
+        let results = with_spinner("verifying", join_all(checks)).await;
+        let later = RegionHeads::fetch(client).await?;
+        for (node, _) in results.iter().filter(|(_, result)| result.is_ok()) {
+            gaps.extend(coverage::removed_on(client, &later, *node).await);
+        }
+        if args.node.is_none() {
+            gaps.extend(coverage::other_nodes(&later, &nodes));
+        }
+        ("Each node compared its files", results)
     };
-    print_results(connect.output, &results);
+    gaps.extend(coverage::crashes(&heads, &results.iter().map(|(node, _)| *node).collect()));
+    gaps.extend(results.iter().filter_map(|(node, result)| unchecked(*node, result)));
+    print_results(connect.output, &results, &gaps);
     if connect.output == Format::Table {
         outln!("{reader} with the heads that {} had committed at {}.", heads.region, heads.time);
     }
@@ -91,8 +112,9 @@ pub async fn verify(connect: &ConnectArgs, args: VerifyArgs) -> Result<(), Failu
     let failed: Vec<_> = failed
         .map(|(node, result)| format!("the trail of node {node} is {}", status(result)))
         .collect();
+    let complete = args.strictness.report(&gaps);
     if failed.is_empty() {
-        return Ok(());
+        return complete;
     }
     Err(Failure::new(failed.join("; ")).next("see \"If verification fails\" in docs/audit.md"))
 }
@@ -118,6 +140,17 @@ pub async fn verify_directory(
     Ok((node, result.await.map_err(Failure::from_error)?))
 }
 
+/// Returns the gap for a node that was not checked, or for its records from before the chain. The
+/// newest records of a node that runs are always uncommitted, so they have only their column.
+fn unchecked(node: NodeId, result: &Result<Verification, Failure>) -> Option<Gap> {
+    match result {
+        Ok(found) => coverage::unchained(node, found.unchained),
+        Err(_) => {
+            Some(Gap::new(GapKind::Unavailable, node, format!("node {node} was not checked")))
+        }
+    }
+}
+
 fn status(result: &Result<Verification, Failure>) -> &'static str {
     match result {
         Ok(result) if result.findings.is_empty() => "intact",
@@ -126,7 +159,11 @@ fn status(result: &Result<Verification, Failure>) -> &'static str {
     }
 }
 
-fn print_results(format: Format, results: &[(NodeId, Result<Verification, Failure>)]) {
+fn print_results(
+    format: Format,
+    results: &[(NodeId, Result<Verification, Failure>)],
+    gaps: &[Gap],
+) {
     const COLUMNS: [&str; 9] = [
         "Node",
         "Status",
@@ -168,8 +205,9 @@ fn print_results(format: Format, results: &[(NodeId, Result<Verification, Failur
         row.resize(shown, Value::Null);
         rows.push(row);
     }
-    print_list(format, "Nodes", &COLUMNS[..shown], &rows);
-    for line in details.iter().filter(|_| format == Format::Table) {
-        print_one_line(line);
+    if format == Format::Json {
+        return print_json(json!({"Nodes": objects(&COLUMNS, &rows), "NotCovered": gaps}));
     }
+    print_list(format, "Nodes", &COLUMNS[..shown], &rows);
+    details.iter().for_each(|line| print_one_line(line));
 }

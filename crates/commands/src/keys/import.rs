@@ -3,10 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use keyward_client::{Client, Retry};
 use keyward_console::Failure;
-use keyward_console::output::{Format, date, print_fields};
+use keyward_console::output::{Format, date, errln, print_fields};
 use keyward_env::OsEntropy;
+use keyward_input::{Bytes, Input, InputError, Kind, Material, MaterialEncoding};
 use keyward_model::limits::IMPORT_TOKEN_DAYS;
 use keyward_model::{KeySpec, WrappingAlgorithm};
 use keyward_proto::v1;
@@ -14,12 +16,14 @@ use prost::Message;
 use ring::hmac;
 use serde_json::json;
 
-use super::input::read_key;
+use super::input::if_too_long;
 use crate::pending::PendingFile;
 
 /// This algorithm can wrap the material of every key spec.
 const WRAPPING: WrappingAlgorithm = WrappingAlgorithm::RsaAesKeyWrapSha256;
 const DAY_SECONDS: i64 = 24 * 60 * 60;
+/// The longest material of an HMAC key. Some private keys are shorter.
+const HMAC_BYTES_MAX: usize = 128;
 
 #[derive(Subcommand)]
 pub enum ImportCommand {
@@ -31,6 +35,7 @@ request is in INPUT.pending, or for standard input in ./import.pending.
 
 Examples:
   keyward key import 1234abcd-... material.bin --days 90
+  keyward key import 1234abcd-... material.txt --encoding base64
   keyward key import 1234abcd-... next.bin --new         then: keyward key rotate"
     )]
     Import {
@@ -39,6 +44,10 @@ Examples:
         /// File with the material: raw bytes for a symmetric or HMAC key, otherwise a private key in
         /// PKCS#8, as PEM or DER [default: standard input]
         input: Option<PathBuf>,
+        /// How the file holds the material. `text` means its characters without the line end, and `raw`
+        /// every byte. Needed if the file can mean two things
+        #[arg(long, value_parser = encodings())]
+        encoding: Option<MaterialEncoding>,
         /// Delete the material after this many days (1 to 365) [default: never]
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=365))]
         days: Option<u32>,
@@ -60,10 +69,59 @@ Examples:
     },
 }
 
+fn encodings() -> impl TypedValueParser<Value = MaterialEncoding> {
+    PossibleValuesParser::new(MaterialEncoding::ALL.map(|(_, name)| name)).try_map(|name| {
+        let found = MaterialEncoding::ALL.into_iter().find(|(_, known)| *known == name);
+        found.map(|(encoding, _)| encoding).ok_or("unknown encoding")
+    })
+}
+
+/// Reads the material for a key. Fails if the file is ambiguous.
+async fn read_material(
+    client: &Client,
+    key_id: &str,
+    path: Option<&PathBuf>,
+    asked: Option<MaterialEncoding>,
+) -> Result<Bytes, Failure> {
+    let usage = |error: InputError| Failure::usage(error.to_string());
+    let input =
+        Input::file_or_stdin(path, Kind::MATERIAL).map_err(if_too_long("pass only the key"))?;
+    let Material { bytes, encoding } = input.material(asked).map_err(usage)?;
+    if asked.is_some() {
+        return Ok(bytes);
+    }
+    if encoding == MaterialEncoding::Pem && bytes.len() <= HMAC_BYTES_MAX {
+        let request = v1::DescribeKeyRequest { key_id: key_id.to_owned(), ..Default::default() };
+        let described =
+            client.key(Retry::Safe, request, |mut c, r| async move { c.describe_key(r).await });
+        let why = match described.await {
+            Ok(described) => (described.key_metadata)
+                .is_some_and(|key| key.key_spec.starts_with("HMAC"))
+                .then_some("the key is an HMAC key"),
+            Err(error) if error.code.as_deref() == Some("AccessDeniedException") => {
+                Some("without kms:DescribeKey it is unknown whether the key is an HMAC key")
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if let Some(why) = why {
+            let error = input.error(format!("it holds a private key in PEM, but {why}"));
+            return Err(usage(error).next("check the file and the key, then pass --encoding pem"));
+        }
+    }
+    if encoding == MaterialEncoding::Raw && bytes.iter().all(|byte| (b' '..=b'~').contains(byte)) {
+        errln!(
+            "note: the {} characters in {} are the key, and are not decoded",
+            bytes.len(),
+            input.name()
+        );
+    }
+    Ok(bytes)
+}
+
 pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Result<(), Failure> {
     match command {
-        ImportCommand::Import { key_id, input, days, new, description } => {
-            let material = read_key(input.as_ref(), "PRIVATE KEY")?;
+        ImportCommand::Import { key_id, input, encoding, days, new, description } => {
+            let material = read_material(client, &key_id, input.as_ref(), encoding).await?;
             let file = input.as_deref().filter(|path| path.is_file() && !path.starts_with("/dev"));
             let pending = PendingFile::beside(file.unwrap_or(Path::new("import")))?;
             // Tells whether a pending request is for this material and these options.

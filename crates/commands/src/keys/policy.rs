@@ -6,10 +6,11 @@ use clap::{Args, Subcommand};
 use keyward_client::{Client, Retry};
 use keyward_console::Failure;
 use keyward_console::output::{Format, print_done, print_line};
+use keyward_input::{Input, Kind};
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_proto::v1;
 
-use super::input::read_input;
+use super::input::if_too_long;
 
 /// The arguments of `keyward key policy`.
 #[derive(Args)]
@@ -27,6 +28,13 @@ fn parse_old_key_id(text: &str) -> Result<String, &'static str> {
 }
 
 impl KeyPolicyArgs {
+    pub(super) fn policy_file(&self) -> Option<&PathBuf> {
+        match &self.command {
+            Some(KeyPolicyCommand::Put { file, .. }) => Some(file),
+            _ => None,
+        }
+    }
+
     pub(super) async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
         let command = match (self.command, self.old_key_id) {
             (Some(command), None) => command,
@@ -85,12 +93,24 @@ impl KeyPolicyCommand {
 
 /// Reads a policy document from a file, or from standard input if the path is `-`.
 pub fn read_policy(path: &Path) -> Result<String, Failure> {
-    let file = (path != Path::new("-")).then(|| path.to_owned());
-    let bytes = read_input(file.as_ref(), POLICY_BYTES_MAX)?;
-    String::from_utf8(bytes).ok().filter(|text| text.len() <= POLICY_BYTES_MAX).ok_or_else(|| {
-        Failure::usage(format!("{} is not a policy", path.display()))
-            .next(format!("pass JSON in UTF-8, of at most {POLICY_BYTES_MAX} bytes"))
-    })
+    let next = format!("pass JSON of at most {POLICY_BYTES_MAX} bytes");
+    let input = Input::argument(path, Kind::POLICY).map_err(if_too_long(&next))?;
+    let text = input.text().map_err(|error| Failure::usage(error.to_string()))?;
+    if text.len() > POLICY_BYTES_MAX {
+        let error = input.error(format!("this is not a policy: it has {} bytes", text.len()));
+        return Err(Failure::usage(error.to_string()).next(next));
+    }
+    // The Region would reject these with a regular expression, and without a position.
+    let is_allowed = |c: char| matches!(c, '\t' | '\n' | ' '..='\u{ff}');
+    let error = match text.char_indices().find(|(_, c)| !is_allowed(*c)) {
+        _ if text.trim().is_empty() => input.error("it is empty"),
+        Some((at, c)) => text.error_at(at, format!(
+            "a policy cannot have the character U+{:04X}: use plain quotes and hyphens, and only Latin-1",
+            u32::from(c)
+        )),
+        None => return Ok(text.to_owned()),
+    };
+    Err(Failure::usage(error.to_string()))
 }
 
 /// Prints a policy document. Replaces tabs and carriage returns, which would be escaped and make

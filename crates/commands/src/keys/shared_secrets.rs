@@ -8,11 +8,12 @@ use clap::Subcommand;
 use keyward_client::{Client, Retry};
 use keyward_console::Failure;
 use keyward_console::output::{Format, print_fields};
+use keyward_input::{Input, Kind};
 use keyward_model::Algorithm;
 use keyward_proto::v1;
 use serde_json::json;
 
-use super::input::{read_base64, read_key};
+use super::input::read_base64;
 use super::print_result;
 
 #[derive(Subcommand)]
@@ -69,7 +70,7 @@ pub async fn run(
             let request = v1::DeriveSharedSecretRequest {
                 key_id,
                 key_agreement_algorithm: Algorithm::Ecdh.to_string(),
-                public_key: read_key(public_key.as_ref(), "PUBLIC KEY")?.to_vec(),
+                public_key: Input::file_or_stdin(public_key, Kind::PEM)?.public_key()?,
                 dry_run,
                 ..Default::default()
             };

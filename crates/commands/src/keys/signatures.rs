@@ -8,11 +8,11 @@ use clap::{Args, Subcommand};
 use keyward_client::{Client, Retry};
 use keyward_console::output::{Format, outln, print_done, print_fields};
 use keyward_console::{Failure, pem};
-use keyward_model::limits::PLAINTEXT_BYTES_MAX;
+use keyward_input::{Input, Kind};
 use keyward_proto::v1;
 use serde_json::json;
 
-use super::input::{read_base64, read_input};
+use super::input::{if_too_long, read_base64};
 use super::print_result;
 
 #[derive(Subcommand)]
@@ -83,14 +83,8 @@ pub struct MessageArgs {
 
 impl MessageArgs {
     fn read(&self) -> Result<Vec<u8>, Failure> {
-        let message = read_input(self.input.as_ref(), PLAINTEXT_BYTES_MAX)?;
-        if message.len() > PLAINTEXT_BYTES_MAX {
-            return Err(Failure::usage(format!(
-                "the message has more than {PLAINTEXT_BYTES_MAX} bytes"
-            ))
-            .next("pass its digest instead, as `keyward key sign --help` shows"));
-        }
-        Ok(message)
+        let next = if_too_long("pass its digest instead, as `keyward key sign --help` shows");
+        Ok(Input::file_or_stdin(self.input.as_ref(), Kind::MESSAGE).map_err(next)?.bytes().to_vec())
     }
 
     /// Returns the chosen algorithm, or else the only one in a list of the key's metadata.

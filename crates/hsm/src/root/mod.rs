@@ -20,14 +20,14 @@ use serde::{Deserialize, Serialize};
 pub use self::file::FileRoot;
 pub use self::memory::MemoryRoot;
 pub use self::params::ArgonParams;
-pub use self::passphrase::{PASSPHRASE_BYTES_MIN, PassphraseRoot, read_credential};
+pub use self::passphrase::{PASSPHRASE_BYTES_MIN, PassphraseRoot};
 pub use self::pkcs11::finalize_pkcs11_modules;
 pub use self::pkcs11::{
     PKCS11_TIMEOUT_DEFAULT, PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root,
     TokenName,
 };
 pub use self::shamir::{ShamirRoot, ShareProgress};
-pub(crate) use self::shares::SHARE_CHARS;
+pub use self::shares::SHARE_CHARS;
 pub use self::shares::{SHARES_MAX, Share, ShareText, Shares, Sharing};
 use crate::arena::{Arena, Secret};
 use crate::error::RootError;

@@ -3,7 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::path::Path;
 use std::str::FromStr;
+
+use keyward_input::{Input, Kind, Text};
 
 use crate::error::RootError;
 
@@ -11,8 +14,6 @@ use crate::error::RootError;
 pub(super) const SALT_BYTES: usize = 16;
 /// Size of the check value in bytes.
 pub(super) const CHECK_BYTES: usize = 16;
-/// Maximum size of a parameter file in bytes.
-pub(super) const FILE_BYTES_MAX: usize = 4096;
 
 const FORMAT_VERSION: u32 = 1;
 const PREAMBLE: &str = "\
@@ -111,19 +112,31 @@ impl ParamsFile {
     }
 }
 
+/// Reads the file of a passphrase root or of a Shamir root.
+pub(super) fn read_text(path: &Path) -> Result<Text, RootError> {
+    Input::file(path, Kind::ROOT_PARAMETERS).and_then(|file| file.text()).map_err(|error| {
+        let path = path.to_owned();
+        match error {
+            _ if error.is_missing() => RootError::Missing { path },
+            _ if error.is_unreadable() => RootError::Input(error),
+            _ => RootError::Params { path, what: error.detail() },
+        }
+    })
+}
+
 /// Parses the `name = value` lines of a file. Empty lines and lines that begin with `#` are
 /// ignored.
 pub(super) fn values(text: &str) -> Result<BTreeMap<&str, &str>, String> {
     let mut values = BTreeMap::new();
-    for line in text.lines().map(str::trim) {
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
         let (name, value) = line
             .split_once('=')
-            .ok_or_else(|| "a line is not of the form name = value".to_owned())?;
+            .ok_or_else(|| format!("line {number} is not of the form name = value"))?;
         if values.insert(name.trim(), value.trim()).is_some() {
-            return Err(format!("`{}` occurs twice", name.trim()));
+            return Err(format!("line {number}: `{}` occurs twice", name.trim()));
         }
     }
     Ok(values)
@@ -152,7 +165,7 @@ mod tests {
     #[test]
     fn the_file_survives_a_round_trip() {
         assert_eq!(ParamsFile::parse(&sample().to_text()), Ok(sample()));
-        assert!(sample().to_text().len() < FILE_BYTES_MAX);
+        assert!(sample().to_text().len() < Kind::ROOT_PARAMETERS.bytes_max);
     }
 
     #[test]

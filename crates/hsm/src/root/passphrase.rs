@@ -1,7 +1,5 @@
 //! A root key that is derived from a passphrase.
 
-use std::fs::File;
-use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,7 +9,7 @@ use zeroize::Zeroize;
 
 use super::core::{RootCore, root_arena, wrap_with_core};
 use super::file::write_new;
-use super::params::{ArgonParams, CHECK_BYTES, FILE_BYTES_MAX, ParamsFile, SALT_BYTES};
+use super::params::{ArgonParams, CHECK_BYTES, ParamsFile, SALT_BYTES, read_text};
 use super::{RootFuture, RootKind, RootProvider};
 use crate::arena::{Arena, Secret};
 use crate::error::RootError;
@@ -116,72 +114,16 @@ impl RootProvider for PassphraseRoot {
     }
 }
 
-/// Reads a passphrase or PIN from a file, for example a credential that systemd or a container
-/// platform provides. Removes one newline at the end, since editors and `echo` add one. Does not
-/// check the file's mode, since these platforms mount secrets with modes of their own.
-///
-/// # Errors
-/// [`RootError::Missing`], [`RootError::File`]. [`RootError::PassphraseLength`] if the file is
-/// empty or has more than 4096 bytes.
-pub fn read_credential(path: &Path) -> Result<SecretVec, RootError> {
-    // Room for a newline, and for one more byte, which shows that the file is too long.
-    let mut buffer = SecretVec::zeroed(PASSPHRASE_BYTES_MAX + 2);
-    let len = read_bounded(path, buffer.expose_mut())?;
-    buffer.truncate(len);
-    if buffer.expose().last() == Some(&b'\n') {
-        buffer.truncate(len - 1);
-    }
-    if (1..=PASSPHRASE_BYTES_MAX).contains(&buffer.len()) {
-        Ok(buffer)
-    } else {
-        Err(passphrase_length(buffer.len(), 1))
-    }
-}
-
-fn passphrase_length(bytes: usize, bytes_min: usize) -> RootError {
-    RootError::PassphraseLength { bytes, bytes_min, bytes_max: PASSPHRASE_BYTES_MAX }
-}
-
 fn check_length(passphrase: &SecretVec) -> Result<(), RootError> {
     if (PASSPHRASE_BYTES_MIN..=PASSPHRASE_BYTES_MAX).contains(&passphrase.len()) {
         Ok(())
     } else {
-        Err(passphrase_length(passphrase.len(), PASSPHRASE_BYTES_MIN))
+        Err(RootError::PassphraseLength {
+            bytes: passphrase.len(),
+            bytes_min: PASSPHRASE_BYTES_MIN,
+            bytes_max: PASSPHRASE_BYTES_MAX,
+        })
     }
-}
-
-/// Reads from the start of a file until `buffer` is full or the file ends. Returns the number of
-/// bytes.
-fn read_bounded(path: &Path, buffer: &mut [u8]) -> Result<usize, RootError> {
-    let error = |what| {
-        move |source: std::io::Error| match source.kind() {
-            ErrorKind::NotFound => RootError::Missing { path: path.to_owned() },
-            _ => RootError::File { what, path: path.to_owned(), source },
-        }
-    };
-    let mut file = File::open(path).map_err(error("open"))?;
-    let mut len = 0;
-    while len < buffer.len() {
-        match file.read(&mut buffer[len..]) {
-            Ok(0) => break,
-            Ok(bytes) => len += bytes,
-            Err(source) if source.kind() == ErrorKind::Interrupted => {}
-            Err(source) => return Err(error("read")(source)),
-        }
-    }
-    Ok(len)
-}
-
-/// Reads a text file of at most [`FILE_BYTES_MAX`] bytes.
-pub(super) fn read_text(path: &Path) -> Result<String, RootError> {
-    let params_error = |what| RootError::Params { path: path.to_owned(), what };
-    let mut buffer = vec![0; FILE_BYTES_MAX + 1];
-    let len = read_bounded(path, &mut buffer)?;
-    if len > FILE_BYTES_MAX {
-        return Err(params_error(format!("longer than {FILE_BYTES_MAX} bytes")));
-    }
-    buffer.truncate(len);
-    String::from_utf8(buffer).map_err(|_| params_error("not text".to_owned()))
 }
 
 fn read_params(path: &Path) -> Result<ParamsFile, RootError> {
@@ -324,26 +266,11 @@ mod tests {
     }
 
     #[test]
-    fn reading_a_credential_removes_one_newline_and_limits_its_length() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("credential");
+    fn the_length_of_a_passphrase_is_limited() {
         let long = "x".repeat(PASSPHRASE_BYTES_MAX);
-        for (contents, expected) in [
-            ("hunter2".to_owned(), "hunter2"),
-            ("hunter2\n".to_owned(), "hunter2"),
-            ("hunter2\n\n".to_owned(), "hunter2\n"),
-            (" hunter2 ".to_owned(), " hunter2 "),
-            (long.clone() + "\n", &long),
-        ] {
-            fs::write(&path, contents).unwrap();
-            assert_eq!(read_credential(&path).unwrap().expose(), expected.as_bytes());
-        }
-        for invalid in [String::new(), "\n".to_owned(), long.clone() + "x", long + "\n\n"] {
-            fs::write(&path, invalid).unwrap();
-            assert!(matches!(read_credential(&path), Err(RootError::PassphraseLength { .. })));
-        }
-        fs::remove_file(&path).unwrap();
-        assert!(matches!(read_credential(&path), Err(RootError::Missing { .. })));
+        check_length(&secret(&long)).unwrap();
+        let result = check_length(&secret(&(long + "x")));
+        assert!(matches!(result, Err(RootError::PassphraseLength { .. })));
     }
 
     /// The root key is the result of the algorithm with the parameters in the file, and each

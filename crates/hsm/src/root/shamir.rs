@@ -9,8 +9,7 @@ use parking_lot::RwLock;
 
 use super::core::{RootCore, root_arena, root_id};
 use super::file::write_new;
-use super::params::{CHECK_BYTES, digits, number, values};
-use super::passphrase::read_text;
+use super::params::{CHECK_BYTES, digits, number, read_text, values};
 use super::shares::{Share, Shares, Sharing, check_counts};
 use super::{RootFuture, RootId, RootKind, RootProvider};
 use crate::arena::{Arena, Secret};

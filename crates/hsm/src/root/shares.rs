@@ -17,6 +17,7 @@
 use std::sync::Arc;
 
 use keyward_env::Entropy;
+use keyward_input::{Input, InputError};
 use vsss_rs::Gf256;
 use zeroize::{Zeroize, Zeroizing};
 
@@ -37,7 +38,7 @@ pub(super) const VALUE_AT: usize = 20;
 pub(super) const CHECKSUM_AT: usize = VALUE_AT + AES_256_KEY_BYTES;
 const SHARE_BYTES: usize = 60;
 /// Number of characters in a share's text, without separators.
-pub(crate) const SHARE_CHARS: usize = SHARE_BYTES * 8 / 5;
+pub const SHARE_CHARS: usize = SHARE_BYTES * 8 / 5;
 const GROUP_CHARS: usize = 4;
 pub(super) const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 
@@ -116,6 +117,15 @@ impl Sharing {
     /// [`RootError::ShareFormat`] and [`RootError::ShareDamaged`].
     pub fn parse(&self, text: &[u8]) -> Result<Share, RootError> {
         Share(decode(text, &self.0)?).checked()
+    }
+
+    /// Returns the text of the only share in a file.
+    ///
+    /// # Errors
+    /// The file has no share with a valid checksum, or several.
+    pub fn find(&self, file: &Input) -> Result<SecretVec, InputError> {
+        let text = file.share(&[SHARE_CHARS], &|text| self.parse(text).is_ok())?;
+        Ok(SecretVec::new(text.to_vec()))
     }
 
     /// Combines shares with different numbers. Too few shares, or a forged one, give a wrong

@@ -1,7 +1,6 @@
 //! The roots of this node. The data directory has a record of them. This module creates, opens and
 //! removes roots, and retries those that are unavailable.
 
-use std::fs;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,13 +9,13 @@ use std::time::Duration;
 use keyward_console::Failure;
 use keyward_console::output::errln;
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::{
-    Hsm, RootError, RootId, RootProvider, SecretVec, ShamirRoot, Shares, read_credential,
-};
+use keyward_hsm::{Hsm, RootError, RootId, RootProvider, SecretVec, ShamirRoot, Shares, Sharing};
+use keyward_input::{Input, InputError, Kind};
 use keyward_model::PrincipalArn;
 use keyward_raft::BoxFuture;
 use keyward_service::{RootShare, RootStore, ShareState, StoredRoot};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 mod spec;
@@ -116,47 +115,48 @@ pub struct OfflineRoots {
     pub unavailable: Vec<String>,
 }
 
+fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, InputError> {
+    let text = Input::file(path, Kind::CONFIGURATION)?.text()?;
+    toml::from_str(&text).map_err(|error| text.toml_error(error.span(), error.message()))
+}
+
 /// Returns the roots in a file: a node's configuration, or its record of roots.
 fn read_root_sections(path: &Path) -> Result<Vec<RootSpec>, Failure> {
-    let wrong = |why: String| {
-        Failure::new(format!("{}: {why}", path.display()))
+    let wrong = |error: InputError| {
+        Failure::from(error)
             .next("pass a node's configuration, or the roots.toml in its data directory")
     };
-    let text = fs::read_to_string(path).map_err(|e| wrong(e.to_string()))?;
-    let table: toml::Table = toml::from_str(&text).map_err(|e| wrong(e.to_string()))?;
+    let table: toml::Table = read_toml(path).map_err(wrong)?;
     if table.contains_key("node") {
         let config = Config::load(path, &Overrides::default()).map_err(Failure::from_error)?;
         return Ok(vec![config.root]);
     }
-    let record: RootsFile = toml::from_str(&text).map_err(|e| wrong(e.to_string()))?;
+    let record: RootsFile = read_toml(path).map_err(wrong)?;
     Ok(record.root.into_iter().map(|entry| entry.spec).collect())
 }
 
 /// Returns the record of a node's roots, a table with the entry `root`. It is empty before the
 /// node's first start.
 pub fn recorded_roots(config: &Config) -> Result<toml::Table, Failure> {
-    let path = config.node.data.join(ROOTS_FILE);
-    let wrong =
-        |e: &dyn std::fmt::Display| Failure::new(format!("cannot read {}: {e}", path.display()));
-    match fs::read_to_string(&path) {
-        Ok(text) => text.parse().map_err(|e| wrong(&e)),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(toml::Table::new()),
-        Err(error) => Err(wrong(&error)),
+    match read_toml(&config.node.data.join(ROOTS_FILE)) {
+        Err(error) if error.is_missing() => Ok(toml::Table::new()),
+        read => Ok(read?),
     }
-}
-
-/// Reads a share of a root from a file with mode 0600.
-fn read_share(file: &Path) -> Result<SecretVec, Failure> {
-    read_credential(file).map_err(|error| {
-        Failure::new(format!("cannot read the share in {}: {error}", file.display()))
-    })
 }
 
 /// Unlocks a Shamir root with those of the shares in `files` that belong to it. At a terminal,
 /// prompts for more until the root is open.
 fn unlock_with_shares(root: &ShamirRoot, files: &[PathBuf]) -> Result<(), Failure> {
+    let sharing = Sharing::new().map_err(Failure::from_error)?;
     for file in files {
-        match root.submit_share(&read_share(file)?) {
+        let share = sharing.find(&Input::file(file, Kind::TOKEN)?).map_err(|error| {
+            Failure::new(format!(
+                "the share in {} is not accepted: {}",
+                file.display(),
+                error.detail()
+            ))
+        })?;
+        match root.submit_share(&share) {
             // The share belongs to another root, perhaps of another node.
             Ok(_) | Err(RootError::ShareOfOtherRoot { .. }) => {}
             Err(error) => {
@@ -171,17 +171,17 @@ fn unlock_with_shares(root: &ShamirRoot, files: &[PathBuf]) -> Result<(), Failur
     while !progress.open && std::io::stdin().is_terminal() {
         let (number, needed) = (progress.given + 1, progress.needed);
         let prompt = format!(
-            "Share {number} of {needed} of {} (leave empty to continue without it): ",
+            "Share {number} of {needed} of {} (leave empty to continue without it)",
             root.identity()
         );
-        let text = rpassword::prompt_password(prompt)
-            .map(|text| SecretVec::new(text.into_bytes()))
-            .map_err(|error| Failure::new(format!("cannot read a share: {error}")))?;
-        if text.is_empty() {
+        let text = crate::prompt::paste(&prompt, &|text| sharing.find(text).is_ok())?;
+        if text.bytes().is_empty() {
             break;
         }
-        if let Err(error) = root.submit_share(&text) {
-            errln!("{error}");
+        match sharing.find(&text).map(|share| root.submit_share(&share)) {
+            Err(error) => errln!("{error}"),
+            Ok(Err(error)) => errln!("{error}"),
+            Ok(Ok(_)) => {}
         }
         progress = root.progress();
     }
@@ -256,19 +256,20 @@ impl Roots {
             entries: Mutex::default(),
             ceremonies: Mutex::default(),
         };
-        let recorded = match fs::read_to_string(&path) {
-            Ok(text) => {
-                let record: RootsFile = toml::from_str(&text).map_err(|e| {
-                    Failure::new(format!("{} is damaged: {e}", path.display())).next(
-                        "restore it: it lists this node's roots ([[root]] with `id`, and `spec` as \
-                         in the configuration)",
-                    )
-                })?;
-                Some(record.root)
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        let recorded = match read_toml::<RootsFile>(&path) {
+            Ok(record) => Some(record.root),
+            Err(error) if error.is_missing() => None,
+            Err(error) if error.is_unreadable() => return Err(error.into()),
             Err(error) => {
-                return Err(Failure::new(format!("cannot read {}: {error}", path.display())));
+                return Err(Failure::new(format!(
+                    "{} is damaged: {}",
+                    path.display(),
+                    error.detail()
+                ))
+                .next(
+                    "restore it: it lists this node's roots ([[root]] with `id`, and `spec` as in \
+                     the configuration)",
+                ));
             }
         };
         let mut open_roots = Vec::new();
@@ -515,6 +516,8 @@ impl RootStore for Roots {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn roots(directory: &Path) -> Roots {

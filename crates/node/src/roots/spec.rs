@@ -11,8 +11,9 @@ use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
     ArgonParams, EnvClock, FileRoot, PKCS11_TIMEOUT_DEFAULT, PassphraseRoot, PinSource,
     Pkcs11Config, Pkcs11Error, Pkcs11Root, RootError, RootProvider, SecretVec, ShamirRoot, Shares,
-    TokenName, read_credential,
+    TokenName,
 };
+use keyward_input::{Bytes, Input, Kind, earlier_readings};
 use serde::{Deserialize, Serialize};
 
 /// A root: its provider, and where its key is.
@@ -164,34 +165,63 @@ pub struct PassphraseOptions {
 impl PassphraseOptions {
     /// Reads the passphrase from a credential file, a systemd credential or a prompt. Never from an
     /// argument.
-    fn passphrase(&self) -> Result<SecretVec, Failure> {
-        if let Some(path) = &self.credential {
-            return read_credential(path).map_err(Failure::from_error);
-        }
-        if let Some(directory) = std::env::var_os("CREDENTIALS_DIRECTORY") {
-            let path = Path::new(&directory).join("keyward-passphrase");
-            if path.exists() {
-                return read_credential(&path).map_err(Failure::from_error);
-            }
+    fn passphrase(&self) -> Result<Input, Failure> {
+        let of_systemd = std::env::var_os("CREDENTIALS_DIRECTORY")
+            .map(|directory| Path::new(&directory).join("keyward-passphrase"))
+            .filter(|path| path.exists());
+        if let Some(path) = self.credential.as_ref().or(of_systemd.as_ref()) {
+            return Ok(Input::file(path, Kind::SECRET)?);
         }
         let text = rpassword::prompt_password("Passphrase of the root: ").map_err(|e| {
             Failure::new(format!("cannot read the passphrase: {e}"))
                 .next("set root.credential to a file with mode 0600 that holds the passphrase")
         })?;
-        Ok(SecretVec::new(text.into_bytes()))
+        Ok(Input::memory("what you entered", &Bytes::new(text.into_bytes()), Kind::SECRET)?)
     }
+
+    /// Opens the root with the passphrase, or else with what earlier releases made of it.
+    fn open_existing(
+        &self,
+        file: &Input,
+        allow_unlocked: bool,
+    ) -> Result<PassphraseRoot, RootError> {
+        let open = |passphrase: &Bytes| {
+            let passphrase = SecretVec::new(passphrase.to_vec());
+            PassphraseRoot::open(&self.params, &passphrase, RealEnv.entropy(), allow_unlocked)
+        };
+        let passphrase = file.secret();
+        match open(&passphrase) {
+            Err(error) if is_about_passphrase(&error) => {
+                let (mut earlier, exact) = (earlier_readings(&passphrase), file.earlier_secret());
+                earlier.retain(|reading| Some(reading) != exact.as_ref());
+                exact.iter().chain(&earlier).find_map(|reading| open(reading).ok()).ok_or(error)
+            }
+            opened => opened,
+        }
+    }
+}
+
+fn is_about_passphrase(error: &RootError) -> bool {
+    matches!(error, RootError::WrongPassphrase { .. } | RootError::PassphraseLength { .. })
 }
 
 impl RootOptions for PassphraseOptions {
     fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure> {
-        let (entropy, secret) = (RealEnv.entropy(), self.passphrase()?);
+        let file = self.passphrase()?;
         let root = if create && !self.params.exists() {
-            let cost = ArgonParams::default();
-            PassphraseRoot::create(&self.params, &secret, cost, entropy, allow_unlocked)
+            if let Some(doubt) = file.doubt_about_secret() {
+                tracing::warn!("{doubt}");
+            }
+            let (secret, cost) = (SecretVec::new(file.secret().to_vec()), ArgonParams::default());
+            PassphraseRoot::create(&self.params, &secret, cost, RealEnv.entropy(), allow_unlocked)
         } else {
-            PassphraseRoot::open(&self.params, &secret, entropy, allow_unlocked)
+            self.open_existing(&file, allow_unlocked)
         };
-        root.map(OpenedRoot::from).map_err(Failure::from_error)
+        root.map(OpenedRoot::from).map_err(|error| match file.doubt_about_secret() {
+            _ if !is_about_passphrase(&error) => Failure::from_error(error),
+            Some(doubt) => Failure::new(format!("{error} ({doubt})")),
+            None => Failure::from_error(error).about(file.name()),
+        })
     }
 
     fn paths(&mut self) -> Vec<&mut PathBuf> {
@@ -277,7 +307,12 @@ impl RootOptions for Pkcs11Options {
             }
             opened => opened,
         };
-        root.map(OpenedRoot::from).map_err(Failure::from_error)
+        root.map(OpenedRoot::from).map_err(|error| match error {
+            RootError::Pkcs11(Pkcs11Error::PinRejected | Pkcs11Error::PinLength { .. }) => {
+                Failure::from_error(error).about(self.pin_file.display())
+            }
+            _ => Failure::from_error(error),
+        })
     }
 
     fn paths(&mut self) -> Vec<&mut PathBuf> {

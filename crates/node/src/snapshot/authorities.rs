@@ -5,7 +5,7 @@
 //! one. Nodes present it to callers that know only the replaced one.
 
 use keyward_authority::succession_chain;
-use keyward_console::Failure;
+use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::Hsm;
 use keyward_model::Timestamp;
@@ -13,7 +13,6 @@ use keyward_service::open_authority;
 use keyward_state::{RegionFacts, State};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::inspect::read_certificate;
 use super::offline_hsm::path_string;
 use super::restore_error::RestoreError;
 use crate::config::Config;
@@ -61,7 +60,10 @@ pub fn check_authority(
     }
     // The certificate of this machine's node, with those that link it to replaced authorities.
     let own = server::tls_files(config).map(|tls| tls.chain()).unwrap_or_default();
-    if is_same_region(&read_certificate(path)?, in_snapshot, succession, &own) {
+    if pem::authorities(path)?
+        .iter()
+        .any(|known| is_same_region(known, in_snapshot, succession, &own))
+    {
         return Ok(());
     }
     Err(RestoreError::OtherAuthority { file: path_string(path) }.into())

@@ -5,7 +5,7 @@ use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use keyward_console::output::{Format, date, print_fields};
-use keyward_console::{ConnectArgs, Failure};
+use keyward_console::{ConnectArgs, Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_snapshot::{AuditPosition, Header, Reader, SnapshotError};
 use serde_json::{Value, json};
@@ -16,19 +16,6 @@ use super::restore_error::io_error;
 pub fn format_time(ms: i64) -> String {
     let seconds = ms.div_euclid(1000);
     date(Some(&prost_types::Timestamp { seconds, nanos: 0 }))
-}
-
-/// Returns the first certificate of a PEM file as DER.
-pub fn read_certificate(path: &Path) -> Result<Vec<u8>, Failure> {
-    let pem = std::fs::read(path).map_err(io_error("read", path))?;
-    let (_, block) = x509_parser::pem::parse_x509_pem(&pem)
-        .map_err(|_| Failure::new(format!("{} is not a certificate in PEM", path.display())))?;
-    Ok(block.contents)
-}
-
-/// Returns the authority that `--ca` names as DER.
-pub fn read_authority(connect: &ConnectArgs) -> Result<Option<Vec<u8>>, Failure> {
-    connect.ca.as_deref().map(read_certificate).transpose()
 }
 
 /// Describes where each node's audit trail ended when the snapshot was taken.
@@ -69,7 +56,7 @@ pub fn fields(header: &Header) -> Vec<(&'static str, Value)> {
 
 /// Shows what a snapshot contains. Decrypts nothing.
 pub async fn inspect(connect: &ConnectArgs, format: Format, file: PathBuf) -> Result<(), Failure> {
-    let authority = read_authority(connect)?;
+    let authorities = connect.ca.as_deref().map(pem::authorities).transpose()?;
     let read = move || -> Result<(Header, Option<Result<(), SnapshotError>>), Failure> {
         let source: Box<dyn Read> = if file == Path::new("-") {
             Box::new(std::io::stdin())
@@ -79,9 +66,10 @@ pub async fn inspect(connect: &ConnectArgs, format: Format, file: PathBuf) -> Re
         let reader = Reader::open(BufReader::with_capacity(256 * 1024, source))
             .map_err(Failure::from_error)?;
         let header = reader.header().clone();
-        let Some(authority) = authority else { return Ok((header, None)) };
+        let Some(authorities) = authorities else { return Ok((header, None)) };
         let trailer = reader.skip().map_err(Failure::from_error)?;
-        match trailer.verify(&authority) {
+        let signer = authorities.iter().find(|authority| trailer.verify(authority).is_ok());
+        match trailer.verify(signer.unwrap_or(&authorities[0])) {
             // The signature matches the header, even if another authority issued its certificate.
             // So the header is shown in both cases.
             signed @ (Ok(()) | Err(SnapshotError::OtherAuthority { .. })) => {

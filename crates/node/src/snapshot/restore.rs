@@ -28,7 +28,7 @@ use super::authorities::{check_authority, succession};
 use super::content::{Importer, Preamble, SnapshotContent, open, read_preamble};
 use super::ended_access::{self, strings};
 use super::file_rollback::FileRollback;
-use super::inspect::{format_time, read_certificate};
+use super::inspect::format_time;
 use super::later_deletions::LaterDeletions;
 use super::offline_hsm::{OfflineHsm, path_string};
 use super::restore_error::RestoreError;
@@ -329,7 +329,7 @@ impl FirstNode {
         pem::write(&tls.private_key, "PRIVATE KEY", &self.private_key, 0o600)?;
         // The Region's authority is replaced when a node is removed. So the file may hold an older
         // or a newer authority than the backup.
-        if tls.authority.exists() && read_certificate(&tls.authority)? != self.authority {
+        if tls.authority.exists() && !pem::authorities(&tls.authority)?.contains(&self.authority) {
             restored.moved_aside.extend(rollback.move_aside(&tls.authority)?);
         }
         if !tls.authority.exists() {

@@ -143,7 +143,7 @@ impl Pkcs11Root {
     /// [`crate::ArenaConfig`].
     ///
     /// # Errors
-    /// [`RootError::Pkcs11`], [`RootError::Timeout`], and the errors of [`super::read_credential`].
+    /// [`RootError::Pkcs11`], [`RootError::Timeout`], and [`RootError::Input`] for the PIN file.
     pub fn open(
         config: Pkcs11Config,
         clock: Arc<dyn RootClock>,

@@ -1,14 +1,15 @@
 //! The source of a token's PIN, and the rules for trying it. A token locks itself permanently after
 //! a few wrong PINs, so a rejected PIN is never retried automatically.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use keyward_input::{Input, Kind};
 
 use super::error::Pkcs11Error;
 use crate::arena::{Arena, SLOT_BYTES, Secret};
 use crate::error::RootError;
 use crate::provider::{CryptoProvider, RingProvider};
-use crate::root::read_credential;
 use crate::secret_vec::SecretVec;
 
 /// Maximum number of different PINs that are tried in a row. Most tokens lock earlier.
@@ -16,7 +17,7 @@ const REJECTED_MAX: usize = 8;
 
 /// The source of a token's PIN.
 pub enum PinSource {
-    /// A file, which [`read_credential`] reads again at each login. So the PIN can be corrected
+    /// A file, which is read again at each login. So the PIN can be corrected
     /// while the node runs.
     File(PathBuf),
     /// The PIN itself, 1 to 64 bytes.
@@ -44,12 +45,52 @@ impl Pin {
         })
     }
 
-    pub(super) fn read(&self, arena: &Arc<Arena>) -> Result<Secret, RootError> {
+    pub(super) fn read(&self, arena: &Arc<Arena>) -> Result<Spellings, RootError> {
         match self {
-            Self::File(path) => in_arena(read_credential(path)?.expose(), arena),
-            Self::InMemory(pin) => Ok(arena.copy_in(pin.expose())?),
+            Self::File(path) => Spellings::read(path, arena),
+            Self::InMemory(pin) => {
+                Ok(Spellings { pin: arena.copy_in(pin.expose())?, earlier: None })
+            }
         }
     }
+}
+
+/// The PIN in a source.
+pub(super) struct Spellings {
+    pin: Secret,
+    /// What earlier releases read in the same file, for example with a carriage return. The token
+    /// may have been given this PIN.
+    earlier: Option<Secret>,
+}
+
+impl Spellings {
+    /// Does not check the file's mode, since systemd and container platforms mount secrets with
+    /// modes of their own.
+    fn read(path: &Path, arena: &Arc<Arena>) -> Result<Self, RootError> {
+        let file = Input::file(path, Kind::SECRET).map_err(|error| match error.is_missing() {
+            true => RootError::Missing { path: path.to_owned() },
+            false => error.into(),
+        })?;
+        // A PIN that is certainly wrong must not use up a try.
+        if let Ok(text) = file.text()
+            && let Some(at) = text.trim_end_matches('\n').find('\n')
+        {
+            return Err(text.error_at(at + 1, "a PIN has one line: remove the others").into());
+        }
+        Ok(Self {
+            pin: in_arena(&file.secret(), arena)?,
+            earlier: file.earlier_secret().and_then(|bytes| in_arena(&bytes, arena).ok()),
+        })
+    }
+}
+
+/// A token's answer to a PIN.
+#[derive(PartialEq, Eq)]
+pub(super) enum Login {
+    Accepted,
+    Rejected,
+    /// Another session has logged in, so the token did not look at the PIN.
+    NotNeeded,
 }
 
 /// The flags of a token about its failed logins (PKCS#11 3.1, section 3.2, `CK_TOKEN_INFO`).
@@ -71,14 +112,46 @@ pub(super) struct PinGuard {
 }
 
 impl PinGuard {
-    /// Checks whether a PIN may be tried. `retry` is the operator's confirmation that the PIN is
-    /// right.
-    pub(super) fn check(
-        &self,
-        pin: &Secret,
-        flags: PinFlags,
+    /// Logs in, if that cannot lock the token. `retry` is the operator's confirmation that the PIN
+    /// is right.
+    pub(super) fn log_in<E: From<Pkcs11Error>>(
+        &mut self,
+        Spellings { mut pin, mut earlier }: Spellings,
         retry: bool,
-    ) -> Result<(), Pkcs11Error> {
+        flags: impl Fn() -> Result<PinFlags, E>,
+        try_pin: impl Fn(&Secret) -> Result<Login, E>,
+    ) -> Result<(), E> {
+        if let Some(known) = earlier.take_if(|earlier| self.has_accepted(earlier)) {
+            pin = known;
+        }
+        let mut before = flags()?;
+        loop {
+            self.check(&pin, before, retry)?;
+            match try_pin(&pin)? {
+                Login::Accepted => {
+                    self.record_accepted(pin);
+                    return Ok(());
+                }
+                Login::NotNeeded => return Ok(()),
+                Login::Rejected => self.record_rejected(pin),
+            }
+            // The other spelling is safe only if this was the token's first wrong PIN, and if the
+            // token shows that it counts. It would then announce the final try.
+            let after = flags()?;
+            let is_safe = !before.count_low && (after.count_low || retry) && !after.final_try;
+            pin = earlier.take().filter(|_| is_safe).ok_or(Pkcs11Error::PinRejected)?;
+            before = after;
+        }
+    }
+
+    fn has_accepted(&self, pin: &Secret) -> bool {
+        self.last_accepted
+            .as_ref()
+            .is_some_and(|known| RingProvider.equal(known.expose(), pin.expose()))
+    }
+
+    /// Checks whether a PIN may be tried.
+    fn check(&self, pin: &Secret, flags: PinFlags, retry: bool) -> Result<(), Pkcs11Error> {
         let same = |known: &Secret| RingProvider.equal(known.expose(), pin.expose());
         if flags.locked {
             return Err(Pkcs11Error::PinLocked);
@@ -92,19 +165,18 @@ impl PinGuard {
         // If this process itself caused the failed logins, the operator has supplied another PIN
         // since. That counts as a confirmation.
         let corrected = !self.rejected.is_empty();
-        if flags.count_low && !retry && !corrected && !self.last_accepted.as_ref().is_some_and(same)
-        {
+        if flags.count_low && !retry && !corrected && !self.has_accepted(pin) {
             return Err(Pkcs11Error::PinCountLow);
         }
         Ok(())
     }
 
-    pub(super) fn record_accepted(&mut self, pin: Secret) {
+    fn record_accepted(&mut self, pin: Secret) {
         self.rejected.clear();
         self.last_accepted = Some(pin);
     }
 
-    pub(super) fn record_rejected(&mut self, pin: Secret) {
+    fn record_rejected(&mut self, pin: Secret) {
         self.rejected.push(pin);
     }
 }
@@ -139,18 +211,60 @@ mod tests {
             pin: &str,
             retry: bool,
         ) -> Result<(), Pkcs11Error> {
-            let pin_bytes = small_arena().copy_in(pin.as_bytes()).unwrap();
-            guard.check(&pin_bytes, self.flags(), retry)?;
-            self.tried += 1;
-            if pin == self.right {
-                self.wrong_tries = 0;
-                guard.record_accepted(pin_bytes);
-                Ok(())
-            } else {
-                self.wrong_tries += 1;
-                guard.record_rejected(pin_bytes);
-                Err(Pkcs11Error::PinRejected)
+            let secret = |pin: &str| small_arena().copy_in(pin.as_bytes()).unwrap();
+            let line = pin.strip_suffix('\r');
+            let spellings =
+                Spellings { pin: secret(line.unwrap_or(pin)), earlier: line.map(|_| secret(pin)) };
+            let token = std::cell::RefCell::new(self);
+            guard.log_in(
+                spellings,
+                retry,
+                || Ok(token.borrow().flags()),
+                |pin| {
+                    let mut token = token.borrow_mut();
+                    let is_right = pin.expose() == token.right.as_bytes();
+                    token.tried += 1;
+                    token.wrong_tries = if is_right { 0 } else { token.wrong_tries + 1 };
+                    Ok(if is_right { Login::Accepted } else { Login::Rejected })
+                },
+            )
+        }
+    }
+
+    #[test]
+    fn a_pin_with_a_carriage_return_works_in_both_spellings() {
+        for (right, tried) in [("1234", 2), ("1234\r", 3)] {
+            let mut token = LockingToken { right, wrong_tries: 0, tried: 0 };
+            let mut guard = PinGuard::default();
+            token.login(&mut guard, "1234\r", false).unwrap();
+            token.login(&mut guard, "1234\r", false).unwrap();
+            assert_eq!((token.tried, token.wrong_tries), (tried, 0));
+        }
+    }
+
+    #[test]
+    fn the_second_spelling_of_a_wrong_pin_never_locks_the_token() {
+        for (wrong_tries, retry) in [(0, false), (0, true), (1, false), (1, true), (2, true)] {
+            let mut token = LockingToken { right: "1234", wrong_tries, tried: 0 };
+            for _ in 0..5 {
+                assert!(token.login(&mut PinGuard::default(), "9999\r", retry).is_err());
             }
+            assert!(!token.flags().locked);
+        }
+        // Tokens that report no count, or not the final try, get one spelling.
+        for (flags, retry) in [(PinFlags::default(), false), (LOW, true)] {
+            let secret = |pin: &[u8]| small_arena().copy_in(pin).unwrap();
+            let spellings = Spellings { pin: secret(b"9"), earlier: Some(secret(b"9\r")) };
+            let result = PinGuard::default().log_in(
+                spellings,
+                retry,
+                || Ok(flags),
+                |pin| {
+                    assert_eq!(pin.expose(), b"9");
+                    Ok(Login::Rejected)
+                },
+            );
+            assert!(matches!(result, Err(Pkcs11Error::PinRejected)));
         }
     }
 
@@ -226,8 +340,10 @@ mod tests {
         assert!(matches!(from_file.read(&arena), Err(RootError::Missing { .. })));
         for text in ["1234", "4321"] {
             std::fs::write(&path, format!("{text}\n")).unwrap();
-            assert_eq!(from_file.read(&arena).unwrap().expose(), text.as_bytes());
+            assert_eq!(from_file.read(&arena).unwrap().pin.expose(), text.as_bytes());
         }
+        std::fs::write(&path, "1234\n# the PIN\n").unwrap();
+        assert!(matches!(from_file.read(&arena), Err(RootError::Input(_))));
         std::fs::write(&path, "x".repeat(65)).unwrap();
         assert!(matches!(
             from_file.read(&arena),
@@ -235,7 +351,7 @@ mod tests {
         ));
         let bytes = PinSource::Bytes(SecretVec::new(b"1234".to_vec()));
         let kept = Pin::new(bytes, &arena).unwrap();
-        assert_eq!(kept.read(&arena).unwrap().expose(), b"1234");
+        assert_eq!(kept.read(&arena).unwrap().pin.expose(), b"1234");
         let empty = Pin::new(PinSource::Bytes(SecretVec::new(Vec::new())), &arena);
         assert!(matches!(empty, Err(RootError::Pkcs11(Pkcs11Error::PinLength { bytes: 0 }))));
     }

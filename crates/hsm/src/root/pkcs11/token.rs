@@ -26,7 +26,7 @@ use zeroize::{Zeroize, Zeroizing};
 
 use super::error::Pkcs11Error;
 use super::module::Module;
-use super::pin::{Pin, PinFlags};
+use super::pin::{Login, Pin, PinFlags};
 use super::{Pkcs11Mechanism, TokenName};
 use crate::arena::{Arena, SLOT_BYTES, Secret};
 use crate::error::RootError;
@@ -105,7 +105,7 @@ impl TokenConnector {
         } else {
             context.open_ro_session_no_drop(slot)?
         };
-        let outcome = self.log_in_session(&session, info);
+        let outcome = self.log_in_session(&session, slot, info);
         match outcome {
             Ok(()) => Ok(session),
             Err(error) => {
@@ -115,42 +115,46 @@ impl TokenConnector {
         }
     }
 
-    fn log_in_session(&self, session: &Session, info: &TokenInfo) -> Result<(), SessionError> {
+    fn log_in_session(
+        &self,
+        session: &Session,
+        slot: Slot,
+        info: &TokenInfo,
+    ) -> Result<(), SessionError> {
         let state = session.get_session_info()?.session_state();
         let logged_in = matches!(state, SessionState::RoUser | SessionState::RwUser);
         if logged_in || !info.login_required() {
             return Ok(());
         }
         let pin = self.pin.read(&self.arena)?;
-        let flags = PinFlags {
-            count_low: info.user_pin_count_low(),
-            final_try: info.user_pin_final_try(),
-            locked: info.user_pin_locked(),
+        let flags = || {
+            let info = self.module.context().get_token_info(slot)?;
+            Ok(PinFlags {
+                count_low: info.user_pin_count_low(),
+                final_try: info.user_pin_final_try(),
+                locked: info.user_pin_locked(),
+            })
         };
-        // The guard is held during the login, since two threads must not try the same PIN at once.
-        self.module.with_pins(info.serial_number(), |guard| {
-            guard.check(&pin, flags, self.pin_retry)?;
+        let try_pin = |pin: &Secret| {
             // The `cryptoki` crate wipes this copy on drop.
             let raw = RawAuthPin::new(Box::new(pin.expose().to_vec()));
             match session.login_with_raw(UserType::User, &raw) {
-                Ok(()) => guard.record_accepted(pin),
-                Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => {}
-                Err(Error::Pkcs11(RvError::PinLocked, _)) => {
-                    return Err(Pkcs11Error::PinLocked.into());
-                }
+                Ok(()) => Ok(Login::Accepted),
+                Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Ok(Login::NotNeeded),
+                Err(Error::Pkcs11(RvError::PinLocked, _)) => Err(Pkcs11Error::PinLocked.into()),
                 Err(Error::Pkcs11(
                     RvError::PinIncorrect
                     | RvError::PinInvalid
                     | RvError::PinLenRange
                     | RvError::PinExpired,
                     _,
-                )) => {
-                    guard.record_rejected(pin);
-                    return Err(Pkcs11Error::PinRejected.into());
-                }
-                Err(error) => return Err(error.into()),
+                )) => Ok(Login::Rejected),
+                Err(error) => Err(error.into()),
             }
-            Ok(())
+        };
+        // The guard is held during the login, since two threads must not try the same PIN at once.
+        self.module.with_pins(info.serial_number(), |guard| {
+            guard.log_in(pin, self.pin_retry, flags, try_pin)
         })
     }
 

@@ -1,0 +1,350 @@
+use std::path::Path;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use crate::{Input, InputError, Kind, MaterialEncoding, TokenFormat, earlier_readings, encode_pem};
+
+const BUNDLE: TokenFormat = TokenFormat { name: "bundle", prefix: "keyward-test-1." };
+
+fn input(bytes: impl AsRef<[u8]>) -> Input {
+    Input::memory("f", bytes.as_ref(), Kind::PEM).unwrap()
+}
+
+fn error<T>(result: Result<T, InputError>) -> String {
+    result.map(drop).unwrap_err().to_string()
+}
+
+/// Returns bytes that look random, and are the same in each run.
+fn noise(seed: usize, len: usize) -> Vec<u8> {
+    let block = |n| ring::digest::digest(&ring::digest::SHA256, format!("{seed} {n}").as_bytes());
+    (0..).flat_map(|n| block(n).as_ref().to_vec()).take(len).collect()
+}
+
+fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(to_bytes).collect()
+}
+
+/// Returns a text with each line end, in each encoding.
+fn saved(text: &str) -> Vec<Vec<u8>> {
+    let mut files = Vec::new();
+    for end in ["\n", "\r\n", "\r", "\r\r\n"] {
+        let plain = text.replace('\n', end);
+        let marked = format!("\u{feff}{plain}");
+        files.push(marked.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect());
+        for text in [plain, marked] {
+            files.extend([
+                utf16(&text, u16::to_le_bytes),
+                utf16(&text, u16::to_be_bytes),
+                text.into(),
+            ]);
+        }
+    }
+    files
+}
+
+fn wrapped(text: &str, width: usize, end: &str) -> String {
+    let lines = text.lines().flat_map(|line| line.as_bytes().chunks(width));
+    lines.map(|line| format!("{}{end}", str::from_utf8(line).unwrap())).collect()
+}
+
+/// Returns a text as mail programs pass it on.
+fn mailed(text: &str) -> Vec<String> {
+    let quoted = |text: String| text.lines().map(|line| format!("> > {line} \n")).collect();
+    let mut all =
+        vec![text.trim().to_owned(), format!("\n\n  {text}\n\n"), wrapped(text, 40, "\n\n")];
+    for width in [7, 33, 64, 76] {
+        let body = wrapped(text, width, "\n");
+        all.extend([
+            format!("Hello\n\nhere it is:\n{body}\nThanks\nZoë\n"),
+            quoted(body.clone()),
+            body,
+        ]);
+    }
+    all.push(format!("# a comment\n```\n{text}```\n"));
+    all
+}
+
+#[test]
+fn every_encoding_and_line_end_gives_the_same_text_and_secret() {
+    for text in ["correct horse\n", "1234", "{\n  \"Sid\": \"Zoë and 🔑, in a longer line\"\n\n}\n"]
+    {
+        for file in saved(text) {
+            assert_eq!(&*input(&file).text().unwrap(), text, "{file:?}");
+            assert_eq!(*input(&file).secret(), text.trim_end().as_bytes());
+        }
+    }
+}
+
+#[test]
+fn a_file_that_is_no_text_is_rejected_with_the_position() {
+    let mixed = [&b"one line, and another\n"[..], &utf16("a", u16::to_le_bytes)].concat();
+    for (file, expected) in [
+        (&b"a\r\nZo\xeb"[..], "f: line 2, column 3: this byte is not UTF-8"),
+        (&mixed, "f: line 2, column 2: a zero byte"),
+        (b"\xff\xfea\0b", "f: line 1, column 2: the file begins as UTF-16"),
+    ] {
+        assert!(error(input(file).text()).starts_with(expected), "{expected}");
+    }
+}
+
+#[test]
+fn each_kind_has_the_limit_that_the_manual_states() {
+    let manual = include_str!("../../../docs/files.md");
+    for kind in Kind::ALL {
+        assert!(manual.contains(&format!("| {} | {} |", kind.name, kind.limit())), "{kind:?}");
+    }
+    for kind in Kind::ALL.iter().filter(|kind| kind.bytes_max <= Kind::PEM.bytes_max) {
+        assert!(Input::memory("f", &vec![1; kind.bytes_max], *kind).is_ok());
+        assert!(Input::memory("f", &vec![1; kind.bytes_max + 1], *kind).is_err());
+        let endless = error(Input::file("/dev/zero", *kind));
+        assert!(endless.starts_with(&format!("/dev/zero: it is longer than {}", kind.limit())));
+    }
+    assert!(error(Input::file("/", Kind::POLICY)).starts_with("cannot read /: Is a directory"));
+}
+
+#[test]
+fn a_token_is_found_however_it_was_mailed() {
+    for len in 300..304 {
+        let message = noise(len, len);
+        let token = BUNDLE.encode(&message).to_string();
+        let mut files = mailed(&format!("{token}\n"));
+        files.extend([wrapped(&token, 75, "=\n"), format!("{{\"Card\": \"{token}\"}}")]);
+        files.extend([format!("{token}\nRegards"), format!("{token}\n> {token}")]);
+        for file in files.into_iter().map(Vec::from).chain(saved(&wrapped(&token, 72, "\n"))) {
+            assert_eq!(*BUNDLE.decode(&input(file)).unwrap(), message);
+        }
+    }
+}
+
+#[test]
+fn a_token_that_is_cut_off_changed_or_not_alone_is_rejected() {
+    let (token, other) = (BUNDLE.encode(&noise(1, 100)), BUNDLE.encode(&noise(2, 100)));
+    for at in 0..token.len() {
+        let digit = if token[at..].starts_with('A') { "B" } else { "A" };
+        for file in [&token[..at], &[&token[..at], digit, &token[at + 1..]].concat()] {
+            assert!(error(BUNDLE.decode(&input(file))).contains("not a valid bundle"), "{at}");
+        }
+    }
+    let both = error(BUNDLE.decode(&input(format!("{}\n\n> {}", *token, *other))));
+    assert_eq!(both, "f: line 3, column 3: this is another bundle than on line 1: keep only one");
+    assert!(BUNDLE.decode(&input(format!("{}\n\n> {}", &token[..80], *other))).is_err());
+}
+
+#[test]
+fn a_share_is_found_by_its_checksum() {
+    let share = |file: &str| input(file).share(&[12], &|digits| digits.ends_with(b"OK"));
+    for file in mailed("Share  ab12-CD34-56OK\nNumber 1\n") {
+        assert_eq!(*share(&file).unwrap(), b"AB12CD3456OK");
+    }
+    assert!(
+        error(share("AB12-CD34-56OK\nAB12-CD34-57OK")).contains("another share than on line 1")
+    );
+    assert!(error(share("Hello\nAB12-CD34-56OX")).starts_with("f: line 2, column 1: no share"));
+}
+
+#[test]
+fn base64_is_found_however_it_was_mailed() {
+    for len in [32, 48, 100, 101, 102, 256] {
+        let (value, digits) = (noise(len, len), STANDARD.encode(noise(len, len)));
+        let mut files = mailed(&format!("{digits}\n"));
+        // Narrow lines of base64 cannot be told from words.
+        files.retain(|file| !file.starts_with("Hello") || file.contains(&digits[..32]));
+        files.extend([
+            format!("\"{digits}\"\n"),
+            format!("{{\n \"Mac\": \"{digits}\",\n \"A\": 1\n}}"),
+        ]);
+        for file in files.into_iter().map(Vec::from).chain(saved(&wrapped(&digits, 76, "\n"))) {
+            let read = input(&file).base64().map(|bytes| bytes.to_vec()).ok();
+            assert_eq!(read.as_ref(), Some(&value), "{}", String::from_utf8_lossy(&file));
+        }
+    }
+    let digits = STANDARD.encode(noise(0, 32));
+    for (file, expected) in [
+        (format!("\n{}*{}", &digits[..5], &digits[6..]), "line 2, column 6: this character"),
+        (format!("{digits}\n{digits}\n"), "line 1, column 44: the base64 ends here"),
+        (digits[..41].to_owned(), "line 1, column 41: this is not base64 as a whole"),
+        ("\r\n".to_owned(), "it is empty"),
+    ] {
+        assert!(error(input(&file).base64()).contains(expected), "{expected}");
+    }
+}
+
+/// Returns DER that begins like a private key in PKCS #8.
+fn key(seed: usize) -> Vec<u8> {
+    [&[0x30, 0x81, 150, 2, 1, 0, 0x30][..], &noise(seed, 146)].concat()
+}
+
+#[test]
+fn a_pem_block_is_found_however_it_was_mailed() {
+    let (pem, public) = (encode_pem("PRIVATE KEY", &key(1)), encode_pem("PUBLIC KEY", &key(2)));
+    let unused = encode_pem("PRIVATE KEY", &key(3)).lines().map(|l| format!("# {l}\n")).collect();
+    let mut files = mailed(&pem);
+    files.extend([pem.replace('\n', " "), pem.replace('\n', "\\n"), STANDARD.encode(key(1))]);
+    files.push(format!("\n{}", *pem).replace("\n-", "\n- -"));
+    for other in [public.to_string(), pem.to_string(), unused] {
+        files.extend([format!("{}{other}", *pem), format!("{other}{}", *pem)]);
+    }
+    for file in files.into_iter().map(Vec::from).chain(saved(&pem)).chain([key(1)]) {
+        assert_eq!(*input(file).pkcs8().unwrap(), key(1));
+    }
+}
+
+#[test]
+fn a_pem_file_that_is_wrong_or_ambiguous_is_rejected_with_the_position() {
+    let pem = encode_pem("PRIVATE KEY", &key(1)).to_string();
+    let lines: Vec<_> = pem.split_inclusive('\n').collect();
+    let without = |at: usize| [&lines[..at], &lines[at + 1..]].concat().concat();
+    for (file, expected) in [
+        (without(0), "line 5, column 1: a PRIVATE KEY block ends here"),
+        (without(2), "line 1, column 1: this PRIVATE KEY block is damaged"),
+        (without(5) + &pem, "line 1, column 1: this PRIVATE KEY block is cut off"),
+        (pem.replace(lines[2], &format!("*{}", lines[2])), "line 3, column 1: this character"),
+        (pem.clone() + &encode_pem("PRIVATE KEY", &key(2)), "private keys, at lines 1 and 7"),
+        (pem.replace("PRIVATE", "ENCRYPTED PRIVATE"), "decrypt it"),
+        (pem.replace(lines[1], "Proc-Type: 4,ENCRYPTED\n"), "this key is encrypted"),
+        (pem.replace("PRIVATE", "PUBLIC"), "but a block PUBLIC KEY"),
+        ("hunter2".to_owned(), "no line is -----BEGIN PRIVATE KEY-----"),
+    ] {
+        let error = error(input(file).private_key());
+        assert!(error.contains(expected) && !error.contains(&lines[3][..8]), "{error}");
+    }
+}
+
+#[test]
+fn earlier_readings_of_a_secret_are_known_with_and_without_the_file() {
+    for (file, earlier) in [
+        (&b"horse\r\n"[..], &b"horse\r"[..]),
+        (b"\xef\xbb\xbfhorse\n", b"\xef\xbb\xbfhorse"),
+        (b"\xef\xbb\xbfhorse\r\n", b"\xef\xbb\xbfhorse\r"),
+        (b"\xff\xfeh\0o\0r\0s\0e\0\r\0\n\0", b"\xff\xfeh\0o\0r\0s\0e\0\r\0\n\0"),
+    ] {
+        assert_eq!(*input(file).secret(), b"horse");
+        assert_eq!(*input(file).earlier_secret().unwrap(), earlier);
+        assert!(earlier_readings(b"horse").iter().any(|reading| **reading == earlier));
+    }
+    for file in [&b" horse \n"[..], b"\x80\0\r\x01\n", b"two\nlines\n"] {
+        assert_eq!(*input(file).secret(), file[..file.len() - 1]);
+        assert!(
+            input(file).earlier_secret().is_none() && input(file).doubt_about_secret().is_some()
+        );
+    }
+    assert_eq!(*input("horse\n\n").earlier_secret().unwrap(), b"horse\n");
+    assert!(input("correct horse\r\n").doubt_about_secret().is_none());
+}
+
+#[test]
+fn key_material_is_never_guessed() {
+    let material = |file: &[u8], encoding| input(file).material(encoding).map(|m| m.bytes.to_vec());
+    let key = noise(0, 32);
+    let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    for (text, encoding, meant, cause) in [
+        (STANDARD.encode(&key), MaterialEncoding::Base64, &key[..], "holds base64"),
+        (hex, MaterialEncoding::Hex, &key, "holds hex digits"),
+        (
+            "a long secret, in plain words!".to_owned(),
+            MaterialEncoding::Text,
+            b"a long secret, in plain words!",
+            "holds text",
+        ),
+    ] {
+        for file in saved(&format!("{text}\n")).into_iter().chain([text.into()]) {
+            if file.len() != 32 || file.ends_with(b"\n") {
+                assert!(error(material(&file, None)).contains(cause), "{file:?}");
+            }
+            assert_eq!(material(&file, Some(encoding)).unwrap(), meant);
+            assert_eq!(material(&file, Some(MaterialEncoding::Raw)).unwrap(), file);
+        }
+    }
+    for end in [&b"\n"[..], b"\r\n"] {
+        assert!(error(material(&[&key, end].concat(), None)).contains("head -c 32"));
+    }
+    assert!(material(b"00: 12 34", Some(MaterialEncoding::Hex)).is_err());
+    // Random bytes stay as they are, even if they begin like a mark or end like a line.
+    for seed in 0..2000 {
+        let (start, end): (&[u8], &[u8]) =
+            [(&b""[..], &b"\n"[..]), (b"\xff\xfe", b"\r\n"), (b"", b"")][seed % 3];
+        let file = [start, &noise(seed, 32 - start.len() - end.len()), end].concat();
+        assert_eq!(material(&file, None).unwrap(), file);
+    }
+}
+
+#[test]
+fn no_change_of_a_file_causes_a_panic() {
+    let pem = encode_pem("PRIVATE KEY", &key(1));
+    let sample =
+        format!("é: \"{}\"\n> {}=\n{}", STANDARD.encode(key(2)), *BUNDLE.encode(b"abc"), *pem);
+    for seed in 0..1000 {
+        let (mut file, random) = (sample.clone().into_bytes(), noise(seed, 12));
+        for change in random.chunks(4) {
+            let at = usize::from(change[0]) * file.len() / 256;
+            let end = file.len().min(at + usize::from(change[1]) * (seed % 2));
+            file.splice(at..end, [b"-\n=\"\\:>\xc3"[usize::from(change[2] % 8)]]);
+        }
+        let file = input(file);
+        let results = [file.base64(), file.hex(), file.pkcs8(), BUNDLE.decode(&file)];
+        assert!(
+            results.into_iter().filter_map(Result::err).all(|e| e.to_string().starts_with("f: "))
+        );
+    }
+}
+
+/// The files of the programs that read something else than a person's text, and what they read.
+const OTHER_READERS: [(&str, &str); 15] = [
+    ("commands/src/access/break_glass.rs", "its own pending file"),
+    ("commands/src/audit/verify_export.rs", "compressed exports"),
+    ("commands/src/bench/render.rs", "/proc"),
+    ("commands/src/file.rs", "files of any size, exactly"),
+    ("commands/src/pending.rs", "its own pending file"),
+    ("commands/src/upgrade.rs", "an answer at a terminal"),
+    ("drill/src/runner.rs", "files to compare"),
+    ("drill/src/upgrade/", "binaries and logs"),
+    ("hsm/src/root/file.rs", "a binary key"),
+    ("node/src/credentials.rs", "its own files in the data directory"),
+    ("node/src/observe.rs", "/proc"),
+    ("node/src/snapshot/content.rs", "snapshots"),
+    ("node/src/snapshot/inspect.rs", "snapshots"),
+    ("node/src/snapshot/save.rs", "snapshots"),
+    ("s3/src/store/", "objects and their index"),
+];
+
+#[test]
+fn the_programs_read_files_only_through_this_crate() {
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let programs = ["client", "commands", "console", "drill", "hsm", "keyward", "node", "s3"];
+    let mut paths = programs.map(|name| crates.join(name).join("src")).to_vec();
+    let reads = [
+        "fs::read(",
+        "read_to_string(",
+        "read_to_end(",
+        " File::open(",
+        ":File::open(",
+        "(File::open(",
+        "_pem_file(",
+        "pem_file_iter(",
+        "read_line(",
+    ];
+    let mut checked = 0;
+    while let Some(path) = paths.pop() {
+        let name = path.strip_prefix(crates).unwrap().to_str().unwrap();
+        if OTHER_READERS.iter().any(|(other, _)| name.starts_with(other)) || name.contains("tests")
+        {
+            continue;
+        }
+        if path.is_dir() {
+            paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+        } else if name.ends_with(".rs") {
+            let source = std::fs::read_to_string(&path).unwrap();
+            let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            // A directory is opened to sync it.
+            let mut statements = code.split(';').filter(|code| !code.contains("sync_all"));
+            let read = statements.find_map(|code| reads.iter().find(|read| code.contains(**read)));
+            assert_eq!(
+                read, None,
+                "{name}: use `keyward_input::Input`, or add it to OTHER_READERS"
+            );
+            checked += 1;
+        }
+    }
+    assert!(checked > 100, "the sources were not found");
+}
