@@ -20,6 +20,10 @@ const KEY_SERVICE: &str = "kms.proto";
 const DATE: &str = "google.protobuf.Timestamp";
 /// The minimum and maximum of members for which AWS KMS accepts fewer values than its model says.
 const NARROWER_BOUNDS: [(&str, i64, i64); 1] = [("pendingWindowInDays", 7, 30)];
+/// Replaces AWS's pattern, which needs three labels. A service here can be `backup.example`.
+const SERVICE_PATTERN: &str = r"^[A-Za-z0-9\-]+(\.[A-Za-z0-9\-]+)+$";
+/// Members that are absent if they are empty, because a service can take their place.
+const REPLACEABLE: [&str; 2] = ["GranteePrincipal", "RetiringPrincipal"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let directory = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
@@ -405,6 +409,9 @@ impl Generator {
             let member = self.member("", Some(&self.aws["shapes"][shape]));
             writeln!(out, "pub(crate) static {name}: Member = {member};")?;
         }
+        let member = self
+            .member("constraints.sourceArn", self.member_shape("GrantConstraints", "SourceArn"));
+        writeln!(out, "pub(crate) static SOURCE_ARN: Member = {member};")?;
         Ok(out)
     }
 
@@ -467,6 +474,9 @@ impl Generator {
                 (Kind::String, _) if optional => {
                     format!("r.{name}.as_deref().map_or(Value::Absent, Value::Text)")
                 }
+                (Kind::String, _) if REPLACEABLE.contains(&field.name()) => {
+                    format!("if r.{name}.is_empty() {{ Value::Absent }} else {{ Value::Text(&r.{name}) }}")
+                }
                 (Kind::String, _) => format!("Value::Text(&r.{name})"),
                 (Kind::Bytes, _) if !self.required(operation).contains(&field.name()) => {
                     format!("if r.{name}.is_empty() {{ Value::Absent }} else {{ Value::Bytes(&r.{name}) }}")
@@ -521,6 +531,7 @@ impl Generator {
         let values: String = values.iter().map(|value| format!("{value},")).collect();
         let pattern = shape["pattern"]
             .as_str()
+            .map(|text| if name.ends_with("ServicePrincipal") { SERVICE_PATTERN } else { text })
             .map_or_else(|| "None".to_owned(), |text| format!("Some(Pattern::new({text:?}))"));
         let items = shape["member"]["shape"].as_str().map(|item| &self.aws["shapes"][item]);
         let items = items.filter(|item| item["type"] == "string").map_or_else(
@@ -583,7 +594,8 @@ impl Generator {
     fn omits_empty(&self, message: &MessageDescriptor, field: &FieldDescriptor) -> bool {
         if field.is_list() {
             // A key has a list of algorithms for its usage. The lists for other usages are empty.
-            return field.name().ends_with("Algorithms") || field.name() == "ReplicaTags";
+            return field.name().ends_with("Algorithms")
+                || matches!(field.name(), "ReplicaTags" | "NotCovered");
         }
         // AWS's model allows no empty value. So an empty one means that there is none.
         let shape = self.member_shape(message.name(), field.name());

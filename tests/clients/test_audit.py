@@ -187,7 +187,7 @@ def test_a_copy_is_verified_against_signed_heads(region):
     exported = json.loads(region.run("audit export --directory copy --out of-copy --signing-key audit.key").stdout)
     assert (exported["Nodes"], exported["Records"]) == ([2], head["Sequence"])
     region.run("audit verify --export of-copy --public-key audit.pub", offline=True)
-    last = max(copy.iterdir())
+    last = max(copy.glob("audit-*"))
     with replaced(last, last.read_bytes()[:-10]):
         assert region.finding(options, offline=True)["Sequence"] == head["Sequence"]
     with replaced(heads, heads.read_bytes().replace(head["Hash"].encode(), b"0" * 64)):
@@ -224,17 +224,20 @@ def test_export_is_valid_for_aws_cli_and_openssl(region, capsys):
     wait_until(lambda: region.use(3) or region.query(f"--since {later}"))
     region.regions.fault("heal")
     region.use(3)
-    expected = {position(record): record for record in region.query(f"--since {since}")}
+    expected = {position(record): record for record in region.query(f"--since {since} --cloudtrail")}
     region.run(f"audit export --out november --signing-key audit.key --since {since}")
     logs, digests = (sorted(region.work.glob(f"november/AWSLogs/*/{kind}/{REGION}/*/*/*/*.json.gz"))
                      for kind in ["CloudTrail", "CloudTrail-Digest"])
     records = [record for log in logs for record in json.loads(gzip.decompress(log.read_bytes()))["Records"]]
+    times = []
     for record in records:
         # As strict as trailscraper, a reader of CloudTrail's files.
         seconds = datetime.datetime.strptime(record["eventTime"], "%Y-%m-%dT%H:%M:%SZ").isoformat()
-        record["eventTime"] = f"{seconds}.{record.pop('keywardMilliseconds')}Z"
+        own = record["additionalEventData"]["keyward"]
+        times.append(f"{seconds}.{own['milliseconds']:03}Z")
+        del own["checksum"]
     assert {position(record): record for record in records}.items() >= expected.items()
-    assert min(record["eventTime"] for record in records) == since and len(digests) >= 2
+    assert min(times) == since and len(digests) >= 2
 
     def verify(status):
         return region.run("audit verify --export november --public-key audit.pub", status=status, offline=True).stdout

@@ -8,7 +8,7 @@ use keyward_model::{AccountId, ErrorCode, PrincipalArn, Region, Timestamp};
 use parking_lot::Mutex;
 
 use crate::json::{self, Value};
-use crate::record::{Record, UserIdentity, error_code};
+use crate::record::{Record, UserIdentity};
 
 /// The name of a summary's record.
 pub const SUMMARY_EVENT: &str = "SummarizeCalls";
@@ -31,8 +31,11 @@ pub(crate) struct CountedCall<'a> {
     payer: Payer,
     name: &'a str,
     /// `None` if the call succeeded.
-    error: Option<ErrorCode>,
+    error: Option<CountedError>,
 }
+
+/// An error, and its name in records.
+type CountedError = (ErrorCode, &'static str);
 
 impl<'a> CountedCall<'a> {
     pub(crate) fn of(record: &Record<'a>) -> Self {
@@ -44,14 +47,14 @@ impl<'a> CountedCall<'a> {
             principal: actor.map(|actor| &actor.principal),
             payer: actor.map(|actor| actor.payer),
             name: record.name,
-            error: record.failure.map(|failure| failure.code),
+            error: record.failure.map(|failure| failure.code).zip(record.error_name()),
         }
     }
 
     /// Returns the index of the budget that pays. Busy applications are throttled a lot. That has
     /// its own budget, so that it does not hide denials.
     fn budget(&self) -> usize {
-        usize::from(self.error.is_some_and(ErrorCode::is_retryable))
+        usize::from(self.error.is_some_and(|(code, _)| code.is_retryable()))
     }
 }
 
@@ -76,7 +79,7 @@ struct Summary {
 struct Group {
     principal: Option<PrincipalArn>,
     name: String,
-    error: Option<ErrorCode>,
+    error: Option<CountedError>,
     count: i64,
 }
 
@@ -180,7 +183,7 @@ impl Summary {
             [
                 ("principalArn", group.principal.as_ref().map(PrincipalArn::as_str).into()),
                 ("eventName", Value::Str(&group.name)),
-                ("errorCode", group.error.map(error_code).into()),
+                ("errorCode", group.error.map(|(_, name)| name).into()),
                 ("count", Value::Int(group.count)),
             ]
         });
@@ -210,7 +213,8 @@ mod tests {
 
     fn call(principal: &PrincipalArn, error: ErrorCode) -> CountedCall<'_> {
         let payer = Some(principal.account());
-        CountedCall { principal: Some(principal), payer, name: "Decrypt", error: Some(error) }
+        let error = Some((error, crate::error_code(error)));
+        CountedCall { principal: Some(principal), payer, name: "Decrypt", error }
     }
 
     /// Returns how many records of 1,000 bytes the budget allows.

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use keyward_model::{AccountId, EntityKind, PrincipalArn};
+use keyward_model::{AccountId, EntityKind, PrincipalArn, Timestamp};
 
 use crate::json::{self, Value};
 
@@ -58,7 +58,9 @@ pub struct Actor {
     /// `,"certificateSerial":"..."`. Empty for an access key.
     pub(crate) serial: Box<[u8]>,
     /// `{"type":...}`.
-    pub(crate) identity: Box<[u8]>,
+    identity: Box<[u8]>,
+    /// Whether `identity` has the `principalId`.
+    has_id: bool,
     /// `,"recipientAccountId":"..."`.
     pub(crate) account: Box<[u8]>,
 }
@@ -100,6 +102,7 @@ impl Actor {
 
     /// Serializes a session of the principal `arn`. `session_arn` is the ARN of a role session,
     /// `source` the principal that began it, and `invoked_by` the service that calls with it.
+    /// `user_id` is the value of `aws:userid`, and `issued` when the session began.
     #[must_use]
     pub fn of_session(
         arn: &PrincipalArn,
@@ -107,12 +110,19 @@ impl Actor {
         session_arn: Option<&str>,
         source: &PrincipalArn,
         invoked_by: Option<&str>,
+        (user_id, issued): (&str, Timestamp),
     ) -> Self {
+        let issued = format!("{:.19}Z", json::iso_8601_text(issued));
+        let attributes = [("creationDate", Value::Str(&issued))];
         let issuer = [("type", Value::Str(identity_type(arn))), ("arn", arn.as_str().into())];
-        let context =
-            [("sessionIssuer", Value::Object(&issuer)), ("sourceIdentity", source.as_str().into())];
+        let context = [
+            ("sessionIssuer", Value::Object(&issuer)),
+            ("sourceIdentity", source.as_str().into()),
+            ("attributes", Value::Object(&attributes)),
+        ];
         let identity = [
             ("type", Value::Str(session_arn.map_or(identity_type(arn), |_| "AssumedRole"))),
+            ("principalId", user_id.into()),
             ("arn", session_arn.unwrap_or(arn.as_str()).into()),
             ("accountId", account_in(arn.as_str()).into()),
             ("accessKeyId", access_key_id.into()),
@@ -121,6 +131,7 @@ impl Actor {
         ];
         Self {
             identity: serialize(|out| json::object(out, &identity)),
+            has_id: true,
             ..Self::of_access_key(arn, access_key_id)
         }
     }
@@ -129,6 +140,17 @@ impl Actor {
     #[must_use]
     pub fn paid_by(self, payer: AccountId) -> Self {
         Self { payer, ..self }
+    }
+
+    /// Writes `userIdentity`. The id is no part of the actor, because a connection can outlast its
+    /// principal, and a new one can have the same name.
+    pub(crate) fn write_identity(&self, out: &mut Vec<u8>, principal_id: Option<&str>) {
+        out.extend_from_slice(&self.identity);
+        if let Some(id) = principal_id.filter(|id| !self.has_id && !id.is_empty()) {
+            out.pop();
+            json::member(out, "principalId", id);
+            out.push(b'}');
+        }
     }
 
     fn from_parts(arn: &PrincipalArn, access_key_id: Option<&str>, serial: Box<[u8]>) -> Self {
@@ -145,6 +167,7 @@ impl Actor {
             principal: arn.clone(),
             payer: arn.account(),
             serial,
+            has_id: false,
             identity: serialize(|out| json::object(out, &identity)),
             account: serialize(|out| json::member(out, "recipientAccountId", account)),
         }

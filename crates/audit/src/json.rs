@@ -66,7 +66,7 @@ impl<'a> From<&'a BTreeMap<String, String>> for Value<'a> {
     }
 }
 
-fn serialize(out: &mut Vec<u8>, value: &(impl Serialize + ?Sized)) {
+pub(crate) fn serialize(out: &mut Vec<u8>, value: &(impl Serialize + ?Sized)) {
     // This cannot fail: strings and numbers always have a JSON form, and writing to a vector
     // succeeds.
     serde_json::to_writer(out, value).expect("a text or a number was written to a vector");

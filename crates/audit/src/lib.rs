@@ -15,7 +15,7 @@
 //! * `trail.rs` appends records, and `record.rs` has their format. `shorten.rs` limits their size.
 //! * `recovery.rs` repairs the trail after a crash. `retention.rs` compresses and removes old
 //!   segments.
-//! * `page.rs` answers queries in pages.
+//! * `page.rs` answers queries in pages. `cloudtrail.rs` turns a record into CloudTrail's events.
 //! * `ring.rs` and `segment.rs` describe the files, and `writer.rs` what happens when a disk fails.
 //!   `docs/decisions/0008-audit-log.md` has the reasons.
 //!
@@ -34,9 +34,11 @@
 
 mod budget;
 mod chain;
+mod cloudtrail;
 mod compress;
 mod config;
 mod connection;
+mod elements;
 mod error;
 mod files;
 mod json;
@@ -58,11 +60,13 @@ mod writer;
 
 pub use budget::{REFILL_TIME as BUDGET_REFILL_TIME, SUMMARY_EVENT};
 pub use chain::{ChainHash, ChainHead};
+pub use cloudtrail::{cloudtrail_events, compatible_events};
 pub use config::{
     BUDGET_BYTES_DEFAULT, Retention, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MIN, SyncMode,
     TrailConfig,
 };
 pub use connection::{Actor, ClientDetails, ConnectionInfo, Tls};
+pub use elements::ResponseElements;
 pub use error::{AuditError, Damage, ReadError};
 pub use files::{FileVersion, Files, MappedFile, RealFiles, SegmentFile};
 pub use json::{Pair, Value};

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use keyward_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::budget::SUMMARY_EVENT;
 use crate::error::{Damage, ReadError};
 use crate::files::{Files, SegmentFile};
 use crate::json;
@@ -79,8 +80,8 @@ pub struct Filter {
     /// The operation, by AWS's name in any case. Also matches the action that a service asked about,
     /// such as `s3:GetObject` or `GetObject`.
     pub name: Option<String>,
-    /// The error code, either as in records (`AccessDenied`) or as in the API
-    /// (`AccessDeniedException`).
+    /// The error code, with or without `Exception` at its end. An error of IAM or STS also has the
+    /// name that callers get over gRPC.
     pub error: Option<String>,
     /// How the call ended.
     pub outcome: Option<CallOutcome>,
@@ -115,6 +116,18 @@ struct FilterFields<'a> {
     #[serde(borrow)]
     request_parameters: Option<FilterParameters<'a>>,
     service_event_details: Option<EventDetails>,
+    additional_event_data: AdditionalData,
+}
+
+#[derive(Deserialize)]
+struct AdditionalData {
+    keyward: OwnData,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct OwnData {
+    error_code: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -178,14 +191,23 @@ impl CompiledFilter {
     /// Returns whether a record matches, or `None` if the line is not a record although its
     /// checksum matches.
     fn matches(&self, line: &str) -> Option<bool> {
-        let fields: FilterFields<'_> = serde_json::from_str(line).ok()?;
         let Filter { principal, key, name, error, .. } = &self.criteria;
+        // Each query of a command also looks for summaries. That must not double its cost.
+        if name.as_deref() == Some(SUMMARY_EVENT) && !line.contains(SUMMARY_EVENT) {
+            return Some(false);
+        }
+        let fields: FilterFields<'_> = serde_json::from_str(line).ok()?;
         let matches = |wanted: &Option<String>, found: Option<&str>| {
             wanted.as_deref().is_none_or(|wanted| found == Some(wanted))
         };
         let time = &*fields.event_time;
         let has_outcome = |error_code: Option<&str>| {
-            (matches(error, error_code) || matches(error, error_code.map(api_name).as_deref()))
+            let names = [error_code, fields.additional_event_data.keyward.error_code.as_deref()];
+            let is_named = |wanted: &str| {
+                let stem = wanted.trim_end_matches("Exception");
+                names.iter().flatten().any(|name| name.trim_end_matches("Exception") == stem)
+            };
+            error.as_deref().is_none_or(is_named)
                 && self.criteria.outcome.is_none_or(|outcome| match outcome {
                     CallOutcome::Success => error_code.is_none(),
                     CallOutcome::Failure => error_code.is_some(),
@@ -215,11 +237,6 @@ impl CompiledFilter {
                 && key.as_deref().is_none_or(|key| fields.uses_key(key)),
         )
     }
-}
-
-/// Returns the API's name for an error code in a record.
-fn api_name(code: &str) -> String {
-    if code == "AccessDenied" { "AccessDeniedException".to_owned() } else { code.to_owned() }
 }
 
 /// Returns the current name of an event. Both filters and records can have the old name of an RPC.
@@ -312,7 +329,10 @@ pub(crate) fn open_segment(
 /// # Errors
 /// [`ReadError::File`] if the directory cannot be listed.
 pub fn read(files: Arc<dyn Files>, dir: &Path, filter: Filter) -> Result<TrailReader, ReadError> {
-    let segments = segments(&*files, dir)?;
+    let mut segments = segments(&*files, dir)?;
+    if let Some(Range { start, end }) = filter.sequences {
+        segments.retain(|(first, next)| *first < end && next.is_none_or(|next| next > start));
+    }
     Ok(TrailReader::new(files, dir, segments, filter))
 }
 
@@ -673,6 +693,12 @@ impl TrailFollower {
         let firsts = list(&*self.files, &self.dir)?;
         let at = firsts.partition_point(|first| *first <= self.wanted).saturating_sub(1);
         let Some(first) = firsts.get(at) else { return Ok(false) };
+        if self.wanted > 0 && *first > self.wanted {
+            // Retention has overtaken this reader.
+            let expected = std::mem::replace(&mut self.wanted, *first);
+            let kind = DamageKind::Missing { expected, found: *first };
+            return Err(Damage { file: segment::path(&self.dir, *first), offset: 0, kind }.into());
+        }
         self.current =
             open_segment(&*self.files, &self.dir, *first, None)?.map(|scanner| (*first, scanner));
         Ok(self.current.is_some())

@@ -1,11 +1,12 @@
 //! An audit record: a CloudTrail event on one line (CloudTrail user guide, "CloudTrail record
 //! contents"; AWS KMS developer guide, "Logging AWS KMS API calls with AWS CloudTrail").
 
-use keyward_api::{Operation, Plane};
+use keyward_api::{AwsService, Operation, Plane, aws_error};
 use keyward_model::limits::RECORDED_MESSAGE_BYTES_MAX;
-use keyward_model::{ErrorCode, KmsError, Region, Timestamp};
+use keyward_model::{AccountId, ErrorCode, KmsError, Region, Timestamp};
 
 use crate::connection::{Actor, ClientDetails, account_in};
+use crate::elements::ResponseElements;
 use crate::json::{self, Pair, Value};
 use crate::shorten;
 
@@ -75,6 +76,8 @@ pub struct Record<'a> {
     pub event_type: EventType<'a>,
     /// Who made the call.
     pub identity: UserIdentity<'a>,
+    /// The unique id of the principal. Empty if it is unknown. A session has its own.
+    pub principal_id: Option<&'a str>,
     /// Where the call came from.
     pub client: Option<&'a ClientDetails>,
     /// The request id that the caller received.
@@ -86,6 +89,8 @@ pub struct Record<'a> {
     /// The response elements. Only operations that change something have them. `None` is written as
     /// `null`.
     pub response: Option<&'a [Pair<'a>]>,
+    /// Further members of [`Self::response`].
+    pub elements: Option<&'a ResponseElements>,
     /// Members of `additionalEventData`, such as `keyMaterialId`.
     pub additional: &'a [Pair<'a>],
     /// The ARNs of the keys that the operation used.
@@ -112,11 +117,13 @@ impl<'a> Record<'a> {
             read_only: operation.plane() != Plane::Manage,
             event_type: EventType::ApiCall,
             identity,
+            principal_id: None,
             client: None,
             request_id: None,
             parameters: None,
             in_full: false,
             response: None,
+            elements: None,
             additional: &[],
             key_arns: &[],
             failure: None,
@@ -160,14 +167,21 @@ impl<'a> Record<'a> {
         if self.failure.is_some_and(|failure| failure.outcome_unknown) {
             json::members(out, &[("outcomeUnknown", Value::Bool(true))]);
         }
+        let error = self.error_name();
+        if let Some(own) = self.failure.map(|failure| error_code(failure.code))
+            && error != Some(own)
+        {
+            // The name that callers get over gRPC.
+            json::member(out, "errorCode", own);
+        }
         out.push(b'}');
         json::members(out, self.additional);
         out.extend_from_slice(HEAD);
-        out.extend_from_slice(match self.identity {
-            UserIdentity::Principal(actor) => &actor.identity,
-            UserIdentity::Unknown => b"{\"type\":\"Unknown\"}",
-            UserIdentity::Service => b"{\"invokedBy\":\"Keyward\"}",
-        });
+        match self.identity {
+            UserIdentity::Principal(actor) => actor.write_identity(out, self.principal_id),
+            UserIdentity::Unknown => out.extend_from_slice(b"{\"type\":\"Unknown\"}"),
+            UserIdentity::Service => out.extend_from_slice(b"{\"invokedBy\":\"Keyward\"}"),
+        }
         out.extend_from_slice(b",\"eventTime\":\"");
         json::iso_8601(out, self.time);
         out.extend_from_slice(match self.source {
@@ -181,8 +195,8 @@ impl<'a> Record<'a> {
         if let Some(client) = self.client {
             out.extend_from_slice(&client.members);
         }
-        if let Some(failure) = self.failure {
-            json::member(out, "errorCode", error_code(failure.code));
+        if let Some((failure, name)) = self.failure.zip(error) {
+            json::member(out, "errorCode", name);
             if !failure.message.is_empty() {
                 let end = failure.message.floor_char_boundary(RECORDED_MESSAGE_BYTES_MAX);
                 json::member(out, "errorMessage", &failure.message[..end]);
@@ -194,7 +208,7 @@ impl<'a> Record<'a> {
             None => out.extend_from_slice(b"null"),
         }
         out.extend_from_slice(b",\"responseElements\":");
-        json::value(out, &self.response.map_or(Value::Absent, Value::Object));
+        self.response_elements(out);
         if let Some(id) = &self.request_id {
             json::name(out, "requestID");
             json::uuid(out, id);
@@ -214,9 +228,40 @@ impl<'a> Record<'a> {
         // ones.
         out.extend_from_slice(b",\"managementEvent\":true");
         if let UserIdentity::Principal(actor) = self.identity {
-            out.extend_from_slice(&actor.account);
+            // A service has no account, so the record belongs to the key's.
+            let key =
+                self.key_arns.first().filter(|_| actor.principal.account() == AccountId::NONE);
+            match key.and_then(|arn| account_in(arn)) {
+                Some(owner) => json::member(out, "recipientAccountId", owner),
+                None => out.extend_from_slice(&actor.account),
+            }
         }
         out.extend_from_slice(b",\"eventCategory\":\"Management\"");
+    }
+
+    /// Returns the name of the error, as AWS's protocol of the service has it.
+    pub(crate) fn error_name(&self) -> Option<&'static str> {
+        let failure = self.failure?;
+        let service = match self.source {
+            EventSource::Kms => AwsService::Kms,
+            EventSource::Iam => AwsService::Iam,
+            EventSource::Sts => AwsService::Sts,
+            EventSource::Operator => return Some(error_code(failure.code)),
+        };
+        Some(match failure.code {
+            ErrorCode::AccessDeniedException => error_code(failure.code),
+            _ => aws_error(service, failure).name,
+        })
+    }
+
+    fn response_elements(&self, out: &mut Vec<u8>) {
+        let Some(elements) = self.elements else {
+            return json::value(out, &self.response.map_or(Value::Absent, Value::Object));
+        };
+        json::serialize(out, &elements.0);
+        out.pop();
+        json::members(out, self.response.unwrap_or_default());
+        out.push(b'}');
     }
 
     /// Returns the size in bytes above which the request parameters are shortened.
@@ -224,15 +269,7 @@ impl<'a> Record<'a> {
         match self.failure.map(|failure| failure.code) {
             _ if self.in_full => usize::MAX,
             None if !self.read_only => usize::MAX,
-            Some(
-                ErrorCode::AccessDeniedException
-                | ErrorCode::ThrottlingException
-                | ErrorCode::UnrecognizedClientException
-                | ErrorCode::ExpiredTokenException
-                | ErrorCode::IncompleteSignatureException
-                | ErrorCode::InvalidSignatureException
-                | ErrorCode::MissingAuthenticationTokenException,
-            ) => UNAUTHORIZED_PARAMETERS_BYTES_MAX,
+            Some(code) if rejects_caller(code) => UNAUTHORIZED_PARAMETERS_BYTES_MAX,
             _ => PARAMETERS_BYTES_MAX,
         }
     }
@@ -257,7 +294,21 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Returns CloudTrail's name for an error code. It is the name in the API, except for denied
+/// Returns whether the error means that the caller was denied, throttled or not authenticated.
+pub(crate) const fn rejects_caller(code: ErrorCode) -> bool {
+    matches!(
+        code,
+        ErrorCode::AccessDeniedException
+            | ErrorCode::ThrottlingException
+            | ErrorCode::UnrecognizedClientException
+            | ErrorCode::ExpiredTokenException
+            | ErrorCode::IncompleteSignatureException
+            | ErrorCode::InvalidSignatureException
+            | ErrorCode::MissingAuthenticationTokenException
+    )
+}
+
+/// Returns CloudTrail's name for an error code of KMS. It is the name in the API, except for denied
 /// access, where CloudTrail uses IAM's name.
 #[must_use]
 pub fn error_code(code: ErrorCode) -> &'static str {

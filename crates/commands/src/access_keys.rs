@@ -5,7 +5,7 @@ use clap::Subcommand;
 use keyward_client::{Client, Retry};
 use keyward_console::Failure;
 use keyward_console::output::{
-    Format, check_secret_output, date, format_fields, print_done, print_list, print_secret,
+    Format, check_secret_output, date, errln, format_fields, print_done, print_list, print_secret,
 };
 use keyward_proto::v1;
 use serde_json::{Value, json};
@@ -145,6 +145,10 @@ async fn list(client: &Client, format: Format, arn: Option<String>) -> Result<()
     let columns =
         ["AccessKeyId", "Arn", "Status", "HomeRegion", "CreationDate", "LastUsedDate", "EndReason"];
     print_list(format, "AccessKeys", &columns, &rows);
+    errln!(
+        "note: LastUsedDate does not cover other Regions, the last minute, or the minute before a \
+         node crashed. `keyward audit query --principal` has every call"
+    );
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! `keyward audit`: searches, verifies and exports audit trails.
 
 mod cloudtrail;
+mod coverage;
 mod export;
 mod query;
 mod remote;
@@ -13,7 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use keyward_audit::{CallOutcome, Filter, ReadError, RealFiles, follow};
+use keyward_audit::{
+    CallOutcome, Filter, ReadError, RealFiles, cloudtrail_events, compatible_events, follow,
+};
 use keyward_console::output::{Format, errln, print_line};
 use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
@@ -112,6 +115,9 @@ pub struct RecordFilter {
     /// Only calls with this outcome: success, failure (any error) or denied
     #[arg(long)]
     outcome: Option<CallOutcome>,
+    /// Print JSON in exactly CloudTrail's shape, as in exports
+    #[arg(long)]
+    cloudtrail: bool,
 }
 
 fn parse_key(text: &str) -> Result<String, &'static str> {
@@ -139,6 +145,11 @@ fn configured_directory(config: &Path) -> Result<PathBuf, Failure> {
 }
 
 impl RecordFilter {
+    fn printer(&self, format: Format) -> Printer {
+        let format = if self.cloudtrail { Format::Json } else { format };
+        Printer { format, is_exact: self.cloudtrail, has_owners: self.principal.is_none() }
+    }
+
     fn filter(self) -> Filter {
         Filter {
             principal: self.principal,
@@ -151,12 +162,34 @@ impl RecordFilter {
     }
 }
 
-/// Prints a record on one line: when, what, who, on which key, and the outcome.
-fn print_record(format: Format, line: &str) {
-    if format == Format::Json {
-        print_line(line);
-        return;
+/// How records are printed.
+struct Printer {
+    format: Format,
+    is_exact: bool,
+    /// Whether the events for the owners of keys and roles match. They name no principal.
+    has_owners: bool,
+}
+
+impl Printer {
+    /// Prints at most `limit` lines for a record, and returns their number.
+    fn print(&self, line: &str, limit: usize) -> usize {
+        if self.format == Format::Table {
+            print_row(line);
+            return 1;
+        }
+        let mut events =
+            if self.is_exact { cloudtrail_events(line) } else { compatible_events(line) };
+        events.truncate(if self.has_owners { limit } else { 1 });
+        if events.is_empty() {
+            print_line(line);
+        }
+        events.iter().for_each(|event| print_line(&event.to_string()));
+        events.len().max(1)
     }
+}
+
+/// Prints a record on one line: when, what, who, on which key, and the outcome.
+fn print_row(line: &str) {
     let record: Value = serde_json::from_str(line).unwrap_or_default();
     let text = |pointer: &str| record.pointer(pointer).and_then(Value::as_str).unwrap_or("-");
     let outcome = match record.get("errorCode").and_then(Value::as_str) {
@@ -194,11 +227,17 @@ pub async fn audit(connect: &ConnectArgs, command: AuditCommand) -> Result<(), F
                 Some(directory) => directory,
                 None => configured_directory(&location.node.config)?,
             };
+            let printer = matching.printer(connect.output);
             let mut following = follow(Arc::new(RealFiles), &directory, matching.filter(), None)
                 .map_err(Failure::from_error)?;
+            errln!(
+                "note: these are the new records in {}. For earlier ones and other nodes, use \
+                 `keyward audit query`",
+                directory.display()
+            );
             loop {
                 match following.poll_next() {
-                    Ok(Some(entry)) => print_record(connect.output, &entry.line),
+                    Ok(Some(entry)) => drop(printer.print(&entry.line, usize::MAX)),
                     Ok(None) => RealEnv.sleep(POLL_INTERVAL).await,
                     // Reading continues after the damaged part.
                     Err(error @ ReadError::Damaged(_)) => errln!("warning: {error}"),

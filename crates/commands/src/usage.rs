@@ -1,16 +1,17 @@
 //! `keyward usage`: the calls and keys of a period, and what AWS would have charged.
 
 use clap::{Args, Subcommand};
-use keyward_console::output::{Format, errln, outln, print_list, write, write_error};
+use keyward_console::output::{Format, outln, print_list, write, write_error};
 use keyward_console::{ConnectArgs, Failure};
 use keyward_model::{AccountId, Timestamp};
 use keyward_usage::prices::{self, RequestKind};
-use keyward_usage::{Figures, Hour, Report};
+use keyward_usage::{Figures, Gap, GapKind, Hour, Report};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::access::{Actions, Request};
+use crate::gaps::Strictness;
 
 /// The commands of `keyward usage`.
 #[derive(Subcommand)]
@@ -54,6 +55,8 @@ pub struct ReportArgs {
     /// Print the rows as CSV, with all figures
     #[arg(long)]
     csv: bool,
+    #[command(flatten)]
+    strictness: Strictness,
 }
 
 /// Parses a time in RFC 3339, or a date, which stands for its midnight in UTC.
@@ -89,30 +92,31 @@ impl ReportArgs {
             .optional("Principal", self.principal)
             .optional("Since", self.since.or(self.month).map(Hour::of))
             .optional("Until", self.until.map(Hour::at_or_after).or(month_end));
-        let response =
+        let mut response =
             Actions::as_operator(connect, self.account)?.all_pages(request, "Rows").await?;
         let report: Report =
             serde::Deserialize::deserialize(&response).map_err(Failure::from_error)?;
+        let gaps: Vec<Gap> = serde::Deserialize::deserialize(&response["NotCovered"]).unwrap_or_else(|_| {
+            let nodes = &response["MissingNodes"];
+            let why = format!(
+                "the node's version does not say what a report lacks. Nodes that did not respond: {nodes}"
+            );
+            vec![Gap::new(GapKind::Unknown, None, why)]
+        });
+        response["NotCovered"] = json!(gaps);
         match connect.output {
-            _ if self.csv => write(&to_csv(&report)?).map_err(|error| write_error(&error))?,
+            _ if self.csv => {
+                write(&to_csv(&report, &gaps)?).map_err(|error| write_error(&error))?
+            }
             Format::Json => outln!("{response:#}"),
             Format::Table => print_table(&self.by, &report, &response["Rows"]),
         }
-        for node in response["MissingNodes"].as_array().into_iter().flatten() {
-            errln!("warning: node {node} did not respond, so its last calls may be missing");
-        }
-        if report.calls_without_details > 0 {
-            errln!(
-                "warning: {} calls were counted without their key and principal, because an account had too \
-                 many combinations of them. `keyward audit query` has every call",
-                report.calls_without_details
-            );
-        }
-        Ok(())
+        self.strictness.report(&gaps)
     }
 }
 
-fn to_csv(report: &Report) -> Result<Vec<u8>, Failure> {
+/// Each gap is a row without figures, so that a saved file has it too.
+fn to_csv(report: &Report, gaps: &[Gap]) -> Result<Vec<u8>, Failure> {
     /// The first column. The header takes its name from the field.
     #[derive(serde::Serialize)]
     #[serde(rename_all = "PascalCase")]
@@ -121,12 +125,15 @@ fn to_csv(report: &Report) -> Result<Vec<u8>, Failure> {
     }
     let mut csv = csv::Writer::from_writer(Vec::new());
     let rows = report.rows.iter().map(|row| (row.name.as_str(), row.figures));
+    let gaps: Vec<_> = gaps.iter().map(|gap| format!("(not covered) {}", gap.message)).collect();
+    let rows = rows.chain(gaps.iter().map(|name| (name.as_str(), Figures::default())));
+    let is_empty = report.rows.is_empty() && gaps.is_empty();
     // The writer needs a row to derive the header.
-    for (name, figures) in rows.chain(report.rows.is_empty().then(Default::default)) {
+    for (name, figures) in rows.chain(is_empty.then(Default::default)) {
         csv.serialize((Name { name }, figures)).map_err(Failure::from_error)?;
     }
     let mut bytes = csv.into_inner().map_err(|error| Failure::from_error(error.into_error()))?;
-    if report.rows.is_empty() {
+    if is_empty {
         bytes.truncate(bytes.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1));
     }
     Ok(bytes)

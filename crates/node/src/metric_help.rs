@@ -89,6 +89,7 @@ const HELP: &[(&str, &str)] = &[
         "Calls with any other error than a denial or throttling this month",
     ),
     ("keyward_usage_free_tier_dollars", "The cost that AWS's free tier would cover this month"),
+    ("keyward_usage_gaps", "Periods of this month in which a node may have lost counts"),
     ("keyward_usage_key_cost_dollars", "What AWS would charge for keys and rotations this month"),
     ("keyward_usage_key_months", "Customer managed keys this month, weighted by time"),
     ("keyward_usage_request_cost_dollars", "What AWS would charge for calls this month"),

@@ -54,7 +54,8 @@ impl UsageMetrics {
     }
 
     async fn render(&self) -> Result<String, KmsError> {
-        let mut reports = Vec::new();
+        let (mut reports, usage) = (Vec::new(), &self.kms.usage);
+        let gaps = usage.gaps(&usage.usage_query(Grouping::Account)?.hours).len();
         for by in &self.groupings {
             let report = self
                 .kms
@@ -68,6 +69,7 @@ impl UsageMetrics {
             let recorder = PrometheusBuilder::new().build_recorder();
             metrics::with_local_recorder(&recorder, || {
                 describe_metrics();
+                metrics::gauge!("keyward_usage_gaps").set(gaps as f64);
                 reports.into_iter().for_each(set_gauges);
             });
             recorder.handle().render()

@@ -44,8 +44,11 @@ impl AuditService for AuditServiceHandler {
                     let chains = chains.into_iter().map(|(node, chain)| v1::AuditChain {
                         node_id: node,
                         member: self.0.kms.node().has_member(node),
-                        first_sequence: chain.first,
+                        last_commit_ms: chain.last_commit.map(|time| time.0),
+                        crashes_ms: chain.crashes.iter().map(|time| time.0).collect(),
+                        first_sequence: chain.committed.first,
                         heads: chain
+                            .committed
                             .heads
                             .iter()
                             .map(|head| v1::AuditHead {

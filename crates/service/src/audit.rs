@@ -2,6 +2,7 @@
 
 pub(crate) mod budgets;
 pub(crate) mod events;
+pub(crate) mod unreported;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +13,7 @@ use keyward_env::{Env, LogLimit};
 use keyward_model::{ErrorCode, KmsError, Region, Timestamp};
 
 use budgets::{RecordBudget, Spending};
+use unreported::Unreported;
 
 /// Maximum time to close the audit trail when the node stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,6 +66,7 @@ pub struct Audit {
     /// Limits the records of requests that reach a service without a valid signature.
     pub(crate) strangers: LogLimit,
     pub(crate) spending: Spending,
+    pub(crate) unreported: Unreported,
 }
 
 /// Returns whether a change with this error, or without one, may have taken effect.
@@ -91,6 +94,7 @@ impl Audit {
             requests: AtomicU64::new(0),
             strangers: LogLimit::new(),
             spending: Spending::default(),
+            unreported: Unreported::default(),
         }
     }
 

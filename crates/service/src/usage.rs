@@ -4,14 +4,16 @@
 mod series;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KmsError, NodeId};
 use keyward_raft::Member;
 use keyward_state::{Command, UsageBatch};
-use keyward_usage::{Counts, Grouping, Hour, Query, Report, Series};
+use keyward_usage::{Counts, Gap, GapKind, Grouping, Hour, Query, Report, Series};
 use parking_lot::Mutex;
 
 use crate::compute::queues::Turn;
@@ -27,6 +29,8 @@ const SHARDS: usize = 64;
 const SERIES_PER_SHARD_MAX: usize = 256;
 /// The most series in one command, which is then about 100 KB large.
 const SERIES_PER_COMMAND: usize = 1000;
+/// How often a flush checks whether the node has committed its first head.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 type Shard = BTreeMap<(Hour, AccountId), BTreeMap<Series, Counts>>;
 
@@ -103,6 +107,7 @@ impl<E: Env> Usage<E> {
         })?;
         // Without a leader, new calls stay in the shards, whose size is limited.
         self.send_usage(&mut outbox, deadline).await?;
+        self.host.audit.unreported.begin_sending();
         for calls in self.counters.take().chunks(SERIES_PER_COMMAND) {
             if outbox.last_number == 0 {
                 self.host.entropy.fill(&mut outbox.sender);
@@ -115,7 +120,35 @@ impl<E: Env> Usage<E> {
             };
             outbox.batches.push_back(batch);
         }
-        self.send_usage(&mut outbox, deadline).await
+        self.send_usage(&mut outbox, deadline).await?;
+        self.host.audit.unreported.end_sending();
+        Ok(())
+    }
+
+    /// Like [`Self::flush_usage`]. It also waits until the Region knows what this node's previous
+    /// run has lost.
+    pub(crate) async fn flush_for_report(&self, deadline: Duration) -> Result<(), KmsError> {
+        self.flush_usage(deadline).await?;
+        while self.host.audit.unreported.is_starting.load(Ordering::Acquire) {
+            if self.host.boot_now() >= deadline {
+                let why = "this node is still reading its audit trail";
+                return Err(KmsError::new(ErrorCode::DependencyTimeoutException, why));
+            }
+            self.host.env().sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the periods among `hours` for which the totals may lack calls.
+    #[must_use]
+    pub fn gaps(&self, hours: &Range<Hour>) -> Vec<Gap> {
+        let state = self.host.node.state();
+        let message = "crashes before the upgrade to Region version 6 were not noted. Each lost the \
+                       calls of up to a minute";
+        let unnoted =
+            Gap::new(GapKind::Unknown, None, message).during(None, state.losses_noted_since());
+        let gaps = state.losses().map(|loss| loss.gap()).chain([unnoted]);
+        gaps.filter(|gap| gap.overlaps(Some(hours.start.time()), Some(hours.end.time()))).collect()
     }
 
     async fn send_usage(&self, outbox: &mut Outbox, deadline: Duration) -> Result<(), KmsError> {
@@ -130,7 +163,7 @@ impl<E: Env> Usage<E> {
     pub(crate) async fn flush_usage_of_all_nodes(&self, timeout: Duration) -> Vec<NodeId> {
         let flush = |Member { node, address, .. }| async move {
             let is_flushed = match node == self.host.node.id() {
-                true => self.flush_usage(self.host.boot_now() + timeout).await.is_ok(),
+                true => self.flush_for_report(self.host.boot_now() + timeout).await.is_ok(),
                 false => matches!(
                     self.host.call_peer(node, &address, &AppRequest::FlushUsage, timeout).await,
                     Ok(AppResponse::UsageFlushed(true))

@@ -36,6 +36,13 @@ pub struct AuditCommit {
     pub keep_from: u64,
     /// The sequence numbers of earlier heads that the node's files do not match.
     pub unmatched: Vec<u64>,
+    /// The wall-clock time of the oldest call that this run has not added to the totals of usage.
+    #[serde(with = "codec::Since::<6>")]
+    pub unsent_since: Option<Timestamp>,
+    /// The wall-clock times of the first and the last call that an earlier run recorded after its last
+    /// head. Counts only in the first commit of a run.
+    #[serde(with = "codec::Since::<6>")]
+    pub adopted_calls: Option<(Timestamp, Timestamp)>,
 }
 
 /// A committed head.
@@ -47,8 +54,9 @@ pub struct AuditHead {
     pub hash: [u8; 32],
     /// Whether the head is kept as evidence, because the node's files did not match it.
     pub pinned: bool,
-    run: [u8; 8],
-    committed: Timestamp,
+    pub(crate) run: [u8; 8],
+    /// The Region time of the commit.
+    pub committed: Timestamp,
 }
 
 /// What a node has committed about its audit trail.
@@ -108,6 +116,7 @@ impl Tx<'_> {
         let node = commit.node;
         let mut chain = self.state.audit_chains.get(&node).cloned().unwrap_or_default();
         Arc::make_mut(&mut chain).add(commit, self.now)?;
+        self.note_losses(commit);
         self.batch.put(Table::AuditChains, node.to_be_bytes(), codec::encode(&(node, &chain)));
         if Arc::make_mut(&mut self.state.audit_chains).insert(node, chain).is_none() {
             let nodes = self.state.audit_chains.keys().rev().copied();

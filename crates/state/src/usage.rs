@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
+use crate::losses::Losses;
 use crate::rows::Key;
 use crate::state::State;
 use crate::store::{Store, StoreSnapshot, Table};
@@ -53,6 +54,8 @@ pub(crate) struct UsageProgress {
     pub(crate) senders: VecDeque<([u8; 8], u64)>,
     /// The number of history rows with totals that were ever written.
     pub(crate) history_rows: u64,
+    #[serde(with = "codec::Since::<6>")]
+    pub(crate) losses: Losses,
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {

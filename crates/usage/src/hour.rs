@@ -30,6 +30,12 @@ impl Hour {
         Self::of(Timestamp(time.0.saturating_add(HOUR_MS - 1)))
     }
 
+    /// Returns the time at which the hour begins.
+    #[must_use]
+    pub fn time(self) -> Timestamp {
+        Timestamp(i64::from(self.0) * HOUR_MS)
+    }
+
     /// Returns the following hour.
     #[must_use]
     pub const fn next(self) -> Self {

@@ -5,11 +5,13 @@
 //!
 //! This crate does no I/O and reads no clock.
 
+mod gap;
 mod hour;
 pub mod prices;
 mod report;
 mod series;
 
+pub use gap::{Gap, GapKind, time_text};
 pub use hour::Hour;
 pub use report::{Figures, Grouping, Query, Report, ReportBuilder, Row};
 pub use series::{Cache, Counts, KeyLifetime, OwnedKey, Series};

@@ -87,7 +87,7 @@ fn written(value: crate::Value<'_>) -> Json {
         crate::Value::Texts(texts) => json!(texts),
         crate::Value::Constraints(of) => {
             json!({"EncryptionContextEquals": of.encryption_context_equals,
-            "EncryptionContextSubset": of.encryption_context_subset})
+            "EncryptionContextSubset": of.encryption_context_subset, "SourceArn": of.source_arn})
         }
         crate::Value::Tags(tags) => {
             let tag = |tag: &Tag| json!({"TagKey": tag.tag_key, "TagValue": tag.tag_value});
@@ -123,7 +123,6 @@ fn a_member_that_changes_the_meaning_of_a_request_is_never_ignored() {
     for (operation, body) in [
         (Operation::Decrypt, r#"{"CiphertextBlob": "AQID", "Recipient": {}}"#),
         (Operation::GenerateRandom, r#"{"NumberOfBytes": 1, "CustomKeyStoreId": "cks-1"}"#),
-        (Operation::CreateGrant, r#"{"Constraints": {"SourceArn": "arn:aws:s3:::a"}}"#),
     ] {
         let error = decode(operation, body).expect_err(body);
         assert_eq!(error.code, ErrorCode::UnsupportedOperationException, "{body}");
@@ -544,6 +543,7 @@ fn responses_are_encoded_like_in_aws() {
                 }),
                 tracking_start_date: date,
                 key_creation_date: date,
+                not_covered: Vec::new(),
             }
             .into(),
             json!({

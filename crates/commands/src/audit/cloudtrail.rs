@@ -7,12 +7,14 @@ use std::path::PathBuf;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use keyward_audit::ChainHead;
+use keyward_audit::{ChainHead, cloudtrail_events};
 use keyward_console::Failure;
+use keyward_console::output::Format;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, NodeId, Region, Timestamp};
+use keyward_usage::{Gap, GapKind};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::format_time;
 use super::signing::{FileSigner, sha256, write_new};
@@ -21,9 +23,6 @@ pub const LOG_START: &str = "{\"Records\":[";
 pub const LOG_END: &str = "]}";
 /// A log file ends once it has this many bytes, before compression.
 const LOG_BYTES: usize = 16 * 1024 * 1024;
-// A caller's text cannot contain these patterns, because its quotes are escaped.
-const EVENT_TIME: &str = "},\"eventTime\":\"";
-const MILLISECONDS: &str = "Z\",\"keywardMilliseconds\":\"";
 const HOUR_SECONDS: i64 = 3600;
 
 /// A digest's entry for a log file, which has consecutive records of one node.
@@ -61,10 +60,22 @@ pub struct ExportSummary {
     pub records: u64,
     pub not_chained: u64,
     pub digests: usize,
+    #[serde(default = "unstated")]
+    pub not_covered: Vec<Gap>,
+}
+
+fn unstated() -> Vec<Gap> {
+    let message = "the version that wrote this export did not state what it lacks";
+    vec![Gap::new(GapKind::Unknown, None, message)]
 }
 
 impl ExportSummary {
-    pub fn fields(&self) -> Vec<(&'static str, serde_json::Value)> {
+    /// A table has only the number of gaps, because warnings describe them.
+    pub fn fields(&self, format: Format) -> Vec<(&'static str, Value)> {
+        let gaps = match format {
+            Format::Json => json!(self.not_covered),
+            Format::Table => json!(self.not_covered.len()),
+        };
         vec![
             ("Region", json!(self.region)),
             ("Nodes", json!(self.nodes)),
@@ -74,6 +85,8 @@ impl ExportSummary {
             ("Records", json!(self.records)),
             ("NotChained", json!(self.not_chained)),
             ("Digests", json!(self.digests)),
+            ("Complete", json!(self.not_covered.is_empty())),
+            ("NotCovered", gaps),
         ]
     }
 }
@@ -90,18 +103,16 @@ pub fn signing_string(
     format!("{end}\n{bucket}/{object}\n{}\n{}", sha256(digest), previous.unwrap_or("null"))
 }
 
-/// Moves the milliseconds of `eventTime` to a member of their own. CloudTrail's times have none, and
-/// some of its readers reject them.
-fn as_exported(line: &str) -> Option<String> {
-    let (start, rest) = line.split_once(EVENT_TIME)?;
-    let (time, end) = rest.split_once("Z\"")?;
-    let (seconds, milliseconds) = time.split_once('.')?;
-    Some(format!("{start}{EVENT_TIME}{seconds}{MILLISECONDS}{milliseconds}\"{end}"))
+/// Returns the checksum of an event that has none yet, and of all events before it in its file. It
+/// is not signed, and only tells where a file with a wrong hash was changed.
+pub fn checksum(previous: &str, event: &Value) -> String {
+    sha256(format!("{previous}{event}").as_bytes())[..16].to_owned()
 }
 
-/// Reverses [`as_exported`]. The chain hash covers the result.
+/// Returns the record for an event of an export by version 0.1.0. The chain hash covers the result.
 pub fn as_recorded(record: &str) -> Option<String> {
-    let (start, rest) = record.split_once(MILLISECONDS)?;
+    // A caller's text cannot contain this pattern, because its quotes are escaped.
+    let (start, rest) = record.split_once("Z\",\"keywardMilliseconds\":\"")?;
     let (milliseconds, end) = rest.split_once('"')?;
     Some(format!("{start}.{milliseconds}Z\"{end}"))
 }
@@ -109,6 +120,8 @@ pub fn as_recorded(record: &str) -> Option<String> {
 /// A log file that is not written yet. Its times are in seconds.
 struct OpenLog {
     text: String,
+    /// That of the last event.
+    checksum: String,
     part: ChainPart,
     oldest: i64,
     newest: i64,
@@ -129,30 +142,42 @@ impl ExportWriter {
         Self { directory, account, region, bucket, open: None, hours: BTreeMap::new() }
     }
 
-    /// Adds the one record that `part` describes.
-    pub fn add(&mut self, part: ChainPart, time: Timestamp, line: &str) -> Result<(), Failure> {
-        let second = time.0 / 1000;
-        let line = &as_exported(line).ok_or_else(|| {
-            Failure::new(format!("record {} of node {} has no time", part.last.sequence, part.node))
-        })?;
-        if let Some(log) = &mut self.open
-            && (log.part.node, log.part.last) == (part.node, part.previous)
-            && log.oldest / HOUR_SECONDS == second / HOUR_SECONDS
-            && log.text.len() < LOG_BYTES
-        {
-            log.text.extend([",", line]);
-            log.part.last = part.last;
-            (log.oldest, log.newest) = (log.oldest.min(second), log.newest.max(second));
-            return Ok(());
+    /// Adds the one record that `part` describes. Returns the number of its events.
+    pub fn add(&mut self, part: ChainPart, time: Timestamp, line: &str) -> Result<u64, Failure> {
+        let (second, events) = (time.0 / 1000, cloudtrail_events(line));
+        let count = events.len() as u64;
+        if count == 0 {
+            let (sequence, node) = (part.last.sequence, part.node);
+            return Err(Failure::new(format!("record {sequence} of node {node} is malformed")));
         }
-        self.close_log()?;
-        let text = [LOG_START, line].concat();
-        self.open = Some(OpenLog { text, part, oldest: second, newest: second });
-        Ok(())
+        let continues = self.open.as_ref().is_some_and(|log| {
+            (log.part.node, log.part.last) == (part.node, part.previous)
+                && log.oldest / HOUR_SECONDS == second / HOUR_SECONDS
+                && log.text.len() < LOG_BYTES
+        });
+        if !continues {
+            self.close_log()?;
+        }
+        let log = self.open.get_or_insert_with(|| OpenLog {
+            text: LOG_START.to_owned(),
+            checksum: String::new(),
+            part,
+            oldest: second,
+            newest: second,
+        });
+        for mut event in events {
+            let separator = if log.checksum.is_empty() { "" } else { "," };
+            log.checksum = checksum(&log.checksum, &event);
+            event["additionalEventData"]["keyward"]["checksum"] = log.checksum.as_str().into();
+            log.text.extend([separator, &event.to_string()]);
+        }
+        log.part.last = part.last;
+        (log.oldest, log.newest) = (log.oldest.min(second), log.newest.max(second));
+        Ok(count)
     }
 
     fn close_log(&mut self) -> Result<(), Failure> {
-        let Some(OpenLog { mut text, part, oldest, newest }) = self.open.take() else {
+        let Some(OpenLog { mut text, part, oldest, newest, .. }) = self.open.take() else {
             return Ok(());
         };
         text.push_str(LOG_END);

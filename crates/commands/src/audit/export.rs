@@ -8,20 +8,23 @@ use std::time::Duration;
 
 use clap::Args;
 use keyward_audit::{
-    ChainHash, ChainHead, Filter, Order, RealFiles, TrailEntry, TrailReader, Verification,
-    event_time, read,
+    ChainHash, ChainHead, Filter, Order, RealFiles, SUMMARY_EVENT, TrailEntry, TrailReader,
+    Verification, read,
 };
 use keyward_client::Client;
 use keyward_console::output::{errln, print_fields};
 use keyward_console::{ConnectArgs, Failure, with_spinner};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, NodeId};
+use keyward_usage::{Gap, GapKind};
 
 use super::cloudtrail::{ChainPart, ExportSummary, ExportWriter};
+use super::coverage::{self, time_of};
 use super::remote::{NodeRecords, RegionHeads, verify_node};
 use super::signing::FileSigner;
 use super::verify::verify_directory;
 use super::{POLL_INTERVAL, TimeRange, format_time, parse_time};
+use crate::gaps::Strictness;
 
 /// The options of `keyward audit export`.
 #[derive(Args)]
@@ -46,6 +49,8 @@ pub struct ExportArgs {
     /// The S3 bucket that the digests name
     #[arg(long, value_name = "NAME", default_value = "keyward-audit")]
     bucket: String,
+    #[command(flatten)]
+    strictness: Strictness,
 }
 
 struct Export {
@@ -107,13 +112,23 @@ pub async fn export(connect: &ConnectArgs, args: ExportArgs) -> Result<(), Failu
     let writer =
         ExportWriter::new(args.out.clone(), args.trail_account, heads.region.clone(), args.bucket);
     let timeout = Duration::from_secs(connect.timeout);
+    let wants_all = args.node.is_empty() && args.directory.is_none();
     let export = Export { client, timeout, range, writer, summary };
     let result = with_spinner("exporting", export.run(&heads, args.directory, &signer)).await;
     let summary = result.inspect_err(|_| drop(std::fs::remove_dir_all(&args.out)))?;
-    if summary.records == 0 {
+    if summary.records == 0 && summary.not_covered.is_empty() {
         errln!("warning: the export has no records: check --since and --until");
     }
-    print_fields(connect.output, &summary.fields());
+    print_fields(connect.output, &summary.fields(connect.output));
+    args.strictness.report(&summary.not_covered)?;
+    if wants_all && summary.not_covered.iter().any(|gap| gap.kind == GapKind::FormerMember) {
+        return Err(Failure::new(
+            "the export was written, but lacks the records of former members",
+        )
+        .next(
+            "export their files with --directory. To accept the gap, name the nodes with --node",
+        ));
+    }
     Ok(())
 }
 
@@ -130,8 +145,30 @@ impl Export {
         if let Some(directory) = directory {
             self.add_directory(heads, directory).await?;
         }
+        self.add_gaps(heads).await?;
         self.writer.finish(&mut self.summary, signer)?;
         Ok(self.summary)
+    }
+
+    /// Completes what the export does not cover. `began` has the members and the time at its start.
+    async fn add_gaps(&mut self, began: &RegionHeads) -> Result<(), Failure> {
+        let ExportSummary { nodes, not_covered: gaps, .. } = &mut self.summary;
+        let heads = RegionHeads::fetch(&self.client).await?;
+        for node in nodes.intersection(&began.members) {
+            if !gaps.iter().any(|gap| (gap.kind, gap.node) == (GapKind::Retention, Some(*node))) {
+                gaps.extend(coverage::removed_on(&self.client, &heads, *node).await);
+            }
+        }
+        gaps.extend(coverage::crashes(&heads, nodes));
+        gaps.extend(coverage::other_nodes(&heads, nodes));
+        // The time has whole seconds.
+        let now = parse_time(&began.time).ok();
+        if self.range.until.zip(now).is_some_and(|(until, now)| until.0 >= now.0 + 1000) {
+            let why = format!("the period had not ended at {}", began.time);
+            gaps.push(Gap::new(GapKind::Future, None, why).during(now, self.range.until));
+        }
+        gaps.retain(|gap| gap.overlaps(self.range.since, self.range.until));
+        Ok(())
     }
 
     async fn add_directory(
@@ -144,10 +181,12 @@ impl Export {
         let mut committed = heads.chains.get(&node).into_iter().flat_map(|chain| &chain.heads);
         let head = *committed.find(|head| head.sequence == verified.covered).unwrap_or(&start);
         if let omitted @ 1.. = verified.last.sequence.saturating_sub(head.sequence) {
-            errln!(
-                "warning: the last {omitted} records are not exported: no committed head covers them"
+            let why = format!(
+                "the last {omitted} records of node {node} are not exported: no committed head covers them"
             );
+            self.summary.not_covered.push(Gap::new(GapKind::Unprotected, node, why));
         }
+        self.summary.not_covered.extend(coverage::removed_in(&directory, node));
         self.summary.nodes.insert(node);
         let filter = Filter { sequences: Some(0..head.sequence + 1), ..Filter::default() };
         let reader = read(Arc::new(RealFiles), &directory, filter).map_err(Failure::from_error)?;
@@ -176,7 +215,8 @@ impl Export {
         mut previous: ChainHead,
         head: ChainHead,
     ) -> Result<(), Failure> {
-        let mut is_first = true;
+        let (mut is_first, mut has_summary, mut unchained) = (true, false, 0);
+        let summary = format!("\"eventName\":\"{SUMMARY_EVENT}\",\"awsRegion\":");
         while let Some(record) = records.try_next(&self.client).await? {
             let (sequence, line) = (record.sequence, record.line.as_str());
             if std::mem::take(&mut is_first) && sequence < first {
@@ -187,8 +227,8 @@ impl Export {
                 return Err(Failure::new(format!("node {node} removed records during the export"))
                     .next("try again; if retention removed them, pass a later --since"));
             }
-            let time = event_time(line).and_then(|time| parse_time(time).ok());
-            let Some((hash, time)) = previous.hash.follow(line.as_bytes()).zip(time) else {
+            let Some((hash, time)) = previous.hash.follow(line.as_bytes()).zip(time_of(line))
+            else {
                 return Err(broken(
                     node,
                     format!("record {sequence} does not match its chain hash"),
@@ -198,9 +238,10 @@ impl Export {
             if self.range.since.is_none_or(|since| time >= since)
                 && self.range.until.is_none_or(|until| time < until)
             {
-                self.writer.add(part, time, line)?;
-                self.summary.records += 1;
-                self.summary.not_chained += u64::from(hash == ChainHash::default());
+                self.summary.records += self.writer.add(part, time, line)?;
+                unchained += u64::from(hash == ChainHash::default());
+                has_summary |=
+                    line.contains(&summary) && line.contains("\"serviceEventDetails\":{");
             }
             previous = part.last;
         }
@@ -210,6 +251,9 @@ impl Export {
                 format!("record {} is not the committed head", head.sequence),
             ));
         }
+        self.summary.not_chained += unchained;
+        self.summary.not_covered.extend(coverage::unchained(node, unchained));
+        self.summary.not_covered.extend(has_summary.then(|| coverage::summarized(node)));
         Ok(())
     }
 

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use keyward_audit::{ChainHead, CommittedHeads, Filter, Order, Verification};
 use keyward_client::{Client, Retry};
 use keyward_console::Failure;
-use keyward_console::output::errln;
 use keyward_env::{Env, RealEnv};
-use keyward_model::{NodeId, Region};
+use keyward_model::{NodeId, Region, Timestamp};
 use keyward_proto::v1;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +20,12 @@ pub struct RegionHeads {
     pub time: String,
     pub members: BTreeSet<NodeId>,
     pub chains: BTreeMap<NodeId, CommittedHeads>,
+    /// When each node committed its last head, if that is known.
+    #[serde(default)]
+    pub last_commits: BTreeMap<NodeId, Timestamp>,
+    /// The last known call before each crash.
+    #[serde(default)]
+    pub crashes: Vec<(NodeId, Timestamp)>,
 }
 
 impl RegionHeads {
@@ -30,7 +35,10 @@ impl RegionHeads {
             .audit(Retry::Safe, request, |mut c, r| async move { c.get_audit_heads(r).await })
             .await?;
         let (mut members, mut chains) = (BTreeSet::new(), BTreeMap::new());
+        let (mut last_commits, mut crashes) = (BTreeMap::new(), Vec::new());
         for chain in response.chains {
+            last_commits.extend(chain.last_commit_ms.map(|ms| (chain.node_id, Timestamp(ms))));
+            crashes.extend(chain.crashes_ms.iter().map(|ms| (chain.node_id, Timestamp(*ms))));
             let heads = chain.heads.into_iter().map(|v1::AuditHead { sequence, hash }| {
                 Ok(ChainHead { sequence, hash: hash.try_into().map_err(Failure::from_error)? })
             });
@@ -39,18 +47,13 @@ impl RegionHeads {
             chains.insert(chain.node_id, CommittedHeads { first: chain.first_sequence, heads });
         }
         let region = response.region.parse().map_err(Failure::from_error)?;
-        Ok(Self { region, time: format_time(RealEnv.wall_now_ms() / 1000), members, chains })
+        let time = format_time(RealEnv.wall_now_ms() / 1000);
+        Ok(Self { region, time, members, chains, last_commits, crashes })
     }
 
-    /// Returns the wanted nodes, or else all members. Then it names the former members.
+    /// Returns the wanted nodes, or else all members.
     pub fn select(&self, wanted: &[NodeId]) -> BTreeSet<NodeId> {
-        if !wanted.is_empty() {
-            return wanted.iter().copied().collect();
-        }
-        for node in self.chains.keys().filter(|node| !self.members.contains(node)) {
-            errln!("note: former member {node} is not included: use --directory with its files");
-        }
-        self.members.clone()
+        if wanted.is_empty() { self.members.clone() } else { wanted.iter().copied().collect() }
     }
 }
 
@@ -81,7 +84,7 @@ pub async fn verify_node(client: &Client, node: NodeId) -> Result<Verification, 
 
 /// The matching records of one node. Holds one page at a time.
 pub struct NodeRecords {
-    node: NodeId,
+    pub node: NodeId,
     pub page: VecDeque<v1::AuditRecord>,
     /// Why records may be missing.
     pub problems: BTreeSet<String>,

@@ -6,17 +6,19 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
+use keyward_audit::ChainHead;
 use keyward_console::output::{Format, print_fields};
 use keyward_console::{Failure, with_spinner};
 use keyward_env::{Env, RealEnv};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::cloudtrail::{
-    ChainPart, ExportSummary, LOG_START, LogFile, as_recorded, signing_string,
+    ChainPart, ExportSummary, LOG_START, LogFile, as_recorded, checksum, signing_string,
 };
 use super::print_one_line;
 use super::signing::{FileVerifier, sha256, signature_path};
+use crate::gaps::Strictness;
 
 /// No file of an export is this large, in decompressed bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -36,12 +38,13 @@ pub async fn verify_export(
     format: Format,
     directory: PathBuf,
     key: FileVerifier,
+    strictness: Strictness,
 ) -> Result<(), Failure> {
     let name = directory.display().to_string();
     let checked = with_spinner("verifying", RealEnv.blocking(move || check(&directory, &key)));
     let (summary, findings) =
         checked.await.map_err(|error| Failure::new(format!("cannot read {name}: {error}")))?;
-    let mut fields = summary.map(|summary| summary.fields()).unwrap_or_default();
+    let mut fields = summary.as_ref().map(|summary| summary.fields(format)).unwrap_or_default();
     fields.push(("Status", json!(if findings.is_empty() { "intact" } else { "broken" })));
     if format == Format::Json {
         let findings = findings
@@ -53,8 +56,9 @@ pub async fn verify_export(
     for (file, problem) in findings.iter().filter(|_| format == Format::Table) {
         print_one_line(&format!("{}: {problem}", file.display()));
     }
+    let complete = strictness.report(&summary.unwrap_or_default().not_covered);
     if findings.is_empty() {
-        return Ok(());
+        return complete;
     }
     Err(Failure::new(format!("the export in {name} is broken"))
         .next("check --public-key, or export the records again"))
@@ -147,22 +151,40 @@ fn read_digest(
     Ok((digest, signature))
 }
 
-/// Follows the chain in a changed log file, and describes the first record that does not fit.
+/// Follows the checksums in a changed log file, and describes the first record that does not fit.
 fn locate_change(bytes: &[u8], ChainPart { node, previous, last }: ChainPart) -> String {
-    let (mut offset, mut hash, first) = (LOG_START.len(), previous.hash, previous.sequence + 1);
-    for sequence in first..=last.sequence {
+    let (mut offset, mut intact, mut sum) = (LOG_START.len(), previous, String::new());
+    loop {
         let rest = bytes.get(offset..).unwrap_or_default();
-        let mut values =
-            serde_json::Deserializer::from_slice(rest).into_iter::<serde::de::IgnoredAny>();
-        let record = values.next().and_then(Result::ok).map(|_| &rest[..values.byte_offset()]);
-        let Some(next) = record
-            .and_then(|record| hash.follow(as_recorded(str::from_utf8(record).ok()?)?.as_bytes()))
-        else {
+        let mut values = serde_json::Deserializer::from_slice(rest).into_iter::<Value>();
+        let mut event = values.next().and_then(Result::ok).unwrap_or_default();
+        let text = String::from_utf8_lossy(&rest[..values.byte_offset()]);
+        let own = event.pointer_mut("/additionalEventData/keyward").and_then(Value::as_object_mut);
+        let (stated, sequence) = own.map_or((None, None), |own| {
+            (own.remove("checksum"), own.get("sequence").and_then(Value::as_u64))
+        });
+        // The event for a key's owner has the sequence number of the caller's.
+        let is_copy = !sum.is_empty() && sequence == Some(intact.sequence);
+        let sequence = intact.sequence + u64::from(!is_copy);
+        if sequence > last.sequence {
+            let first = previous.sequence + 1;
+            return format!(
+                "the file with records {first} to {} of node {node} was changed",
+                last.sequence
+            );
+        }
+        let hash = match stated {
+            Some(stated) => {
+                sum = checksum(&sum, &event);
+                (stated == *sum).then_some(intact.hash)
+            }
+            None => as_recorded(&text).and_then(|record| intact.hash.follow(record.as_bytes())),
+        };
+        let Some(hash) = hash else {
             return format!(
                 "byte {offset}: record {sequence} of node {node} was changed or removed"
             );
         };
-        (offset, hash) = (offset + values.byte_offset() + 1, next);
+        (offset, intact) = (offset + values.byte_offset() + 1, ChainHead { sequence, hash });
     }
-    format!("the file with records {first} to {} of node {node} was changed", last.sequence)
 }

@@ -70,7 +70,14 @@ impl<E: Env> Analyses<E> {
                 }
             }
         }
-        Err(KmsError::not_found(message))
+        for (node, chain) in ctx.state.audit_chains.iter() {
+            if !self.host.node.has_member(*node) {
+                message += &format!("; former member {node} was not searched");
+            } else if chain.first > 1 {
+                message += &format!("; retention has removed old records of node {node}");
+            }
+        }
+        Err(KmsError::not_found(message + "; in a flood, rejected calls have no records"))
     }
 
     /// Searches this node's audit trail for the record of a call.
@@ -128,7 +135,8 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
         let named = parameters.iter().filter(|(name, _)| name.starts_with("resources."));
         resources.extend(named.filter_map(|(_, arn)| arn.as_str()));
     }
-    let (outcome, message) = (record["errorCode"].as_str(), record["errorMessage"].as_str());
+    let outcome = data["keyward"]["errorCode"].as_str().or(record["errorCode"].as_str());
+    let message = record["errorMessage"].as_str();
     let mut findings = Vec::new();
     let mut remedy = remedy_of(outcome, message.unwrap_or_default());
     let shows_caller = sees_caller && (sees_resource || denial["hiddenFromCaller"] != true);

@@ -20,6 +20,7 @@ use serde_json::{Value as Json, json};
 
 use super::Analyses;
 use super::explain::remedy_of;
+use super::lint::{Linter, warning};
 use crate::access::authenticate::Identity;
 use crate::access::authorize::conditions::{Assumptions, NO_CONTEXT};
 use crate::access::authorize::spellings::could;
@@ -100,7 +101,7 @@ impl Context for UnknownPrincipal<'_> {
     }
 }
 
-fn kms_actions() -> impl Iterator<Item = (Operation, &'static str)> {
+pub(super) fn kms_actions() -> impl Iterator<Item = (Operation, &'static str)> {
     Operation::ALL
         .iter()
         .flat_map(|operation| operation.actions().into_iter().map(|action| (*operation, action)))
@@ -110,26 +111,12 @@ fn findings(explanation: Explanation) -> Vec<String> {
     explanation.findings.into_iter().map(|finding| finding.text).collect()
 }
 
-fn warning(rule: &str, resource: &str, message: &str) -> Json {
-    json!({"Rule": rule, "Resource": resource, "Message": message})
-}
-
 /// Returns the first few names, and how many more there are.
 fn some_of(names: &[&str]) -> String {
     match names.split_at_checked(5) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
     }
-}
-
-fn lint_document(document: &Document, resource: &str) -> Vec<Json> {
-    let actions: Vec<_> = kms_actions().map(|(_, action)| action).collect();
-    document
-        .policy()
-        .lint(&actions)
-        .iter()
-        .map(|found| warning(found.rule, resource, &found.message))
-        .collect()
 }
 
 impl Analysis {
@@ -340,6 +327,11 @@ impl Analysis {
                     .filter_map(|(_, name)| GrantOperations::named(name))
                     .fold(GrantOperations::default(), GrantOperations::union),
                 constraint: constraint.as_ref(),
+                source_arn: parameters
+                    .0
+                    .iter()
+                    .find(|(key, _)| *key == ConditionKey::GrantConstraintSourceArn)
+                    .map(|(_, arn)| *arn),
             },
             _ => GrantUse::Context(&context),
         };
@@ -495,11 +487,19 @@ impl Analysis {
             let kind = match self.request.text("PolicyType") {
                 "identity" => PolicyKind::Identity,
                 "trust" => PolicyKind::Trust,
+                "resource" => PolicyKind::Resource,
                 _ => PolicyKind::Key,
             };
-            let policy =
-                principals::bind(&self.state, Document::parse(kind, "policy", text)?, &[])?;
-            return Ok(json!({"Warnings": lint_document(&policy.document, "policy")}));
+            let (linter, document) =
+                (self.linter("policy"), Document::parse(kind, "policy", text)?);
+            let warnings = match kind {
+                PolicyKind::Key | PolicyKind::Trust => {
+                    linter.bound(&principals::bind(&self.state, document, &[])?)
+                }
+                PolicyKind::Identity => linter.document(&document, true),
+                PolicyKind::Resource => linter.of_resource(&document),
+            };
+            return Ok(json!({"Warnings": warnings}));
         }
         let key = self.key()?;
         let mut people = self.requesters(format!(
@@ -523,19 +523,9 @@ impl Analysis {
             .filter(|one| after_key.is_none() && one.arn > after)
             .collect();
         entities.sort_by_key(|entity| &entity.arn);
-        let of_entities = entities.into_iter().map(|entity| {
-            let documents = entity
-                .inline
-                .values()
-                .chain(entity.document())
-                .chain(entity.trust.as_ref().map(|trust| &trust.document));
-            (
-                entity.arn.clone(),
-                self.until_late(documents)
-                    .flat_map(|document| lint_document(document, &entity.arn))
-                    .collect(),
-            )
-        });
+        let of_entities = entities
+            .into_iter()
+            .map(|entity| (entity.arn.clone(), self.linter(&entity.arn).entity(entity)));
         let next_key = |after| self.state.list_keys(self.account, after, 1).items.pop();
         let keys = std::iter::successors(next_key(after_key), |id| next_key(Some(*id)));
         let of_keys = keys
@@ -550,6 +540,10 @@ impl Analysis {
         Ok(json!({"Warnings": warnings}))
     }
 
+    fn linter<'a>(&'a self, resource: &'a str) -> Linter<'a> {
+        Linter { state: &self.state, resource }
+    }
+
     fn lint_key(&self, key: &Key, people: &[Requester<'_>]) -> Vec<Json> {
         if self.state.is_aws_managed(key) {
             return Vec::new();
@@ -559,7 +553,7 @@ impl Analysis {
             let check = one.key_check(action, key, arn, GrantUse::Context(&NO_CONTEXT));
             !self.is_late() && check.link_denial().is_none() && could(&check.request()).allowed
         };
-        let mut warnings = lint_document(&self.state.key_policy(key).document, arn);
+        let mut warnings = self.linter(arn).bound(self.state.key_policy(key));
         let [put_policy, delete] = [Operation::PutKeyPolicy, Operation::ScheduleKeyDeletion]
             .map(|one| (one, one.action()));
         if !self.until_late(people).any(|one| can(one, put_policy)) {
@@ -591,26 +585,42 @@ impl Analysis {
         let is_old = |time: Timestamp| time.plus_days(STALE_DAYS) < self.now;
         let is_unused = self.state.key_use(&key.id).is_none_or(|used| is_old(used.at));
         let homes: Vec<_> = self.state.homes().collect();
-        let (mut orphaned, mut unused) = (Vec::new(), Vec::new());
+        let (mut orphaned, mut unused, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
         for grant in self.until_late(self.state.grants_of(key.id, None)) {
             let terms = &grant.terms;
-            let grantees = PrincipalName::parse_aws(&terms.grantee)
-                .and_then(|name| principals::find(&self.state, &name, &homes));
-            let is_enabled = |one: &&Entity| {
-                terms.grantee_ids.contains(&one.id) && Identity::of(&self.state, one).is_some()
+            let service = principals::service_of(&terms.grantee)
+                .map(|name| PrincipalName::Service(name.to_owned()));
+            let name = service.clone().or_else(|| PrincipalName::parse_aws(&terms.grantee));
+            let grantees = name.and_then(|name| principals::find(&self.state, &name, &homes));
+            let is_bound = |one: &&Entity| {
+                terms.grantee_ids.contains(&one.id)
+                    || principals::is_bound_by_name(&self.state, Some(one))
             };
-            if !grantees.is_some_and(|all| all.is_empty() || all.iter().any(is_enabled)) {
+            let is_enabled =
+                |one: &&Entity| is_bound(one) && Identity::of(&self.state, one).is_some();
+            if service.is_some() && !grantees.iter().flatten().any(is_bound) {
+                waiting.push(&*terms.label);
+            } else if !grantees.is_some_and(|all| all.is_empty() || all.iter().any(is_enabled)) {
                 orphaned.push(&*terms.label);
             } else if is_unused && is_old(grant.created) {
                 unused.push(&*terms.label);
             }
         }
+        warn(
+            "unregistered-service",
+            waiting,
+            "allows nobody until the grantee is registered as a service of this Region.",
+        );
         warn("stale-grant", orphaned, "the grantee is deleted or disabled. Revoke the grant.");
+        let wall_now = Timestamp(self.now.0 - self.state.clock_offset_ms);
+        let since = Timestamp(self.now.0 - i64::from(STALE_DAYS) * Timestamp::DAY_MS);
+        let unknown = self.state.unknown_key_uses(since, wall_now);
+        let unknown = unknown.last().map_or(String::new(), |why| format!(" Not covered: {why}."));
         warn(
             "stale-grant",
             unused,
             &format!(
-                "nobody has used the key for {STALE_DAYS} days. Revoke the grant if its purpose has ended."
+                "nobody has used the key for {STALE_DAYS} days. Revoke the grant if its purpose has ended.{unknown}"
             ),
         );
         warnings

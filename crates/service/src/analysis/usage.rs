@@ -6,7 +6,7 @@ use std::time::Duration;
 use keyward_api::KeyName;
 use keyward_env::Env;
 use keyward_model::{KeyId, KmsError, Timestamp};
-use keyward_usage::{Hour, Query};
+use keyward_usage::{Gap, GapKind, Hour, Query, RETENTION_MONTHS};
 use serde_json::{Value as Json, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -32,8 +32,9 @@ impl<E: Env> Analyses<E> {
             text.parse().map_err(|error| KmsError::validation(format!("'{text}' is {error}")))
         });
         let sees_all = ctx.requester.identity.is_operator() && request.get("Account").is_none();
+        let (hours, removed) = ctx.period(&this_month.hours)?;
         let query = Query {
-            hours: ctx.period(&this_month.hours)?,
+            hours: hours.clone(),
             account: (!sees_all).then_some(ctx.account),
             key: request.get("KeyId").map(|text| ctx.reported_key(text)).transpose()?,
             principal: principal.transpose()?,
@@ -58,14 +59,28 @@ impl<E: Env> Analyses<E> {
             }
         }
         response["Marker"] = last.map(|row| resolve::marker_of('u', &row.name)).into();
+        let mut gaps = self.usage.gaps(&hours);
+        gaps.extend(removed);
+        gaps.extend(missing.iter().map(|node| {
+            let why = format!("node {node} did not respond, so its last calls may be missing");
+            Gap::new(GapKind::Unavailable, *node, why)
+        }));
+        if let calls @ 1.. = report.calls_without_details {
+            let why = format!(
+                "{calls} calls were counted without their key and principal, because an account \
+                 had too many combinations of them. The audit trail has them"
+            );
+            gaps.push(Gap::new(GapKind::Summarized, None, why));
+        }
+        response["NotCovered"] = json!(gaps);
         response["MissingNodes"] = missing.into();
         Ok(response)
     }
 }
 
 impl ActionContext<'_> {
-    /// Returns the retained hours that overlap the requested period.
-    fn period(&self, this_month: &Range<Hour>) -> Result<Range<Hour>, KmsError> {
+    /// Returns the retained hours that overlap the requested period, and its part before them.
+    fn period(&self, this_month: &Range<Hour>) -> Result<(Range<Hour>, Option<Gap>), KmsError> {
         let time = |name| {
             let parse = |text| match OffsetDateTime::parse(text, &Rfc3339) {
                 Ok(time) => Ok(Timestamp(time.unix_timestamp() * 1000)),
@@ -85,7 +100,15 @@ impl ActionContext<'_> {
                 retained.start, retained.end
             )));
         }
-        Ok(hours)
+        let removed = (start < hours.start).then(|| {
+            let why = format!(
+                "retention keeps the totals of {RETENTION_MONTHS} earlier months, so there are none \
+                 from {start} to {}",
+                hours.start
+            );
+            Gap::new(GapKind::Retention, None, why).during(Some(start.time()), Some(hours.start.time()))
+        });
+        Ok((hours, removed))
     }
 
     /// Returns the first alias of the key with this ARN, unless the key belongs to another account.

@@ -1,7 +1,7 @@
-//! The request parameters in an audit record.
+//! The request parameters and the response elements in an audit record.
 
-use keyward_api::{KeyName, Request, Value as Member};
-use keyward_audit::{Pair, Value};
+use keyward_api::{KeyName, Request, Response, Value as Member, encode_json};
+use keyward_audit::{Pair, ResponseElements, Value};
 use keyward_model::{Algorithm, KeyArn};
 use keyward_state::State;
 
@@ -16,7 +16,7 @@ const MEMBERS_MAX: usize = 16;
 /// Passes the request parameters to `record`, as CloudTrail shows them. They never contain a
 /// plaintext or a ciphertext.
 pub(super) fn with_parameters<T>(request: &Request, record: impl FnOnce(&[Pair<'_>]) -> T) -> T {
-    let (mut tags, mut constraints) = (Vec::new(), [("", Value::Absent); 2]);
+    let (mut tags, mut constraints) = (Vec::new(), [("", Value::Absent); 3]);
     request.visit(&mut |_, value| match value {
         Member::Tags(members) => {
             tags.extend(members.iter().map(|tag| (tag.tag_key.as_str(), tag.tag_value.as_str())))
@@ -25,6 +25,7 @@ pub(super) fn with_parameters<T>(request: &Request, record: impl FnOnce(&[Pair<'
             constraints = [
                 ("encryptionContextEquals", (&of.encryption_context_equals).into()),
                 ("encryptionContextSubset", (&of.encryption_context_subset).into()),
+                ("sourceArn", of.source_arn.as_deref().into()),
             ];
         }
         _ => {}
@@ -53,6 +54,20 @@ pub(super) fn with_parameters<T>(request: &Request, record: impl FnOnce(&[Pair<'
         }
     });
     record(&pairs[..count])
+}
+
+/// Returns what CloudTrail records of a response, beyond the ids of the key and the grant.
+pub(super) fn elements_of(response: &Response) -> Option<ResponseElements> {
+    match response {
+        Response::CreateKey(_)
+        | Response::ReplicateKey(_)
+        | Response::ScheduleKeyDeletion(_)
+        | Response::ImportKeyMaterial(_)
+        | Response::DeleteImportedKeyMaterial(_) => {
+            ResponseElements::of(&serde_json::from_slice(&encode_json(response)).ok()?)
+        }
+        _ => None,
+    }
 }
 
 /// Returns the ARNs of the keys that a request concerns, as far as the Region has them. ReEncrypt has

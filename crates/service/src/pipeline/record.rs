@@ -4,6 +4,7 @@
 //!
 //! Each account has budgets for its records: see [`Coverage`].
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyward_audit::{AppendFuture, AuditError, EventSource, Pair, Record, Trail, UserIdentity};
@@ -11,10 +12,13 @@ use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
 
 use super::Kind;
-use crate::access::authenticate::Identity;
+use crate::access::authenticate::{Identity, authenticate};
 use crate::access::call::Caller;
 use crate::audit::{Trace, audit_failed, may_have_changed};
 use crate::kms::Kms;
+
+/// The size of the unique id of a user, role or service, as in AWS.
+const PRINCIPAL_ID_BYTES: usize = 21;
 
 /// Appends a record. Returns `None` if that fails, and else the record's event id, if it has one yet.
 pub(crate) type Put<'a> = &'a mut dyn FnMut(&Record<'_>) -> Option<Option<[u8; 16]>>;
@@ -49,9 +53,24 @@ enum Coverage {
 pub(crate) struct Progress {
     is_permitted: AtomicBool,
     is_of_operator: AtomicBool,
+    /// The unique id of the caller's principal. A copy, so that it needs no allocation.
+    principal_id: OnceLock<[u8; PRINCIPAL_ID_BYTES]>,
 }
 
 impl Progress {
+    /// Notes that the call has passed authentication.
+    pub(crate) fn identify(&self, identity: Option<&Identity<'_>>) {
+        if let Some(id) = identity.and_then(|identity| identity.id().as_bytes().try_into().ok()) {
+            self.principal_id.get_or_init(|| id);
+        }
+    }
+
+    /// Adds the principal's id, unless the record is about somebody else than the caller.
+    fn identified<'a>(&'a self, record: &Record<'a>) -> Record<'a> {
+        let id = self.principal_id.get().and_then(|id| str::from_utf8(id).ok());
+        Record { principal_id: record.principal_id.or(id), ..*record }
+    }
+
     /// Notes that the call has passed authorization. Only from here on can it change something.
     pub(crate) fn permit(&self, identity: Option<&Identity<'_>>) {
         self.is_permitted.store(true, Ordering::Relaxed);
@@ -130,6 +149,7 @@ impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
     ) -> Result<AppendFuture, AuditError> {
         let mut appended = Err(AuditError::Closed);
         self.call.record(self.kms, result, &mut |record| {
+            let record = &self.progress.identified(record);
             appended = match coverage {
                 Coverage::Whole => trail.append(&Record { in_full: true, ..*record }),
                 Coverage::Always => trail.append(record),
@@ -163,7 +183,8 @@ impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
     /// Leaves the record of a change to the trail, which writes it as soon as it can.
     fn defer(&self, trail: &Trail, coverage: Coverage, result: Result<&K::Response, &KmsError>) {
         self.call.record(self.kms, result, &mut |record| {
-            let record = Record { in_full: coverage == Coverage::Whole, ..*record };
+            let record =
+                Record { in_full: coverage == Coverage::Whole, ..self.progress.identified(record) };
             let deferred = trail.append_or_defer(&record).inspect_err(|error| {
                 tracing::error!(%error, name = record.name, "failed to record a change");
             });
@@ -237,6 +258,12 @@ impl<E: Env> Kms<E> {
             failure: Some(error),
             ..self.new_record(name, changes, caller, trace)
         }
+    }
+
+    /// Returns the unique id of whoever signed a request to a service. Empty if it is unknown.
+    pub(crate) fn signer_id(&self, signer: &Caller) -> String {
+        let state = self.host.node.state();
+        authenticate(&state, signer, self.host.now()).map_or("", |signer| signer.id()).to_owned()
     }
 
     /// Returns the members that the records of all calls have, except for those of KMS.

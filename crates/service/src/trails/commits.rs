@@ -2,12 +2,17 @@
 //! (`docs/decisions/0021-audit-chain.md`).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyward_audit::{ChainHash, ChainHead, ReadError, Trail, TrailCheckpoint, Value};
+use keyward_audit::{
+    ChainHash, ChainHead, Filter, ReadError, Trail, TrailCheckpoint, Value, event_time,
+};
 use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
-use keyward_state::{AuditChain, AuditCommit, AuditHead, Command};
+use keyward_state::{AuditChain, AuditCommit, AuditHead, Command, RegionVersion};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::Trails;
 use crate::errors::internal_error;
@@ -28,6 +33,8 @@ pub(crate) struct ChainProgress {
     unmatched: Vec<u64>,
     broken: bool,
     committed: TrailCheckpoint,
+    /// [`AuditCommit::adopted_calls`].
+    adopted_calls: Option<(Timestamp, Timestamp)>,
 }
 
 pub(super) const fn chain_head(head: &AuditHead) -> ChainHead {
@@ -50,6 +57,33 @@ fn compare(trail: &Trail, chain: &AuditChain) -> Result<ChainProgress, ReadError
     Ok(progress)
 }
 
+/// Returns the times of the first and the last call of KMS that earlier runs recorded after the record
+/// `committed`. Reads one page: any further records count as calls until `now`. Blocks on the disk.
+fn calls_after(
+    trail: &Trail,
+    committed: u64,
+    now: Timestamp,
+) -> Result<Option<(Timestamp, Timestamp)>, ReadError> {
+    let sequences = committed + 1..trail.opened_at();
+    if sequences.is_empty() {
+        return Ok(None);
+    }
+    let page =
+        trail.query(&Filter { sequences: Some(sequences), ..Filter::default() }, &|| true)?;
+    let is_call = |line: &&str| {
+        line.contains("\"eventSource\":\"kms.") && line.contains("\"eventType\":\"AwsApiCall\"")
+    };
+    let time = |line: &str| {
+        let time = OffsetDateTime::parse(event_time(line)?, &Rfc3339).ok()?;
+        Some(Timestamp(time.unix_timestamp() * 1000 + i64::from(time.millisecond())))
+    };
+    let lines = page.records.iter().map(|record| record.line.as_str());
+    let calls = lines.filter(|line| page.remaining.is_some() || is_call(line));
+    let times: Vec<_> =
+        calls.filter_map(time).chain(page.remaining.as_ref().map(|_| now)).collect();
+    Ok(times.iter().copied().min().zip(times.iter().copied().max()))
+}
+
 impl<E: Env> Trails<E> {
     /// Returns whether the files contradicted the committed heads when this node started.
     #[must_use]
@@ -69,7 +103,8 @@ impl<E: Env> Trails<E> {
     /// housekeeping can take longer than a second.
     pub(crate) async fn run_audit_commits(self: Arc<Self>) {
         let Some(trail) = self.host.audit.trail.as_ref() else { return };
-        let env = self.host.env();
+        let (env, is_starting) = (self.host.env(), &self.host.audit.unreported.is_starting);
+        is_starting.store(true, Ordering::Release);
         while !self.host.node.is_stopped() {
             let began = env.boot_now();
             // With a lease, the state has the heads of earlier runs.
@@ -81,8 +116,11 @@ impl<E: Env> Trails<E> {
                 self.check_chain_once(trail).await?;
                 self.commit_head(trail, COMMIT_TIMEOUT).await
             };
-            if let Err(error) = commit.await {
-                tracing::debug!(%error, "failed to commit the head of the audit chain");
+            match commit.await {
+                Ok(()) => is_starting.store(false, Ordering::Release),
+                Err(error) => {
+                    tracing::debug!(%error, "failed to commit the head of the audit chain")
+                }
             }
             // Removal follows the applied state, so it never overtakes this node's own heads.
             if let Some(chain) = self.host.node.state().audit_chains.get(&self.host.node.id()) {
@@ -96,7 +134,7 @@ impl<E: Env> Trails<E> {
     pub(crate) async fn commit_last_audit_head(&self) {
         let Some(trail) = &self.host.audit.trail else { return };
         trail.append_waiting();
-        if self.uncommitted_records() == 0 {
+        if self.uncommitted_records() == 0 && !self.has_news_of_usage() {
             return;
         }
         let (env, flushed) = (self.host.env(), Arc::clone(trail));
@@ -107,6 +145,14 @@ impl<E: Env> Trails<E> {
         if !matches!(env.timeout(STOP_TIMEOUT, commit).await, Some(Ok(()))) {
             tracing::info!("the next start of this node commits its last audit records");
         }
+    }
+
+    /// Returns whether the Region has an outdated view of the calls that this node has not sent.
+    fn has_news_of_usage(&self) -> bool {
+        let state = self.host.node.state();
+        let known = state.unsent_calls().find(|(node, _)| *node == self.host.node.id());
+        state.version() >= RegionVersion::SAFE_RETRIES
+            && known.map(|(_, since)| since) != self.host.audit.unreported.since()
     }
 
     /// Checks that the trail continues the committed chain. The node serves in any case.
@@ -123,13 +169,18 @@ impl<E: Env> Trails<E> {
             .get(&self.host.node.id())
             .cloned()
             .unwrap_or_default();
-        let compared = env.blocking(move || compare(&files, &chain)).await;
+        let now = Timestamp(env.wall_now_ms());
+        let compared = env.blocking(move || {
+            let progress = compare(&files, &chain)?;
+            let adopted_calls = calls_after(&files, progress.committed.head.sequence, now)?;
+            Ok::<_, ReadError>(ChainProgress { adopted_calls, ..progress })
+        });
+        let compared = compared.await;
         let progress =
             compared.map_err(|e| internal_error("failed to read the audit trail", &e))?;
         let (committed, found) = (progress.committed.head.sequence, trail.opened_at() - 1);
         let int = |number| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
         let details = [("committedSequence", int(committed)), ("foundSequence", int(found))];
-        let now = Timestamp(env.wall_now_ms());
         if progress.broken {
             tracing::error!(
                 committed,
@@ -148,10 +199,12 @@ impl<E: Env> Trails<E> {
     async fn commit_head(&self, trail: &Trail, timeout: Duration) -> Result<(), KmsError> {
         let checkpoint @ TrailCheckpoint { head, keep_from } = trail.checkpoint();
         let Some(progress) = self.chain.lock().clone() else { return Ok(()) };
-        let ChainProgress { oldest, unmatched, committed, .. } = progress;
-        if head.sequence == 0 || (head == committed.head && keep_from <= committed.keep_from) {
+        let ChainProgress { oldest, unmatched, committed, adopted_calls, .. } = progress;
+        let is_known = head == committed.head && keep_from <= committed.keep_from;
+        if head.sequence == 0 || (is_known && !self.has_news_of_usage()) {
             return Ok(());
         }
+        let notes_losses = self.host.node.state().version() >= RegionVersion::SAFE_RETRIES;
         let commit = AuditCommit {
             node: self.host.node.id(),
             run: self.host.audit.boot,
@@ -160,6 +213,8 @@ impl<E: Env> Trails<E> {
             oldest,
             keep_from,
             unmatched,
+            unsent_since: self.host.audit.unreported.since().filter(|_| notes_losses),
+            adopted_calls: adopted_calls.filter(|_| notes_losses),
         };
         self.host.change(self.host.boot_now() + timeout, Command::CommitAuditHead(commit)).await?;
         if let Some(progress) = &mut *self.chain.lock() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyward_audit::{CommittedHeads, Filter, RecordPage, Verification};
 use keyward_env::Env;
-use keyward_model::{ErrorCode, KmsError, NodeId};
+use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
 use keyward_state::State;
 
 use super::Trails;
@@ -25,6 +25,27 @@ fn committed_heads(state: &State, node: NodeId) -> CommittedHeads {
     })
 }
 
+/// What the Region knows about a node's trail. The times are those of the wall clock, as in records.
+pub struct KnownTrail {
+    /// The committed heads.
+    pub committed: CommittedHeads,
+    /// When the node last committed a head. `None` if a recovery or a restore may have lost later ones.
+    pub last_commit: Option<Timestamp>,
+    /// The last known call before each crash of the node.
+    pub crashes: Vec<Timestamp>,
+}
+
+fn known_trail(state: &State, node: NodeId) -> KnownTrail {
+    let on_wall = |time: Timestamp| Timestamp(time.0.saturating_sub(state.clock_offset_ms));
+    let chain = state.audit_chains.get(&node).filter(|_| !state.lost.contains_key(&node));
+    let crashes = state.losses().filter(|loss| loss.node == Some(node) && !loss.was_removed);
+    KnownTrail {
+        committed: committed_heads(state, node),
+        last_commit: chain.and_then(|chain| chain.heads.last()).map(|head| on_wall(head.committed)),
+        crashes: crashes.map(|loss| on_wall(loss.until)).collect(),
+    }
+}
+
 fn wrong_response(node: NodeId) -> KmsError {
     internal_error("a node's response does not match the request", &node)
 }
@@ -34,11 +55,11 @@ impl<E: Env> Trails<E> {
     pub async fn audit_heads(
         &self,
         call: OperatorCall,
-    ) -> Result<BTreeMap<NodeId, CommittedHeads>, KmsError> {
+    ) -> Result<BTreeMap<NodeId, KnownTrail>, KmsError> {
         let state = call.state;
         let members = self.host.node.members().into_iter().map(|member| member.node);
-        let nodes = members.chain(state.audit_chains.keys().copied());
-        Ok(nodes.map(|node| (node, committed_heads(&state, node))).collect())
+        let nodes = members.chain(state.audit_chains.keys().chain(state.lost.keys()).copied());
+        Ok(nodes.map(|node| (node, known_trail(&state, node))).collect())
     }
 
     /// Returns a page of a member's records.

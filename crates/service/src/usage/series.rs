@@ -49,6 +49,7 @@ impl<E: Env> Usage<E> {
         if source != key {
             count(source, RequestKind::ReEncryptSource);
         }
+        self.host.audit.unreported.count(|| self.host.node.wall_now());
     }
 
     fn request_kind(

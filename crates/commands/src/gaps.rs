@@ -1,0 +1,28 @@
+//! How commands say what a report does not cover.
+
+use clap::Args;
+use keyward_console::Failure;
+use keyward_console::output::errln;
+use keyward_usage::Gap;
+
+/// The option that turns gaps into a failure.
+#[derive(Args, Clone, Copy)]
+pub struct Strictness {
+    /// Exit with status 1 if the result does not cover everything, for example after retention
+    #[arg(long)]
+    strict: bool,
+}
+
+impl Strictness {
+    /// Prints a warning for each gap. With `--strict`, it then fails.
+    pub fn report(self, gaps: &[Gap]) -> Result<(), Failure> {
+        for gap in gaps {
+            errln!("warning: not covered: {}", gap.message.replace(char::is_control, " "));
+        }
+        if gaps.is_empty() || !self.strict {
+            return Ok(());
+        }
+        Err(Failure::new("the result is incomplete: see the warnings")
+            .next("choose another period, or omit --strict"))
+    }
+}
