@@ -169,7 +169,12 @@ def test_three_nodes_at_once(binary, tmp_path, shim, ports):
             cluster.assert_recovers()
 
         # The removal replaces the authority. The nodes save certificates that their older state would reject.
-        cluster.succeeds("operator", "cluster", "remove", "3")
+        def remove_third_node():
+            # A leader cannot remove itself.
+            cluster.call("operator", "cluster", "transfer", "--to", "1")
+            return cluster.call("operator", "cluster", "remove", "3").returncode == 0
+
+        wait_until(remove_third_node)
         cluster.nodes.pop().kill()
         wait_until(lambda: all((node.data / "node-certificate.pem").exists() for node in cluster.nodes))
         cut_power(["lost", "zeros"])
