@@ -16,7 +16,7 @@ from support import REGION, reserve_ports, wait_until
 
 FIXTURES = Path(__file__).with_name("fixtures")
 # The Region version at which each fixture opens.
-VERSIONS = {"7133692": 3, "ac50cd6": 3, "66e5591": 4}
+VERSIONS = {"7133692": 3, "ac50cd6": 3, "66e5591": 4, "9065a7b": 5}
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -116,6 +116,12 @@ def test_data_directories_keep_their_contents_before_and_after_finalizing(old, c
         for link in call.response["Links"] if call.arguments == ["region", "status"] else []:
             if "LinkVersion" in link:
                 link["LinkVersion"] = newest
+        # Version 6 adds managed policies of AWS, which nothing uses yet.
+        if call.arguments == ["policy", "list"]:
+            known = {policy["Arn"] for policy in call.response["Policies"]}
+            added = [policy for policy in call.send(old)["Policies"] if policy["Arn"] not in known]
+            assert added and all(":aws:policy/" in one["Arn"] and one["AttachmentCount"] == 0 for one in added)
+            call.response["Policies"] = sorted(call.response["Policies"] + added, key=lambda policy: policy["Arn"])
     assert_same_responses(old, calls)
     assert_same_files(old)
     assert_same_audit_trails(old)

@@ -29,13 +29,10 @@ const DEPTH_MAX: usize = 8;
 /// Members of AWS KMS that Keyward does not support, each with the values that equal omitting
 /// it. Other values must not be ignored. For example, a client that sends a `Recipient` relies on
 /// a response without the plaintext.
-const UNSUPPORTED_MEMBERS: [(&str, &[&str]); 7] = [
+const UNSUPPORTED_MEMBERS: [(&str, &[&str]); 4] = [
     ("CustomKeyStoreId", &[]),
-    ("GranteeServicePrincipal", &[]),
     ("Recipient", &[]),
     ("ResourceOwners", &["[]", r#"["SELF"]"#]),
-    ("RetiringServicePrincipal", &[]),
-    ("SourceArn", &[]),
     ("XksKeyId", &[]),
 ];
 

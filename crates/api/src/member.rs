@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use keyward_model::{KmsError, Timestamp};
 use regex::Regex;
 
-use crate::generated::{Request, TAG_KEY, TAG_VALUE};
+use crate::generated::{Request, SOURCE_ARN, TAG_KEY, TAG_VALUE};
 use crate::messages::{GrantConstraints, Tag};
 
 /// A member of a request. Its constraints are those of AWS's model.
@@ -132,11 +132,12 @@ pub(crate) fn report(violations: &[String]) -> Result<(), KmsError> {
 impl Member {
     fn check(&self, value: Value<'_>, violations: &mut Vec<String>) {
         match value {
-            Value::Absent
-            | Value::Flag(_)
-            | Value::Date(_)
-            | Value::Map(_)
-            | Value::Constraints(_) => {}
+            Value::Absent | Value::Flag(_) | Value::Date(_) | Value::Map(_) => {}
+            Value::Constraints(constraints) => {
+                if let Some(arn) = &constraints.source_arn {
+                    SOURCE_ARN.check_text(SOURCE_ARN.name, arn, violations);
+                }
+            }
             Value::Text(text) => self.check_text(self.name, text, violations),
             Value::Number(number) => {
                 self.check_bounds(

@@ -114,7 +114,8 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     pub(crate) fn level(&self, statement: &Statement) -> Option<Level> {
         let Some(principals) = &statement.principals else { return Some(Level::Caller) };
         let caller = &self.request.principal;
-        let is_bound = self.request.resource_policy.is_some_and(|policy| policy.is_bound_to_caller);
+        let is_bound = caller.is_bound_by_name
+            || self.request.resource_policy.is_some_and(|policy| policy.is_bound_to_caller);
         if statement.is_allow {
             return principals.allows(caller, is_bound);
         }

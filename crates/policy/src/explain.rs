@@ -12,7 +12,7 @@ use crate::matcher::{Matcher, Mode};
 use crate::policy::Statement;
 use crate::principal::Level;
 use crate::text::{excerpt, shorten};
-use crate::{Allowed, Budget, Denial, PolicyKind, PolicyType, Request};
+use crate::{Allowed, Budget, Denial, PolicyKind, PolicyType, Principal, Request};
 
 const FINDINGS_MAX: usize = 8;
 const FINDING_BYTES_MAX: usize = 500;
@@ -240,6 +240,18 @@ impl<'a, 'r> Explainer<'a, 'r> {
             );
         }
         Finding::new(policy_type, &text)
+    }
+
+    /// Returns why a statement or a grant with the caller's name does not stand for the caller.
+    fn namesake(&self) -> &'static str {
+        let Principal { service, arn, .. } = self.request.principal;
+        if service.is_some() {
+            "stands for another Region's registration of the caller's name, or for none"
+        } else if arn.contains(":role/aws-service-role/") {
+            "is older than the caller's role"
+        } else {
+            "names a deleted principal that had the caller's name"
+        }
     }
 
     fn caller(&self) -> String {

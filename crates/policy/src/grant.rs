@@ -8,8 +8,6 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 pub use self::constraint::GrantConstraint;
 use self::constraint::PairFilter;
 pub use self::operations::GrantOperations;
@@ -17,17 +15,17 @@ pub use self::set::GrantSet;
 use self::set::Grantee;
 use crate::matcher::{COMPARISON_STEPS, Match, Matcher, Mode};
 use crate::principal::Level;
-use crate::{Principal, Request};
+use crate::{ConditionKey, Principal, Request};
 
 /// The steps of reading a grant's terms, which are seldom in the processor's cache.
 const TERMS_STEPS: usize = 2 * COMPARISON_STEPS;
 
 /// The parts of a grant that decisions depend on.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GrantTerms {
     /// `grant <id>`, unique among the grants of a key.
     pub label: Arc<str>,
-    /// The ARN of a user, role, role session or account.
+    /// The ARN of a user, role, role session, account or service, or the name of a service.
     pub grantee: String,
     /// The caller's unique id must be in this list, unless the grantee is an account.
     pub grantee_ids: Vec<String>,
@@ -35,6 +33,8 @@ pub struct GrantTerms {
     pub operations: GrantOperations,
     /// The required encryption context.
     pub constraint: Option<GrantConstraint>,
+    /// The required value of `aws:SourceArn`.
+    pub source_arn: Option<Box<str>>,
 }
 
 /// The parameters of a request that a grant must cover.
@@ -42,12 +42,14 @@ pub struct GrantTerms {
 pub enum GrantUse<'r> {
     /// The encryption context of the request, which may be empty.
     Context(&'r BTreeMap<String, String>),
-    /// The grant that CreateGrant would create. One parent grant must cover both fields.
+    /// The grant that CreateGrant would create. One parent grant must cover all fields.
     Child {
         /// The operations of the new grant.
         operations: GrantOperations,
         /// The constraint of the new grant.
         constraint: Option<&'r GrantConstraint>,
+        /// The source ARN that the new grant requires.
+        source_arn: Option<&'r str>,
     },
 }
 
@@ -63,9 +65,7 @@ impl<'a, 'r> GrantSearch<'a, 'r> {
     /// Returns `None` if grants cannot allow this kind of request.
     pub(crate) fn new(request: &Request<'a, 'r>) -> Option<Self> {
         let (set, usage) = request.grants?;
-        if request.principal.service.is_some() || request.resource_policy.is_none() {
-            return None;
-        }
+        request.resource_policy?;
         let mut needed = GrantOperations::of_action(request.action)?;
         if let GrantUse::Child { operations, .. } = usage {
             needed = needed.union(operations);
@@ -75,11 +75,12 @@ impl<'a, 'r> GrantSearch<'a, 'r> {
 
     /// Returns the caller's identities, the most specific first.
     fn grantees(&self) -> impl Iterator<Item = (Level, Grantee<'r>)> {
-        let session = self.caller.session_arn.map(|arn| (Level::Caller, Grantee::Arn(arn)));
-        session.into_iter().chain([
-            (self.caller.arn_level(), Grantee::Arn(self.caller.arn)),
-            (Level::Account, Grantee::Account(self.caller.account)),
-        ])
+        let Principal { arn, account, session_arn, service, .. } = self.caller;
+        let alias = service.or(session_arn).map(|name| (Level::Caller, Grantee::Arn(name)));
+        let level = service.map_or(self.caller.arn_level(), |_| Level::Caller);
+        // A service belongs to no account.
+        let account = service.is_none().then_some((Level::Account, Grantee::Account(account)));
+        alias.into_iter().chain([(level, Grantee::Arn(arn))]).chain(account)
     }
 
     /// Returns every grant that names the caller, until the work limit is reached.
@@ -110,6 +111,7 @@ impl<'a, 'r> GrantSearch<'a, 'r> {
                         && entry.operations.contains(self.needed)
                         && matcher.spend(TERMS_STEPS)
                         && self.is_bound(level, &entry.terms)
+                        && matcher.mode.applies(self.matches_source(&entry.terms, matcher), true)
                         && matcher
                             .mode
                             .applies(self.matches_constraint(&entry.terms, matcher), true)
@@ -128,7 +130,29 @@ impl<'a, 'r> GrantSearch<'a, 'r> {
 
     /// Returns false if the grant was for an earlier principal with the caller's name.
     pub(crate) fn is_bound(&self, level: Level, terms: &GrantTerms) -> bool {
-        level == Level::Account || terms.grantee_ids.iter().any(|id| id == self.caller.id)
+        level == Level::Account
+            || self.caller.is_bound_by_name
+            || terms.grantee_ids.iter().any(|id| id == self.caller.id)
+    }
+
+    /// Tests the constraint SourceArn. It applies to everything but retiring the grant.
+    pub(crate) fn matches_source(&self, terms: &GrantTerms, matcher: &Matcher<'_>) -> Match {
+        let Some(required) = terms.source_arn.as_deref() else { return Match::Yes };
+        match self.usage {
+            GrantUse::Child { source_arn, .. } if source_arn != Some(required) => Match::No,
+            _ if Some(self.needed) == GrantOperations::named("RetireGrant") => Match::Yes,
+            // Only a service states a source.
+            _ if self.caller.service.is_none() => Match::No,
+            _ if !matcher.is_known(&ConditionKey::SourceArn) => Match::Maybe,
+            _ => {
+                let mut is_equal = false;
+                matcher.values(&ConditionKey::SourceArn, |value| {
+                    is_equal |=
+                        matcher.spend(required.len()) && value.with_text(|arn| arn == required);
+                });
+                is_equal.into()
+            }
+        }
     }
 
     pub(crate) fn matches_constraint(&self, terms: &GrantTerms, matcher: &Matcher<'_>) -> Match {

@@ -1,7 +1,8 @@
 //! The policy engine: AWS's policy language, KMS grants, and the rules that combine them. No I/O,
 //! no clock and no randomness: callers pass every fact in.
 //!
-//! * [`Policy::parse`] compiles a document once. [`Policy::lint`] reports likely mistakes.
+//! * [`Policy::parse`] compiles a document once. [`Policy::forbidden`] reports what a new document
+//!   must not have, and [`Policy::lint`] likely mistakes.
 //! * [`evaluate()`] decides a [`Request`] without allocating memory.
 //! * [`explain()`] gives the same verdict with its reasons.
 //! * [`could`] decides whether any request of a caller could be allowed.
@@ -23,6 +24,7 @@ mod condition_key;
 mod error;
 mod evaluate;
 mod explain;
+mod forbidden;
 mod grant;
 mod lint;
 mod matcher;
@@ -44,7 +46,7 @@ pub use explain::{Explanation, Finding, Side, could, explain};
 pub use grant::{GrantConstraint, GrantOperations, GrantSet, GrantTerms, GrantUse};
 pub use lint::Warning;
 pub use policy::{Policy, PolicyKind};
-pub use principal::{NamedPrincipal, Principal, PrincipalName};
+pub use principal::{NamedPrincipal, Principal, PrincipalName, is_aws_service};
 pub use request::{
     Allowed, Context, Denial, PolicySource, PolicyType, PrincipalPolicies, Request, ResourcePolicy,
     search_steps,

@@ -4,20 +4,24 @@ mod condition;
 mod json;
 mod pattern;
 
+use std::collections::BTreeSet;
+
 use self::json::{Json, Member, Node};
 use self::pattern::Syntax;
 use crate::action::Actions;
+use crate::forbidden::Forbidden;
 use crate::policy::{Resources, Statement};
 use crate::principal::Principals;
-use crate::text::shorten;
-use crate::{NamedPrincipal, Policy, PolicyError, PolicyKind, PrincipalName};
+use crate::text::{shorten, strip_prefix_ignore_case};
+use crate::{NamedPrincipal, Policy, PolicyError, PolicyKind, Position, PrincipalName};
 
 const INVALID_PRINCIPAL: &str = "Policy contains a statement with one or more invalid principals.";
 /// The longest part of a Sid that a label shows. Labels go into every audit record.
 const LABEL_SID_BYTES_MAX: usize = 64;
 
 impl Policy {
-    /// Compiles a document. `name` names it in labels. The caller limits the size of `text`.
+    /// Compiles a document. `name` names it in labels. The caller limits the size of `text`, and
+    /// asks [`Self::forbidden`] if the document is new.
     ///
     /// # Errors
     /// Returns a mistake in the document, with its position.
@@ -44,9 +48,16 @@ impl Policy {
             statement_count: 0,
             search_cost: 0,
             principals: Vec::new(),
+            sids: BTreeSet::new(),
+            forbidden: Vec::new(),
+            has_later_syntax: false,
         };
+        if kind == PolicyKind::Identity && !has_variables {
+            parser.forbid(Forbidden::OldVersion, version.map_or(&document, |one| &one.value));
+        }
         let statements = statements.value.map_items(|node| parser.statement(node))?;
-        Ok(Self { kind, statements, principals: parser.principals })
+        let Parser { principals, forbidden, has_later_syntax, .. } = parser;
+        Ok(Self { kind, statements, principals, forbidden: forbidden.into(), has_later_syntax })
     }
 }
 
@@ -57,9 +68,19 @@ struct Parser<'n> {
     statement_count: usize,
     search_cost: usize,
     principals: Vec<NamedPrincipal>,
+    sids: BTreeSet<String>,
+    forbidden: Vec<(Forbidden, Position)>,
+    has_later_syntax: bool,
 }
 
 impl Parser<'_> {
+    /// Notes the first place at which AWS would reject the document for this reason.
+    fn forbid(&mut self, reason: Forbidden, node: &Node) {
+        if self.forbidden.iter().all(|(noted, _)| *noted != reason) {
+            self.forbidden.push((reason, node.position));
+        }
+    }
+
     fn statement(&mut self, node: &Node) -> Result<Statement, PolicyError> {
         self.statement_count += 1;
         let [
@@ -95,14 +116,26 @@ impl Parser<'_> {
                 return Err(member.name.error("Policy document should not specify a principal."));
             }
             (None, _) => return Err(node.error("Policy contains a statement with no principal.")),
-            (Some(member), _) => {
+            (Some(member), kind) => {
+                match (not_principal.is_some(), kind) {
+                    (true, _) if is_allow => {
+                        self.forbid(Forbidden::AllowWithNotPrincipal, &member.name)
+                    }
+                    (true, PolicyKind::Trust) => {
+                        self.forbid(Forbidden::NotPrincipalInTrust, &member.name)
+                    }
+                    (false, PolicyKind::Trust) if member.value.string().is_ok() => {
+                        self.forbid(Forbidden::BareWildcardInTrust, &member.value)
+                    }
+                    _ => {}
+                }
                 Some(self.principals(&member.value, not_principal.is_some(), is_allow)?)
             }
         };
         let actions = match (either(action, not_action)?, self.kind) {
             (None, PolicyKind::Key) => Actions::default(),
             (None, _) => return Err(node.error("Policy statement must contain actions.")),
-            (Some(member), _) => actions(&member.value, not_action.is_some())?,
+            (Some(member), _) => self.actions(&member.value, not_action.is_some())?,
         };
         let resources = match (either(resource, not_resource)?, self.kind) {
             (None, PolicyKind::Key) => Resources::default(),
@@ -116,13 +149,28 @@ impl Parser<'_> {
             (Some(member), _) => self.resources(&member.value, not_resource.is_some())?,
         };
         let conditions = condition.map_or(Ok(Vec::new()), |block| self.conditions(&block.value))?;
-        let sid = match sid.map_or(Ok(""), |sid| sid.value.string())? {
+        let sid = match sid.map_or(Ok(""), |sid| self.sid(&sid.value))? {
             "" => String::new(),
             sid => format!(" (Sid {})", shorten(sid, LABEL_SID_BYTES_MAX)),
         };
         let (number, line) = (self.statement_count, node.position.line);
         let label = format!("{}, statement {number}{sid}, line {line}", self.name).into();
         Ok(Statement { label, is_allow, principals, actions, resources, conditions })
+    }
+
+    /// Returns a Sid. In the policies of keys and buckets, it can have any text, and repeat.
+    fn sid<'s>(&mut self, node: &'s Node) -> Result<&'s str, PolicyError> {
+        let sid = node.string()?;
+        if self.kind == PolicyKind::Identity
+            && !sid.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        {
+            self.forbid(Forbidden::SidCharacters, node);
+        }
+        let must_be_unique = matches!(self.kind, PolicyKind::Identity | PolicyKind::Trust);
+        if must_be_unique && !sid.is_empty() && !self.sids.insert(sid.to_owned()) {
+            self.forbid(Forbidden::DuplicateSid, node);
+        }
+        Ok(sid)
     }
 
     fn principals(
@@ -141,7 +189,8 @@ impl Parser<'_> {
         };
         for member in members {
             for item in member.value.items()? {
-                let name = match (member.name.string()?, item.string()?) {
+                let (kind, text) = (member.name.string()?, item.string()?);
+                let name = match (kind, text) {
                     ("AWS", "*") => {
                         principals.has_everyone = true;
                         continue;
@@ -150,7 +199,10 @@ impl Parser<'_> {
                     ("Service", text) => PrincipalName::parse_service(text),
                     _ => None,
                 };
-                let name = name.ok_or_else(|| item.error(INVALID_PRINCIPAL))?;
+                let name = name
+                    .or_else(|| PrincipalName::parse_unsupported(self.kind, kind, text))
+                    .ok_or_else(|| item.error(INVALID_PRINCIPAL))?;
+                self.has_later_syntax |= matches!(name, PrincipalName::Unsupported(_));
                 principals.names.push(name.clone());
                 self.principals.push(NamedPrincipal {
                     name,
@@ -163,11 +215,51 @@ impl Parser<'_> {
         Ok(principals)
     }
 
-    fn resources(&self, node: &Node, is_negated: bool) -> Result<Resources, PolicyError> {
+    fn actions(&mut self, node: &Node, is_negated: bool) -> Result<Actions, PolicyError> {
+        let syntax = Syntax { has_wildcards: true, has_variables: false, ignores_case: true };
+        let is_word = |text: &str| {
+            !text.is_empty()
+                && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_*?".contains(&byte))
+        };
+        let mut actions = Actions { is_negated, ..Actions::default() };
+        for item in node.items()? {
+            let text = item.string()?;
+            if text != "*"
+                && !text
+                    .split_once(':')
+                    .is_some_and(|(service, name)| is_word(service) && is_word(name))
+            {
+                return Err(item.invalid("action", "Use service:action, such as kms:Decrypt."));
+            }
+            let reason = match self.kind {
+                PolicyKind::Identity => Forbidden::in_action(text),
+                PolicyKind::Trust if strip_prefix_ignore_case(text, "sts:").is_none() => {
+                    Some(Forbidden::OtherActionInTrust)
+                }
+                _ => None,
+            };
+            if let Some(reason) = reason {
+                self.forbid(reason, item);
+            }
+            if text.contains(['*', '?']) {
+                actions.patterns.push((syntax.pattern(item)?, text.into()));
+            } else {
+                actions.insert_literal(text);
+            }
+        }
+        Ok(actions)
+    }
+
+    fn resources(&mut self, node: &Node, is_negated: bool) -> Result<Resources, PolicyError> {
         let patterns = node.map_items(|item| {
             let text = item.string()?;
             if text != "*" && !text.starts_with("arn:") {
                 return Err(item.invalid("resource", "Resource must be in ARN format or \"*\"."));
+            }
+            if self.kind == PolicyKind::Identity
+                && let Some(reason) = Forbidden::in_resource(text)
+            {
+                self.forbid(reason, item);
             }
             Ok((self.wildcard_syntax().pattern(item)?, text.into()))
         })?;
@@ -189,29 +281,4 @@ fn either<'m>(
         return Err(negated.name.expected(&format!("{name} or Not{name}, but not both")));
     }
     Ok(positive.or(negated))
-}
-
-fn actions(node: &Node, is_negated: bool) -> Result<Actions, PolicyError> {
-    let syntax = Syntax { has_wildcards: true, has_variables: false, ignores_case: true };
-    let is_word = |text: &str| {
-        !text.is_empty()
-            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_*?".contains(&byte))
-    };
-    let mut actions = Actions { is_negated, ..Actions::default() };
-    for item in node.items()? {
-        let text = item.string()?;
-        if text != "*"
-            && !text
-                .split_once(':')
-                .is_some_and(|(service, name)| is_word(service) && is_word(name))
-        {
-            return Err(item.invalid("action", "Use service:action, such as kms:Decrypt."));
-        }
-        if text.contains(['*', '?']) {
-            actions.patterns.push((syntax.pattern(item)?, text.into()));
-        } else {
-            actions.insert_literal(text);
-        }
-    }
-    Ok(actions)
 }

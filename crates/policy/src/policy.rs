@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::NamedPrincipal;
 use crate::action::Actions;
 use crate::condition::Condition;
+use crate::forbidden::Forbidden;
 use crate::matcher::{COMPARISON_STEPS, Match, Matcher};
 use crate::pattern::Pattern;
 use crate::principal::Principals;
+use crate::{NamedPrincipal, Position};
 
 /// The grammar of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,8 @@ pub struct Policy {
     pub(crate) kind: PolicyKind,
     pub(crate) statements: Vec<Statement>,
     pub(crate) principals: Vec<NamedPrincipal>,
+    pub(crate) forbidden: Box<[(Forbidden, Position)]>,
+    pub(crate) has_later_syntax: bool,
 }
 
 impl Policy {
@@ -46,7 +49,26 @@ impl Policy {
             resources: Resources::all(),
             conditions: Vec::new(),
         };
-        Self { kind: PolicyKind::Identity, statements: vec![statement], principals: Vec::new() }
+        Self {
+            kind: PolicyKind::Identity,
+            statements: vec![statement],
+            principals: Vec::new(),
+            forbidden: Box::default(),
+            has_later_syntax: false,
+        }
+    }
+
+    /// Returns the grammar of the document.
+    #[must_use]
+    pub fn kind(&self) -> PolicyKind {
+        self.kind
+    }
+
+    /// Returns whether the document has an unsupported principal or an empty condition. The binaries
+    /// of Region version 5 cannot parse these.
+    #[must_use]
+    pub fn has_later_syntax(&self) -> bool {
+        self.has_later_syntax
     }
 
     /// Returns every principal in `Principal` and `NotPrincipal` except `*`, in text order.

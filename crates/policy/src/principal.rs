@@ -4,7 +4,30 @@ use std::ops::Range;
 
 use keyward_model::AccountId;
 
-use crate::Position;
+use crate::{PolicyKind, Position};
+
+/// The endings of the names of AWS's services, in all partitions.
+const AWS_SERVICE_DOMAINS: [&str; 10] = [
+    ".amazonaws.com",
+    ".amazonaws.com.cn",
+    ".amazonaws.eu",
+    ".amazonaws-us-gov.com",
+    ".amazon.com",
+    ".aws.internal",
+    ".c2s.ic.gov",
+    ".sc2s.sgov.gov",
+    ".cloud.adc-e.uk",
+    ".csp.hci.ic.gov",
+];
+
+/// Returns whether this is the name of a service of AWS, such as `logs.eu-west-1.amazonaws.com`.
+#[must_use]
+pub fn is_aws_service(name: &str) -> bool {
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    AWS_SERVICE_DOMAINS.iter().any(|domain| name.ends_with(domain)) && name.split('.').all(is_label)
+}
 
 /// An authenticated caller.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +42,8 @@ pub struct Principal<'a> {
     pub session_arn: Option<&'a str>,
     /// The name of a service that calls for itself. The resource policy alone decides such calls.
     pub service: Option<&'a str>,
+    /// True if policies and grants that name the caller count even if they are older than it.
+    pub is_bound_by_name: bool,
 }
 
 impl Principal<'_> {
@@ -60,6 +85,8 @@ pub enum PrincipalName {
     },
     /// A service principal.
     Service(String),
+    /// A kind of principal that only AWS has, such as an identity provider. No caller is one.
+    Unsupported(String),
 }
 
 impl PrincipalName {
@@ -88,9 +115,50 @@ impl PrincipalName {
         is_name(text).then(|| Self::Service(text.into()))
     }
 
+    /// Parses a principal that only AWS has, if AWS takes it in this kind of policy.
+    pub(crate) fn parse_unsupported(policy: PolicyKind, kind: &str, text: &str) -> Option<Self> {
+        let after = |service: &str, resource: &str| {
+            let (account, rest) = text.strip_prefix(service)?.split_once(':')?;
+            account.parse::<AccountId>().ok().and(rest.strip_prefix(resource))
+        };
+        let is_valid = match (kind, policy) {
+            ("AWS", _) if after("arn:aws:sts::", "federated-user/").is_some_and(is_name) => true,
+            ("AWS", PolicyKind::Resource) => text
+                .strip_prefix("arn:aws:iam::cloudfront:user/CloudFront Origin Access Identity ")
+                .is_some_and(is_name),
+            ("CanonicalUser", PolicyKind::Resource) => {
+                text.len() >= 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+            }
+            ("Federated", PolicyKind::Trust | PolicyKind::Resource) => {
+                let provider = after("arn:aws:iam::", "oidc-provider/")
+                    .or_else(|| after("arn:aws:iam::", "saml-provider/"));
+                match provider {
+                    Some(name) => !name.is_empty() && !name.contains(['*', '?']),
+                    // A provider that needs no registration, such as accounts.google.com.
+                    None => is_name(text) && text.contains('.'),
+                }
+            }
+            _ => false,
+        };
+        is_valid.then(|| Self::Unsupported(text.into()))
+    }
+
+    /// Returns whether AWS provides the principal, so that a policy can name it although it does not
+    /// exist here.
+    #[must_use]
+    pub fn is_provided_by_aws(&self) -> bool {
+        match self {
+            Self::Service(name) => is_aws_service(name),
+            Self::Arn(arn) => arn.contains(":role/aws-service-role/"),
+            Self::Unsupported(_) => true,
+            Self::Account(_) | Self::RoleSession { .. } => false,
+        }
+    }
+
     fn level(&self, caller: &Principal<'_>) -> Option<Level> {
         match self {
             Self::Service(name) => (caller.service == Some(name)).then_some(Level::Caller),
+            Self::Unsupported(_) => None,
             _ if caller.service.is_some() => None,
             Self::Account(account) => (*account == caller.account).then_some(Level::Account),
             Self::Arn(arn) => (arn == caller.arn).then(|| caller.arn_level()),

@@ -40,7 +40,14 @@ fn request<'a>(policy: &'a Policy, fixture: &'a Fixture<'_>) -> Request<'a, 'a> 
     let account = "111122223333".parse().unwrap();
     let arn = "arn:aws:iam::111122223333:user/alice";
     Request {
-        principal: Principal { account, arn, id: "AIDA1", session_arn: None, service: None },
+        principal: Principal {
+            account,
+            arn,
+            id: "AIDA1",
+            session_arn: None,
+            service: None,
+            is_bound_by_name: false,
+        },
         policies: fixture,
         action: "kms:Decrypt",
         resource: "arn:aws:kms:eu-west-1:111122223333:key/1",
@@ -143,6 +150,7 @@ fn could_names_unknown_conditions_and_constraints() {
         grantee_ids: vec![request.principal.id.into()],
         operations: GrantOperations::named("Decrypt").unwrap(),
         constraint: Some(GrantConstraint::Subset([("b".into(), "c".into())].into())),
+        source_arn: None,
     }));
     let pairs = [].into();
     request.grants = Some((&grants, GrantUse::Context(&pairs)));
@@ -216,6 +224,7 @@ fn statements_grants_and_lookups_take_steps_even_if_nothing_is_compared() {
             grantee_ids: Vec::new(),
             operations: GrantOperations::named("Sign").unwrap(),
             constraint: None,
+            source_arn: None,
         }));
     }
     assert!(exceeds_budget(&Request {

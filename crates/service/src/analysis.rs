@@ -1,6 +1,7 @@
 //! Actions that explain: who can do what, why a call was denied, and what was used.
 
 pub(crate) mod explain;
+mod lint;
 pub(crate) mod policies;
 pub(crate) mod usage;
 

@@ -2,6 +2,7 @@
 
 mod ancestor;
 mod approval;
+mod aws_policies;
 mod break_glass;
 mod built_in;
 mod document;
@@ -15,7 +16,7 @@ pub use approval::{Approval, ApprovalRule, ApprovalStatus, ApproverProof};
 pub use break_glass::{
     BREAK_GLASS_ROLE, BreakGlass, BreakGlassChange, BreakGlassOpening, Consent, Keepers, Openers,
 };
-pub use built_in::{BUILT_IN_PREFIX, built_in_policies};
+pub use built_in::{BUILT_IN_PREFIX, built_in_policies, is_later_built_in};
 pub(crate) use built_in::{kinds_of_policies, policies_of_kinds};
 pub use document::{BoundPolicy, Document, default_key_policy};
 pub(crate) use entity::{Entities, REGION_ENTITY_BYTES_MAX};

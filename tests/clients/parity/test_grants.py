@@ -1,6 +1,8 @@
 """Grants. `test_authorization.py` tests the decisions."""
 import re
 
+from support import ACCOUNT, REGION
+
 from . import each, samples, shows
 from .access import DEV, root
 from .client import is_near, key_id
@@ -29,6 +31,35 @@ def test_create_and_list(kms, regions):
         [grant] = page["Grants"]
         assert is_near(grant.pop("CreationDate"), regions.time_in())
         assert grant == dict(terms, GrantId=first["GrantId"], IssuingAccount=root())
+
+
+@shows("CreateGrant", "ListGrants", "ListRetirableGrants", "GranteeServicePrincipal", "RetiringServicePrincipal")
+def test_services(kms):
+    key, service, other = kms.key(), kms.service(), kms.service()
+    terms = dict(KeyId=key, GranteeServicePrincipal=other.name, RetiringServicePrincipal=service.name, Name="a",
+                 Operations=["Encrypt"], Constraints=dict(SourceArn=f"arn:aws:backup:{REGION}:{ACCOUNT}:vault/a"))
+    for missing in ["GranteeServicePrincipal", "RetiringServicePrincipal", "Constraints"]:
+        kms.fails("Validation", "CreateGrant", **{name: value for name, value in terms.items() if name != missing})
+    for mistake in [dict(GranteePrincipal=DEV), dict(RetiringPrincipal=DEV), dict(GranteeServicePrincipal=DEV),
+                    dict(Constraints=dict(SourceArn="arn:aws:s3:::some-bucket"))]:
+        kms.fails("Validation", "CreateGrant", **terms | mistake)
+    for member in ["GranteeServicePrincipal", "RetiringServicePrincipal"]:
+        kms.fails("InvalidArn", "CreateGrant", **terms | {member: "unknown.example"})
+
+    grant_id = kms.CreateGrant(**terms)["GrantId"]
+    kms.grant(key, DEV, "Encrypt")
+    for page in [kms.ListGrants(KeyId=key, GranteeServicePrincipal=other.name),
+                 service.ListRetirableGrants(RetiringServicePrincipal=service.name)]:
+        [grant] = page["Grants"]
+        del grant["CreationDate"]
+        # In gRPC, an absent GranteePrincipal is empty.
+        assert not grant.pop("GranteePrincipal", None)
+        assert grant == dict(terms, GrantId=grant_id, IssuingAccount=root())
+    for caller in [kms, other]:
+        caller.denied("ListRetirableGrants", RetiringServicePrincipal=service.name)
+    other.denied("RetireGrant", KeyId=key, GrantId=grant_id)
+    service.RetireGrant(KeyId=key, GrantId=grant_id)
+    assert service.ListRetirableGrants(RetiringServicePrincipal=service.name)["Grants"] == []
 
 
 @shows(*samples.having("GrantTokens"), "GrantTokens")

@@ -23,17 +23,11 @@ def test_operations(kms, operation):
 
 @each("operation, member", [
     (operation, member)
-    for member in ["Recipient", "CustomKeyStoreId", "XksKeyId", "GranteeServicePrincipal", "RetiringServicePrincipal"]
+    for member in ["Recipient", "CustomKeyStoreId", "XksKeyId"]
     for operation in samples.having(member)])
 def test_members(kms, operation, member):
     _, request = samples.sample(kms, operation)
     kms.refuses(member, operation, **request, **{member: placeholder(model.members(operation)[member], 0)})
-
-
-def test_source_arn_constraint(clients):
-    kms = clients["aws"]
-    _, request = samples.sample(kms, "CreateGrant")
-    kms.fails("UnsupportedOperation", "CreateGrant", Constraints=dict(SourceArn="arn:aws:s3:::some-bucket"), **request)
 
 
 @each("operation, member, value", [

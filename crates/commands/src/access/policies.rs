@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use keyward_console::Failure;
 use keyward_model::limits::POLICY_VERSIONS_MAX;
+use keyward_state::{RegionVersion, built_in_policies, is_later_built_in};
 
 use super::explain::{LintArgs, SimulateArgs};
 use super::identities::{GROUP, Identity};
@@ -107,7 +108,8 @@ read.json:
 
 #[derive(Args)]
 pub struct Attachment {
-    /// Name or ARN of the policy. The name of a built-in policy always means that policy
+    /// Name or ARN of the policy. The name of one of Keyward's own built-in policies always means
+    /// that policy
     policy: String,
     /// user/NAME, group/NAME or role/NAME
     identity: Identity,
@@ -190,21 +192,25 @@ fn on_policy(action: &str, arn: &str) -> Request {
     Request::new(action).with("PolicyArn", arn)
 }
 
-/// Returns the ARN of the built-in policy with this name, or else that of the account's policy.
+/// Returns the ARN of the built-in policy with this name, or else that of the account's policy. For
+/// the names that Region version 6 added, the account's policy comes first: it may be older.
 pub(super) async fn policy_arn(actions: &Actions, name: &str) -> Result<String, Failure> {
-    if !name.starts_with("arn:") {
-        let built_in = format!("arn:aws:iam::aws:policy/{name}");
-        match actions.call(on_policy("GetPolicy", &built_in)).await {
-            // Every principal can read the built-in policies that exist.
+    let mut all = built_in_policies(RegionVersion::NEWEST).iter();
+    let Some(built_in) = all.find(|policy| policy.name() == name) else {
+        return actions.arn("policy", name).await;
+    };
+    if is_later_built_in(&built_in.arn, RegionVersion::GUARDS) {
+        let own = actions.arn("policy", name).await?;
+        match actions.call(on_policy("GetPolicy", &own)).await {
             Err(failure)
                 if matches!(
                     failure.code(),
                     Some("NotFoundException" | "AccessDeniedException")
                 ) => {}
-            result => return result.map(|_| built_in),
+            result => return result.map(|_| own),
         }
     }
-    actions.arn("policy", name).await
+    Ok(built_in.arn.clone())
 }
 
 async fn show(actions: &Actions, policy: &str, identity: Option<Identity>) -> Result<(), Failure> {

@@ -13,12 +13,14 @@ use super::{context_map, parse_pair};
 #[derive(Subcommand)]
 pub enum GrantCommand {
     /// Allow a principal some operations on a key
-    #[command(after_help = "Example:
-  keyward grant create 1234abcd-... arn:aws:iam::111122223333:user/ada Encrypt Decrypt --context dept=shop")]
+    #[command(after_help = "Examples:
+  keyward grant create 1234abcd-... arn:aws:iam::111122223333:user/ada Encrypt Decrypt --context dept=shop
+  keyward grant create 1234abcd-... backup.example Decrypt --retiring-principal backup.example \\
+    --source-arn arn:aws:backup:eu-west-1:111122223333:vault/a")]
     Create {
         /// Id or ARN of the key
         key_id: String,
-        /// ARN of the principal that gets the permission
+        /// ARN of the principal that gets the permission, or name of a service
         grantee: String,
         /// Operations, such as Decrypt or GenerateDataKey
         #[arg(required = true, value_name = "OPERATION")]
@@ -29,7 +31,11 @@ pub enum GrantCommand {
         /// Allow no other pairs in the encryption context
         #[arg(long, requires = "context")]
         exact: bool,
-        /// Principal that may retire the grant
+        /// Resource for which the service must call. A grant for a service needs it, and a retiring
+        /// principal
+        #[arg(long, value_name = "ARN")]
+        source_arn: Option<String>,
+        /// Principal that may retire the grant, or name of a service
         #[arg(long, value_name = "ARN")]
         retiring_principal: Option<String>,
         /// Name of the grant. With a name, repeating the command creates no second grant
@@ -78,18 +84,30 @@ impl GrantCommand {
                 operations,
                 context,
                 exact,
+                source_arn,
                 retiring_principal,
                 name,
             } => {
-                let (context, none) = (context_map(context)?, v1::GrantConstraints::default());
-                let constraints = (!context.is_empty()).then_some(match exact {
+                let (grantee_principal, grantee_service_principal) = principal_or_service(grantee);
+                if source_arn.is_some() && grantee_service_principal.is_none() {
+                    return Err(Failure::usage("only a service calls for a source ARN")
+                        .next("omit --source-arn, or name a service as the grantee"));
+                }
+                let (retiring_principal, retiring_service_principal) =
+                    retiring_principal.map(principal_or_service).unwrap_or_default();
+                let context = context_map(context)?;
+                let has_constraints = !context.is_empty() || source_arn.is_some();
+                let none = v1::GrantConstraints { source_arn, ..Default::default() };
+                let constraints = has_constraints.then_some(match exact {
                     true => v1::GrantConstraints { encryption_context_equals: context, ..none },
                     false => v1::GrantConstraints { encryption_context_subset: context, ..none },
                 });
                 let request = v1::CreateGrantRequest {
                     key_id,
-                    grantee_principal: grantee,
+                    grantee_principal: grantee_principal.unwrap_or_default(),
+                    grantee_service_principal,
                     retiring_principal,
+                    retiring_service_principal,
                     operations,
                     constraints,
                     name,
@@ -120,6 +138,14 @@ impl GrantCommand {
     }
 }
 
+/// Returns the text as the first value, or as the second if it is the name of a service.
+fn principal_or_service(text: String) -> (Option<String>, Option<String>) {
+    match text.contains('.') && !text.contains([':', '/']) {
+        true => (None, Some(text)),
+        false => (Some(text), None),
+    }
+}
+
 async fn list(
     client: &Client,
     format: Format,
@@ -129,16 +155,22 @@ async fn list(
     let (mut rows, mut marker, limit) = (Vec::new(), None, Some(100));
     loop {
         let grants;
-        (grants, marker) = if let Some(retiring_principal) = retiring.clone() {
-            let request = v1::ListRetirableGrantsRequest { retiring_principal, limit, marker };
-            let page = query!(client, list_retirable_grants, request);
-            (page.grants, page.next_marker)
-        } else {
-            let key_id = key_id.to_owned();
-            let request = v1::ListGrantsRequest { key_id, limit, marker, ..Default::default() };
-            let page = query!(client, list_grants, request);
-            (page.grants, page.next_marker)
-        };
+        (grants, marker) =
+            if let Some((principal, service)) = retiring.clone().map(principal_or_service) {
+                let request = v1::ListRetirableGrantsRequest {
+                    retiring_principal: principal.unwrap_or_default(),
+                    retiring_service_principal: service,
+                    limit,
+                    marker,
+                };
+                let page = query!(client, list_retirable_grants, request);
+                (page.grants, page.next_marker)
+            } else {
+                let key_id = key_id.to_owned();
+                let request = v1::ListGrantsRequest { key_id, limit, marker, ..Default::default() };
+                let page = query!(client, list_grants, request);
+                (page.grants, page.next_marker)
+            };
         rows.extend(grants.into_iter().map(row));
         if marker.is_none() {
             break;
@@ -159,18 +191,23 @@ async fn list(
 }
 
 fn row(grant: v1::GrantListEntry) -> Vec<Value> {
-    let constraints =
-        grant.constraints.map(|both| match both.encryption_context_subset.is_empty() {
-            true => json!({ "EncryptionContextEquals": both.encryption_context_equals }),
-            false => json!({ "EncryptionContextSubset": both.encryption_context_subset }),
-        });
+    let constraints = grant.constraints.map(|all| {
+        let members = [
+            ("EncryptionContextEquals", json!(all.encryption_context_equals)),
+            ("EncryptionContextSubset", json!(all.encryption_context_subset)),
+            ("SourceArn", json!(all.source_arn)),
+        ];
+        Value::from_iter(
+            members.into_iter().filter(|(_, value)| !value.is_null() && *value != json!({})),
+        )
+    });
     vec![
         json!(grant.grant_id),
-        json!(grant.grantee_principal),
+        json!(grant.grantee_service_principal.unwrap_or(grant.grantee_principal)),
         json!(grant.operations),
         json!(constraints),
         json!(grant.name),
-        json!(grant.retiring_principal),
+        json!(grant.retiring_service_principal.or(grant.retiring_principal)),
         json!(date(grant.creation_date.as_ref())),
         json!(grant.key_id),
     ]

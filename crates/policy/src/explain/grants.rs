@@ -4,7 +4,7 @@ use super::{EXAMPLES_MAX, Explainer, Finding};
 use crate::grant::GrantSearch;
 use crate::matcher::Match;
 use crate::text::shorten;
-use crate::{GrantConstraint, GrantOperations, GrantUse, PolicyType};
+use crate::{ConditionKey, GrantConstraint, GrantOperations, GrantUse, PolicyType};
 
 const PAIRS_BYTES_MAX: usize = 170;
 
@@ -15,8 +15,15 @@ impl Explainer<'_, '_> {
         let (_, terms) =
             search.candidates(&self.matcher).find(|(_, terms)| terms.label == *label)?;
         let mut text = format!("{label} allows {} for {}", self.action, terms.grantee);
+        let mut clauses = Vec::new();
+        if search.matches_source(terms, &self.matcher) == Match::Maybe {
+            clauses.push(describe_source(terms.source_arn.as_deref()));
+        }
         if search.matches_constraint(terms, &self.matcher) == Match::Maybe {
-            text += &format!(" if {}", describe(terms.constraint.as_ref()));
+            clauses.push(describe(terms.constraint.as_ref()));
+        }
+        if !clauses.is_empty() {
+            text += &format!(" if {}", clauses.join(" and "));
         }
         Some(Finding::new(PolicyType::Resource, &(text + ".")))
     }
@@ -31,9 +38,20 @@ impl Explainer<'_, '_> {
             search.candidates(&self.matcher).filter(|(_, terms)| !covers(terms.operations));
         let findings = covering.chain(others).filter_map(|(level, terms)| {
             let reason = if !search.is_bound(level, terms) {
-                "names a deleted principal that had the caller's name".into()
+                self.namesake().into()
             } else if !covers(terms.operations) {
                 format!("allows only {}", terms.operations.names().collect::<Vec<_>>().join(", "))
+            } else if search.matches_source(terms, &self.matcher) == Match::No {
+                let mut actual = "absent".to_owned();
+                self.matcher.values(&ConditionKey::SourceArn, |value| {
+                    actual = value.with_text(|arn| shorten(arn, PAIRS_BYTES_MAX));
+                });
+                let required = describe_source(terms.source_arn.as_deref());
+                let of_child = match search.usage {
+                    GrantUse::Context(_) => "",
+                    GrantUse::Child { .. } => ", also in the new grant",
+                };
+                format!("requires {required}{of_child} (actual value: {actual})")
             } else if search.matches_constraint(terms, &self.matcher) == Match::No {
                 let actual = match search.usage {
                     GrantUse::Context(pairs) => shorten(&format!("{pairs:?}"), PAIRS_BYTES_MAX),
@@ -48,6 +66,10 @@ impl Explainer<'_, '_> {
         });
         findings.take_while(|_| !self.matcher.is_exhausted()).take(EXAMPLES_MAX).collect()
     }
+}
+
+fn describe_source(arn: Option<&str>) -> String {
+    format!("SourceArn {}", shorten(arn.unwrap_or_default(), PAIRS_BYTES_MAX))
 }
 
 fn describe(constraint: Option<&GrantConstraint>) -> String {

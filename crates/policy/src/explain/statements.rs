@@ -111,9 +111,7 @@ impl Explainer<'_, '_> {
         misses.sort_by_key(|(mismatch, _)| *mismatch);
         misses.into_iter().take(EXAMPLES_MAX).map(move |(mismatch, statement)| {
             let reason = match mismatch {
-                Mismatch::RecreatedPrincipal => {
-                    "names a deleted principal that had the caller's name".into()
-                }
+                Mismatch::RecreatedPrincipal => self.namesake().into(),
                 Mismatch::Condition(index) => format!(
                     "requires {}",
                     self.condition(policy_type, &statement.conditions[index])

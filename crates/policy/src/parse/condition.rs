@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use base64::prelude::{BASE64_STANDARD, Engine};
 
 use super::Parser;
-use super::json::{Member, Node};
+use super::json::{Json, Member, Node};
 use super::pattern::Syntax;
 use crate::condition::{Comparison, Condition, SetQualifier, Test};
 use crate::pattern::Pattern;
@@ -93,9 +93,7 @@ impl Parser<'_> {
             let operator = Operator::parse(name.string()?).ok_or_else(|| {
                 name.invalid("condition operator", "Use an IAM operator, such as StringEquals.")
             })?;
-            if value.members()?.is_empty() {
-                return Err(value.expected("at least one condition key"));
-            }
+            self.has_later_syntax |= value.members()?.is_empty();
             for member in value.members()? {
                 conditions.push(self.condition(operator, member)?);
             }
@@ -122,8 +120,18 @@ impl Parser<'_> {
                  key also matches requests without that key. Remove ForAllValues."
             )));
         }
-        let test = self.test(family, &key, &member.value)?;
-        let values = member.value.map_items(|item| Ok(format!("{:?}", item.scalar()?)))?.join(", ");
+        // Templates produce empty lists of names. No value matches one.
+        let is_empty = matches!(&member.value.json, Json::Array(items) if items.is_empty());
+        self.has_later_syntax |= is_empty;
+        let (test, values) = match family {
+            Family::String { .. } | Family::Arn | Family::Ip if is_empty => {
+                (Test::String(Vec::new()), String::new())
+            }
+            _ => (
+                self.test(family, &key, &member.value)?,
+                member.value.map_items(|item| Ok(format!("{:?}", item.scalar()?)))?.join(", "),
+            ),
+        };
         let summary = format!("{name} {} [{}]", excerpt(&key.to_string()), excerpt(&values)).into();
         let condition = Condition { key, test, qualifier, is_negated, if_exists, summary };
         self.search_cost +=

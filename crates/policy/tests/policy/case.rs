@@ -59,6 +59,7 @@ impl Grant {
             grantee_ids: vec!["unrelated".into(), self.grantee_id.into()],
             operations: self.scope.operation_set(),
             constraint: self.scope.constraint.clone(),
+            source_arn: None,
         })
     }
 }
@@ -184,6 +185,7 @@ impl Engine {
         let Caller { account, arn, session, service } = call.caller;
         let grant_use = match &call.child {
             Some(child) => GrantUse::Child {
+                source_arn: None,
                 operations: child.operation_set(),
                 constraint: child.constraint.as_ref(),
             },
@@ -197,6 +199,7 @@ impl Engine {
                 id: arn,
                 session_arn: session,
                 service,
+                is_bound_by_name: false,
             },
             policies: &self,
             action: &call.action,

@@ -15,11 +15,12 @@ use crate::access::ancestry::break_glass_of;
 use crate::access::authorize::Requester;
 
 /// The parameters that tell a reviewer where to look.
-const DETAILS: [&str; 9] = [
+const DETAILS: [&str; 10] = [
     "accessKeyId",
     "aliasName",
     "grantId",
     "granteePrincipal",
+    "granteeServicePrincipal",
     "policyArn",
     "policyName",
     "replicaRegion",

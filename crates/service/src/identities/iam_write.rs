@@ -225,8 +225,10 @@ impl<E: Env> Identities<E> {
             obtained_by: crate::access::holders::holders_of(ctx.state, ctx.caller),
         };
         self.host.change(ctx.deadline, command).await?;
-        let state = self.host.state_after_change(ctx.deadline).await?;
-        let created = state.access_key(&id).map_or(ctx.requester.now, |key| key.created);
+        // Without that state, the caller must still get the secret.
+        let state = self.host.state_after_change(ctx.deadline).await.ok();
+        let created = state.and_then(|state| Some(state.access_key(&id)?.created));
+        let created = created.unwrap_or(ctx.requester.now);
         Ok(access_key_response(user, &id, &secret, created))
     }
 }

@@ -10,7 +10,7 @@ use keyward_api::{
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, Region, key_arn};
 use keyward_policy::PolicyKind;
-use keyward_state::{BoundPolicy, Command};
+use keyward_state::{BoundPolicy, Command, RegionVersion};
 
 use super::Keys;
 use super::context::CallContext;
@@ -61,6 +61,17 @@ impl<E: Env> Keys<E> {
         let (env, costly) = (self.host.env(), &self.host.costly_decisions);
         let source = (PolicyKind::Key, "key policy", text);
         let document = costly.parse(env, requester.payer(), source).await?;
+        document.check_new(false, ctx.state.version())?;
+        let peer = ctx.state.peer_region(region);
+        if document.policy().has_later_syntax()
+            && peer.is_some_and(|peer| peer.version < RegionVersion::SAFE_RETRIES)
+        {
+            return Err(KmsError::unsupported(format!(
+                "Region {region} cannot parse a federated principal or an empty condition: remove \
+                 it from the policy, or upgrade that Region to version {}",
+                RegionVersion::SAFE_RETRIES
+            )));
+        }
         let policy = Arc::new(principals::bind(ctx.state, document, &homes)?);
         if bypass_lockout_check || requester.identity.is_break_glass() {
             return Ok(policy);

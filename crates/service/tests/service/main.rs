@@ -9,6 +9,7 @@ mod authorization;
 mod common;
 mod linked_regions;
 mod load_shedding;
+mod policies;
 mod records;
 mod retries;
 mod upgrade;

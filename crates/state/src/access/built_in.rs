@@ -1,5 +1,5 @@
 //! The managed policies that every Region has. Those for keys follow from the declarations of the
-//! operations.
+//! operations. `aws_policies.rs` has those that Region version 6 added.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -7,10 +7,11 @@ use std::sync::{Arc, LazyLock};
 use keyward_api::{Access, Operation};
 use keyward_model::{AccountId, EntityKind, Timestamp};
 use keyward_policy::PolicyKind;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
-use super::{Document, Entity};
+use super::{Document, Entity, aws_policies};
 use crate::rows::PrincipalKinds;
+use crate::version::RegionVersion;
 
 /// The beginning of the ARN of each built-in policy.
 pub const BUILT_IN_PREFIX: &str = "arn:aws:iam::aws:policy/";
@@ -18,10 +19,11 @@ const KEY_USER: &str = "KeywardKeyUser";
 const KEY_ADMINISTRATOR: &str = "KeywardKeyAdministrator";
 const DENY_KEY_USE: &str = "KeywardDenyKeyUse";
 
-/// Returns the built-in policies.
+/// Returns the built-in policies that all nodes of a Region with this version know.
 #[must_use]
-pub fn built_in_policies() -> &'static [Arc<Entity>] {
-    static POLICIES: LazyLock<[Arc<Entity>; 8]> = LazyLock::new(|| {
+pub fn built_in_policies(version: RegionVersion) -> &'static [Arc<Entity>] {
+    const OLDEST_COUNT: usize = 8;
+    static POLICIES: LazyLock<Vec<Arc<Entity>>> = LazyLock::new(|| {
         let both = Access::KeyAdministratorOrUser;
         let auditor = [
             "keyward:ExplainRequest",
@@ -32,7 +34,7 @@ pub fn built_in_policies() -> &'static [Arc<Entity>] {
             "iam:Get*",
             "iam:List*",
         ];
-        [
+        let oldest: [_; OLDEST_COUNT] = [
             policy(KEY_USER, "Allow", &actions(&[Access::KeyUser, both])),
             policy(KEY_ADMINISTRATOR, "Allow", &actions(&[Access::KeyAdministrator, both])),
             policy(DENY_KEY_USE, "Deny", &actions(&[Access::KeyUser])),
@@ -41,9 +43,19 @@ pub fn built_in_policies() -> &'static [Arc<Entity>] {
             policy("AmazonS3FullAccess", "Allow", &["s3:*"]),
             policy("AmazonS3ReadOnlyAccess", "Allow", &["s3:Get*", "s3:List*"]),
             policy("AdministratorAccess", "Allow", &["*"]),
-        ]
+        ];
+        let later =
+            aws_policies::all().map(|(name, statements)| with_statements(name, &statements));
+        oldest.into_iter().chain(later).collect()
     });
-    &*POLICIES
+    if version < RegionVersion::SAFE_RETRIES { &POLICIES[..OLDEST_COUNT] } else { &POLICIES }
+}
+
+/// Returns whether the ARN is that of a built-in policy which Regions of this version lack.
+#[must_use]
+pub fn is_later_built_in(arn: &str, version: RegionVersion) -> bool {
+    let has = |version| built_in_policies(version).iter().any(|policy| policy.arn == arn);
+    has(RegionVersion::NEWEST) && !has(version)
 }
 
 fn actions(access: &[Access]) -> Vec<&'static str> {
@@ -52,12 +64,16 @@ fn actions(access: &[Access]) -> Vec<&'static str> {
 }
 
 fn policy(name: &str, effect: &str, actions: &[&str]) -> Arc<Entity> {
-    let statement = json!({"Effect": effect, "Action": actions, "Resource": "*"});
-    let text = format!("{:#}", json!({"Version": "2012-10-17", "Statement": [statement]}));
+    with_statements(name, &[json!({"Effect": effect, "Action": actions, "Resource": "*"})])
+}
+
+/// Creates a policy. Its name can begin with a path.
+fn with_statements(name: &str, statements: &[Json]) -> Arc<Entity> {
+    let text = format!("{:#}", json!({"Version": "2012-10-17", "Statement": statements}));
     let mut entity =
         Entity::new(EntityKind::Policy, AccountId::NONE, format!("{BUILT_IN_PREFIX}{name}"));
     entity.add_version(
-        Document::built_in(PolicyKind::Identity, format!("policy {name}"), text),
+        Document::built_in(PolicyKind::Identity, format!("policy {}", entity.name()), text),
         Timestamp(0),
         true,
     );

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::rows::Key;
 use crate::state::State;
+use crate::version::RegionVersion;
 
 /// The text of a policy. Each node compiles it once, when a decision first needs it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,7 +36,8 @@ impl PartialEq for Document {
 impl Eq for Document {}
 
 impl Document {
-    /// Validates the policy in a request. Explanations call it `name`.
+    /// Compiles the policy in a request. Explanations call it `name`. A policy that is to be stored
+    /// must pass [`Self::check_new`] too.
     pub fn parse(kind: PolicyKind, name: &str, text: &str) -> Result<Self, KmsError> {
         if text.len() > POLICY_BYTES_MAX {
             return Err(KmsError::limit_exceeded(format!(
@@ -51,6 +53,27 @@ impl Document {
             text: text.to_owned(),
             compiled: policy.into(),
         })))
+    }
+
+    /// Rejects a new policy that AWS rejects, or that a node of this Region version cannot parse.
+    /// `is_managed` is true for a version of a managed policy.
+    pub fn check_new(&self, is_managed: bool, version: RegionVersion) -> Result<(), KmsError> {
+        if let Some(error) = self.policy().forbidden(is_managed).next() {
+            return Err(KmsError::malformed_policy(error.to_string()));
+        }
+        match self.policy().has_later_syntax() {
+            true => version.require(
+                RegionVersion::SAFE_RETRIES,
+                "a policy with a federated principal or an empty condition",
+            ),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the name in explanations.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.0.name
     }
 
     pub(super) fn built_in(kind: PolicyKind, name: String, text: String) -> Self {

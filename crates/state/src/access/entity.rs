@@ -264,7 +264,7 @@ impl State {
     #[must_use]
     pub fn entity(&self, home: &HomeId, arn: &str) -> Option<&Arc<Entity>> {
         if arn.starts_with(BUILT_IN_PREFIX) {
-            return built_in_policies().iter().find(|policy| policy.arn == arn);
+            return built_in_policies(self.version()).iter().find(|policy| policy.arn == arn);
         }
         self.entity_row(home, arn).filter(|entity| !entity.deleted)
     }

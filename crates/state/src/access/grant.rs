@@ -4,10 +4,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use keyward_model::{AccountId, KeyId, Timestamp};
-use keyward_policy::{GrantSet, GrantTerms};
+use keyward_policy::{GrantConstraint, GrantOperations, GrantSet, GrantTerms};
 use rpds::RedBlackTreeMapSync;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::codec;
 use crate::state::State;
 
 /// Identifies a grant of a key.
@@ -26,12 +27,30 @@ pub struct Grant {
     pub created: Timestamp,
     /// The account of the principal that created the grant.
     pub issuing_account: AccountId,
-    /// The ARN of the retiring principal.
+    /// The retiring principal, in the form of a grantee.
     pub retiring: Option<String>,
     /// The unique ids that this ARN stood for when the grant was created.
     pub retiring_ids: Vec<String>,
     /// Who may do what.
+    #[serde(serialize_with = "StoredTerms::serialize", deserialize_with = "shared_terms")]
     pub terms: Arc<GrantTerms>,
+}
+
+/// The format of [`GrantTerms`], whose crate knows no schemas.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "GrantTerms", rename = "GrantTerms")]
+struct StoredTerms {
+    label: Arc<str>,
+    grantee: String,
+    grantee_ids: Vec<String>,
+    operations: GrantOperations,
+    constraint: Option<GrantConstraint>,
+    #[serde(with = "codec::Since::<6>")]
+    source_arn: Option<Box<str>>,
+}
+
+fn shared_terms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<GrantTerms>, D::Error> {
+    StoredTerms::deserialize(deserializer).map(Arc::new)
 }
 
 /// The grants of a Region.

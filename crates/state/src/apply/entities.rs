@@ -13,11 +13,14 @@ use keyward_policy::{PrincipalName, eq_ignore_case};
 
 use super::principals::disable;
 use super::{DONE, Tx};
-use crate::access::{BUILT_IN_PREFIX, Document, Entity, EntityChange, REGION_ENTITY_BYTES_MAX};
+use crate::access::{
+    BUILT_IN_PREFIX, Document, Entity, EntityChange, REGION_ENTITY_BYTES_MAX, is_later_built_in,
+};
 use crate::codec;
 use crate::command::{Outcome, Reply};
 use crate::rows::{Principal, PrincipalKinds};
 use crate::store::Table;
+use crate::version::RegionVersion;
 
 fn already_exists(entity: &Entity) -> KmsError {
     let message =
@@ -256,6 +259,9 @@ impl Tx<'_> {
                     && (other.account == entity.account || arn.starts_with(BUILT_IN_PREFIX))
             };
             if !self.state.entity(&entity.home, arn).is_some_and(fits) {
+                if is_later_built_in(arn, self.state.version()) {
+                    self.state.version().require(RegionVersion::SAFE_RETRIES, arn)?;
+                }
                 return Err(KmsError::not_found(format!(
                     "The {} {arn} does not exist, or belongs to another account or Region.",
                     kind.name()

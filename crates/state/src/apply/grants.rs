@@ -74,6 +74,7 @@ mod tests {
                 grantee_ids: Vec::new(),
                 operations: GrantOperations::default(),
                 constraint: None,
+                source_arn: None,
             };
             tx.create_grant(&Grant {
                 key,

@@ -167,6 +167,7 @@ impl Charged for Grant {
             + self.name.len()
             + terms.label.len()
             + terms.grantee.len()
+            + terms.source_arn.as_ref().map_or(0, |arn| ALLOCATION + arn.len())
             + self.retiring.as_ref().map_or(0, |arn| 384 + 2 * arn.len())
             + ids.map(|id| 2 * ALLOCATION + id.len()).sum::<usize>()
             + constraint;

@@ -81,6 +81,7 @@ impl TestRegion {
                 grantee_ids: Vec::new(),
                 operations: GrantOperations::default(),
                 constraint: None,
+                source_arn: None,
             }),
         })))
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use keyward_model::{EntityKind, KmsError, SERVICE_ARN_PREFIX};
-use keyward_policy::{PolicyKind, PrincipalName};
-use keyward_state::{BoundPolicy, Document, Entity, HomeId, State};
+use keyward_policy::{PolicyKind, PrincipalName, is_aws_service};
+use keyward_state::{BoundPolicy, Document, Entity, HomeId, RegionVersion, State};
 
 /// A policy that neither allows nor denies anything.
 pub(crate) static EMPTY_POLICY: LazyLock<BoundPolicy> = LazyLock::new(|| {
@@ -28,6 +28,7 @@ pub(crate) fn find<'a>(
         PrincipalName::Account(account) => {
             return state.entities_in(*account).next().map(|_| Vec::new());
         }
+        PrincipalName::Unsupported(_) => return None,
         PrincipalName::Arn(arn) => arn.clone(),
         PrincipalName::Service(name) => format!("{SERVICE_ARN_PREFIX}{name}"),
         PrincipalName::RoleSession { account, role, .. } => state
@@ -47,7 +48,20 @@ pub(crate) fn find<'a>(
     }
 }
 
-/// Binds a key policy or trust policy to the principals that it names, which must exist.
+/// Returns whether policies and grants that are older than the entity can allow it something. That
+/// holds for a service with one of AWS's names that an operator of this Region has registered. It
+/// must not hold for other Regions' services, because any linked Region can register any name.
+pub(crate) fn is_bound_by_name(state: &State, entity: Option<&Entity>) -> bool {
+    entity.is_some_and(|entity| {
+        entity.kind == EntityKind::Service
+            && entity.home == state.region_id()
+            && state.version() >= RegionVersion::SAFE_RETRIES
+            && is_aws_service(entity.name())
+    })
+}
+
+/// Binds a key policy or trust policy to the principals that it names. They must exist, unless AWS
+/// provides them.
 pub(crate) fn bind(
     state: &State,
     document: Document,
@@ -55,7 +69,13 @@ pub(crate) fn bind(
 ) -> Result<BoundPolicy, KmsError> {
     let mut principals = BTreeMap::new();
     for named in document.policy().principals() {
-        let entities = find(state, &named.name, homes).ok_or_else(|| {
+        let found = find(state, &named.name, homes);
+        if found.is_none() && named.name.is_provided_by_aws() {
+            let feature = format!("naming {:.300} here", &document.text()[named.span.clone()]);
+            state.version().require(RegionVersion::SAFE_RETRIES, &feature)?;
+            continue;
+        }
+        let entities = found.ok_or_else(|| {
             KmsError::malformed_policy(format!(
                 "Policy contains a statement with one or more invalid principals. {:.300} does not \
                  exist, or only in several other Regions ({})",
@@ -67,6 +87,11 @@ pub(crate) fn bind(
         principals.extend(allowed.map(|entity| (entity.id.clone(), entity.arn.clone())));
     }
     Ok(BoundPolicy { document, principals })
+}
+
+/// Returns the name of the service that a stored grantee or retiring principal stands for.
+pub(crate) fn service_of(party: &str) -> Option<&str> {
+    party.strip_prefix(SERVICE_ARN_PREFIX).or_else(|| is_aws_service(party).then_some(party))
 }
 
 /// Returns the text of a policy. As in AWS, a deleted principal appears as its unique id. So nobody

@@ -1,0 +1,135 @@
+//! The warnings of `policy lint` about single documents. `policies.rs` has those that need decisions.
+
+use std::collections::BTreeSet;
+
+use keyward_policy::{PolicyKind, PrincipalName};
+use keyward_state::{BoundPolicy, Document, Entity, RegionVersion, State, is_later_built_in};
+use serde_json::{Value as Json, json};
+
+use super::policies::kms_actions;
+use crate::access::authorize::principals;
+
+pub(super) fn warning(rule: &str, resource: &str, message: &str) -> Json {
+    json!({"Rule": rule, "Resource": resource, "Message": message})
+}
+
+/// Checks the documents of one key, entity or file.
+pub(super) struct Linter<'a> {
+    pub(super) state: &'a State,
+    pub(super) resource: &'a str,
+}
+
+impl Linter<'_> {
+    /// Returns the mistakes that are visible in the document alone.
+    pub(super) fn document(&self, document: &Document, is_managed: bool) -> Vec<Json> {
+        let actions: Vec<_> = kms_actions().map(|(_, action)| action).collect();
+        let policy = document.policy();
+        let forbidden = policy.forbidden(is_managed).map(|error| {
+            let kind =
+                if policy.forbidden(false).any(|other| other == error) { "" } else { "managed " };
+            let message =
+                format!("{}: a new {kind}policy like this is rejected. {error}", document.name());
+            warning("forbidden", self.resource, &message)
+        });
+        let found = policy.lint(&actions).into_iter();
+        found.map(|one| warning(one.rule, self.resource, &one.message)).chain(forbidden).collect()
+    }
+
+    /// Checks a key policy or a trust policy.
+    pub(super) fn bound(&self, policy: &BoundPolicy) -> Vec<Json> {
+        let homes: Vec<_> = self.state.homes().collect();
+        let is_bound = |entity: &&Entity| {
+            policy.principals.contains_key(&entity.id)
+                || principals::is_bound_by_name(self.state, Some(entity))
+        };
+        self.with_principals(&policy.document, |name| {
+            principals::find(self.state, name, &homes).iter().flatten().any(is_bound)
+        })
+    }
+
+    /// Checks the policy of a service's resource, such as a bucket.
+    pub(super) fn of_resource(&self, document: &Document) -> Vec<Json> {
+        self.with_principals(document, |name| {
+            matches!(name, PrincipalName::Arn(_))
+                && principals::find(self.state, name, &[]).is_some()
+        })
+    }
+
+    /// Checks a document, and reports each principal that AWS provides and that stands for nobody.
+    fn with_principals(
+        &self,
+        document: &Document,
+        stands_for_caller: impl Fn(&PrincipalName) -> bool,
+    ) -> Vec<Json> {
+        let (mut warnings, mut seen) = (self.document(document, false), BTreeSet::new());
+        for named in document.policy().principals() {
+            let text = &document.text()[named.span.clone()];
+            if !named.is_allowed
+                || !named.name.is_provided_by_aws()
+                || !seen.insert(text)
+                || stands_for_caller(&named.name)
+            {
+                continue;
+            }
+            let (rule, rest) = match &named.name {
+                PrincipalName::Service(_) if document.policy().kind() == PolicyKind::Resource => (
+                    "unregistered-service",
+                    ": not even a registered service can call another service".to_owned(),
+                ),
+                PrincipalName::Service(name) => (
+                    "unregistered-service",
+                    format!(
+                        " until that service is registered in this Region. An operator does that \
+                         with `keyward service register {name:.128}`"
+                    ),
+                ),
+                PrincipalName::Arn(_) => (
+                    "absent-principal",
+                    ": Keyward creates no service-linked roles. Create the role, and then put the policy again".to_owned(),
+                ),
+                _ => ("absent-principal", ": Keyward has no such kind of principal".to_owned()),
+            };
+            let message = format!(
+                "{}, {}: {text:.300} allows nobody{rest}.",
+                document.name(),
+                named.position
+            );
+            warnings.push(warning(rule, self.resource, &message));
+        }
+        warnings
+    }
+
+    /// Checks the policies of a user, group, role or managed policy.
+    pub(super) fn entity(&self, entity: &Entity) -> Vec<Json> {
+        let inline = entity.inline.values().map(|document| (document, false));
+        let documents = inline.chain(entity.document().map(|document| (document, true)));
+        let mut warnings: Vec<_> = documents
+            .flat_map(|(document, is_managed)| self.document(document, is_managed))
+            .collect();
+        warnings.extend(entity.trust.iter().flat_map(|trust| self.bound(trust)));
+        warnings.extend(self.older_region(entity));
+        warnings
+    }
+
+    /// Reports an entity with a policy that this Region or a linked one does not understand.
+    fn older_region(&self, entity: &Entity) -> Option<Json> {
+        let peer = self.state.peer_regions().find(|peer| {
+            peer.version < RegionVersion::SAFE_RETRIES
+                && [self.state.region_id(), peer.region_id].contains(&entity.home)
+        })?;
+        let trust = entity.trust.as_ref().map(|trust| &trust.document);
+        let mut documents = entity.inline.values().chain(entity.document()).chain(trust);
+        let policy = match entity.references().find(|arn| is_later_built_in(arn, peer.version)) {
+            Some(arn) => arn,
+            None => documents.find(|document| document.policy().has_later_syntax())?.name(),
+        };
+        let message = format!(
+            "{policy} needs Region version {}, and the link with {} has version {}. In the older \
+             Region, that policy denies everything. Upgrade that Region.",
+            RegionVersion::SAFE_RETRIES,
+            peer.region,
+            peer.version
+        );
+        Some(warning("older-region", self.resource, &message))
+    }
+}
