@@ -87,10 +87,11 @@ async fn bad_bodies_and_targets_get_the_errors_of_aws() {
     let whole = String::from_utf8(signer.request("ListKeys", b"{}")).unwrap();
     let chunked = format!("transfer-encoding:chunked\r\n\r\n{}", "4\r\n    \r\n".repeat(70_000));
     let chunked = whole.replace("content-length:2\r\n\r\n{}", &chunked);
-    let half_sent = &whole[..whole.len() - 1];
-    for request in [&chunked, half_sent] {
-        server.expect_error(request.as_bytes(), E::ValidationException).await;
-    }
+    server.expect_error(chunked.as_bytes(), E::ValidationException).await;
+    let half_sent = server.send(&whole.as_bytes()[..whole.len() - 1]).await;
+    let is_timeout = half_sent.contains(r#"{"__type":"RequestTimeout""#);
+    assert!(half_sent.starts_with("HTTP/1.1 408") && is_timeout, "{half_sent}");
+    assert!(has_common_headers(&half_sent), "{half_sent}");
     let large_header = encode(&[("a", "a".repeat(40_000))], b"");
     assert!(server.send(&large_header).await.starts_with("HTTP/1.1 431"));
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyward_api::{CreateKeyRequest, ReplicateKeyRequest, Response};
+use keyward_api::actions::Action;
+use keyward_api::{ActionRequest, CreateKeyRequest, ReplicateKeyRequest, Response};
 use keyward_audit::{Filter, RealFiles};
 use keyward_authority::Issuer;
 use keyward_env::{Env, RealEnv};
@@ -16,7 +17,7 @@ use keyward_regions::{
     serve_pull,
 };
 use keyward_service::{AccessKeyScope, SigningKey, parse_link_trust};
-use keyward_service::{Call, Kms, Pipeline};
+use keyward_service::{Call, Kms, Pipeline, Trace};
 use keyward_state::{Command, Cursor, ImportOptions, PeerRegion, RegionVersion, codec};
 use keyward_state::{SecretRenewal, SigningScopes, day_of};
 
@@ -135,14 +136,16 @@ async fn eventually<T: Send>(find: impl Fn() -> Option<T> + Sync) -> Option<T> {
 #[tokio::test]
 async fn a_link_before_version_6_gets_no_arn_that_it_cannot_decode() {
     let LinkedRegions { primary, replica, directory: _directory } = LinkedRegions::start().await;
-    let (operator, kinds) = (caller(OPERATOR, Issuer::Own), ["user".to_owned()]);
-    let arns = ["team:a", "team-b"]
-        .map(|team| format!("arn:aws:iam::111122223333:user/{team}/{}", team.replace(':', "-")));
-    for arn in &arns {
-        let created = primary.operate("CreatePrincipal", &operator, TIMEOUT, |call| {
-            primary.identities.create_principal(call, arn, &kinds, None, None)
-        });
-        created.await.unwrap();
+    let operator = caller(OPERATOR, Issuer::Own);
+    let users = [("/team:a/", "a"), ("/team-b/", "b")];
+    let arns = users.map(|(path, name)| format!("arn:aws:iam::111122223333:user{path}{name}"));
+    for ((path, name), arn) in users.into_iter().zip(&arns) {
+        let parameters = [("UserName", name), ("Path", path)];
+        let request = ActionRequest {
+            action: Action::named("CreateUser").unwrap(),
+            parameters: parameters.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+        };
+        primary.call_action(&operator, &request, &Trace::default(), TIMEOUT).await.unwrap();
         let created = primary.operate("CreateAccessKey", &operator, TIMEOUT, |call| {
             primary.identities.create_access_key(call, arn, AccessKeyScope::LinkedRegions)
         });
