@@ -3,6 +3,7 @@
 
 pub(crate) mod decisions;
 pub(crate) mod queues;
+mod rsa_stock;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,43 +11,20 @@ use std::time::Duration;
 use keyward_env::Env;
 use keyward_hsm::{HsmError, PlainMaterial};
 use keyward_model::{AccountId, KeyFamily, KeySpec};
-use tokio::sync::Mutex;
 
-use queues::{AccountQueues, Pool};
+use queues::Pool;
+use rsa_stock::Stock;
 
 const RSA_SPECS: [KeySpec; 3] = [KeySpec::Rsa2048, KeySpec::Rsa3072, KeySpec::Rsa4096];
-/// How long the generation of an RSA key may use only idle processors.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The priority of the thread that generates an RSA key.
-#[derive(Clone, Copy)]
-enum Priority {
-    Idle,
-    Normal,
-}
-
-/// A lock that is held while an RSA key is generated. If the caller gives up meanwhile, the key stays
-/// here for the next one. So a retry on a busy node makes progress.
-type RsaSlot = Arc<Mutex<Option<PlainMaterial>>>;
+type Generated = Result<PlainMaterial, HsmError>;
 
 /// The queues for slow cryptography. A call that ends while it waits leaves its queue.
 pub(crate) struct Compute {
     /// One thread for each processor. An account can use all, while no other account waits.
     processors: Pool,
-    /// For each of [`RSA_SPECS`], an account waits for one key of each [`Priority`] at a time.
-    rsa_queues: [[AccountQueues; 2]; RSA_SPECS.len()],
-    /// One slot for each of [`RSA_SPECS`] and each [`Priority`].
-    rsa_keys: [[RsaSlot; 2]; RSA_SPECS.len()],
-}
-
-impl Default for Compute {
-    fn default() -> Self {
-        Self {
-            processors: Pool::new(processors(), processors()),
-            rsa_queues: RSA_SPECS.map(|_| [1, 1].map(AccountQueues::new)),
-            rsa_keys: Default::default(),
-        }
-    }
+    /// One stock for each of [`RSA_SPECS`].
+    rsa_keys: [Arc<Stock<Generated>>; RSA_SPECS.len()],
 }
 
 fn processors() -> usize {
@@ -61,6 +39,13 @@ fn is_fast(spec: KeySpec) -> bool {
 }
 
 impl Compute {
+    pub(crate) fn new(env: &impl Env) -> Self {
+        Self {
+            processors: Pool::new(processors(), processors()),
+            rsa_keys: RSA_SPECS.map(|spec| Stock::new(generator(env, spec))),
+        }
+    }
+
     /// Runs one operation with a key of this spec.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
@@ -80,53 +65,28 @@ impl Compute {
         .await
     }
 
-    /// Generates the material of an asymmetric or HMAC key. RSA keys of each size are generated one
-    /// at a time on an idle processor, so that other calls do not wait. If that takes too long, one
-    /// more thread works at the normal priority.
+    /// Generates the material of an asymmetric or HMAC key. An RSA key comes from the stock, and is
+    /// `None` if there is none within `timeout`.
     pub(crate) async fn generate(
         &self,
         env: &impl Env,
         payer: AccountId,
         spec: KeySpec,
-    ) -> Result<PlainMaterial, HsmError> {
-        let entropy = env.entropy();
-        let generate = move || PlainMaterial::generate(spec, &*entropy);
-        let Some(queue) = RSA_SPECS.iter().position(|rsa| *rsa == spec) else {
-            return self.run(env, payer, spec, generate).await;
-        };
-        let take = |priority: Priority| {
-            let generate = generate.clone();
-            async move {
-                let _turn = self.rsa_queues[queue][priority as usize].turn_of(payer).await;
-                take_or_generate(env, &self.rsa_keys[queue], priority, generate).await
-            }
-        };
-        match env.timeout(IDLE_TIMEOUT, take(Priority::Idle)).await {
-            Some(result) => result,
-            None => take(Priority::Normal).await,
+        timeout: Duration,
+    ) -> Option<Generated> {
+        match RSA_SPECS.iter().position(|rsa| *rsa == spec) {
+            Some(size) => env.timeout(timeout, self.rsa_keys[size].take(env, payer)).await,
+            None => Some(self.run(env, payer, spec, generator(env, spec)).await),
         }
+    }
+
+    /// Fills the stocks of RSA keys in the background.
+    pub(crate) fn stock_rsa_keys(&self, env: &impl Env) {
+        self.rsa_keys.iter().for_each(|stock| stock.refill(env));
     }
 }
 
-async fn take_or_generate(
-    env: &impl Env,
-    slots: &[RsaSlot; 2],
-    priority: Priority,
-    generate: impl FnOnce() -> Result<PlainMaterial, HsmError> + Clone + Send + 'static,
-) -> Result<PlainMaterial, HsmError> {
-    let mut slot = Arc::clone(&slots[priority as usize]).lock_owned().await;
-    loop {
-        if let Some(material) = slot.take() {
-            return Ok(material);
-        }
-        let generate = generate.clone();
-        let fill = move || {
-            *slot = Some(generate()?);
-            Ok::<_, HsmError>(slot)
-        };
-        slot = match priority {
-            Priority::Idle => env.when_idle(fill).await?,
-            Priority::Normal => env.blocking(fill).await?,
-        };
-    }
+fn generator<E: Env>(env: &E, spec: KeySpec) -> impl Fn() -> Generated + Send + Sync + use<E> {
+    let entropy = env.entropy();
+    move || PlainMaterial::generate(spec, &*entropy)
 }

@@ -16,6 +16,9 @@ use crate::peer::PeerMessageHandler;
 /// How long a node that stops tries to report.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How long after its start a node begins to generate RSA keys. Until then, it catches up.
+const RSA_STOCK_DELAY: Duration = Duration::from_secs(15);
+
 /// Time between two rounds of housekeeping.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time that a stopping leader spends on the transfer of leadership.
@@ -41,6 +44,18 @@ impl<E: Env> Kms<E> {
         if self.serve {
             self.host.env().spawn(Arc::clone(&self.trails).run_audit_commits());
         }
+    }
+
+    /// Generates a few RSA keys in advance, on idle processors. Without this, a node begins its stock
+    /// of a size at the first call that needs one.
+    pub fn stock_rsa_keys(&self) {
+        let (keys, env) = (Arc::downgrade(&self.keys), self.host.env().clone());
+        self.host.env().spawn(async move {
+            env.sleep(RSA_STOCK_DELAY).await;
+            if let Some(keys) = keys.upgrade() {
+                keys.compute.stock_rsa_keys(&env);
+            }
+        });
     }
 
     /// Stops this node with as little effect on callers and other nodes as possible.

@@ -143,8 +143,18 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         spec: KeySpec,
     ) -> Result<PlainMaterial, KmsError> {
-        let material = self.compute.generate(self.host.env(), ctx.requester.payer(), spec).await;
-        material.map_err(|e| hsm_error(&e))
+        let (payer, timeout) = (ctx.requester.payer(), self.host.remaining(ctx.deadline));
+        match self.compute.generate(self.host.env(), payer, spec, timeout).await {
+            Some(material) => material.map_err(|e| hsm_error(&e)),
+            None => Err(KmsError::new(
+                keyward_model::ErrorCode::DependencyTimeoutException,
+                format!(
+                    "the node is too busy to generate a key of type {} in time, and nothing was \
+                     changed: try again, since it goes on generating",
+                    spec.name()
+                ),
+            )),
+        }
     }
 
     async fn current_key(
