@@ -82,6 +82,8 @@ struct LeaderState {
     /// (rule 6). `None` if this node was elected in a leadership transfer, because the voters then
     /// do not wait until that lease has ended.
     exempt: Option<NodeId>,
+    /// The last leader, also after a leadership transfer.
+    former: Option<NodeId>,
     /// Whether the leader has begun to transfer leadership. If so, it has no self-lease for the
     /// rest of the term.
     transferring: bool,
@@ -120,6 +122,8 @@ struct LeaseState {
     follower_lease: Option<(LeaderId, Duration)>,
     /// Set while this node leads.
     leading: Option<LeaderState>,
+    /// The last term that this node led, and the other nodes that could hold a lease when it ended.
+    led: Option<(LeaderId, BTreeSet<NodeId>)>,
     /// The membership in force: the last one in the log, committed or not.
     effective: Membership,
     /// The last membership that is applied, and so committed.
@@ -243,12 +247,16 @@ impl LeaseManager {
         let last_leader = if on(Bug::NoWaitForFollowedLeader) { followed } else { last_author };
         let exempts_nobody =
             by_transfer && !on(Bug::NoWaitAfterTransfer) && !on(Bug::TransferLikeElection);
+        if inner.leading.is_some() {
+            inner.led = None;
+        }
         inner.leading = Some(LeaderState {
             id: leader,
             elected_at: now,
             first_index,
             first_applied: on(Bug::GrantBeforeOwnEntry),
             exempt: if exempts_nobody { None } else { last_leader },
+            former: last_author,
             transferring: false,
             acked_sends: BTreeMap::new(),
             lease_requests: BTreeMap::new(),
@@ -271,8 +279,8 @@ impl LeaseManager {
         if vote.node_id != self.me && inner.transfer_requested_by.is_some_and(|by| vote > by) {
             inner.transfer_requested_by = None;
         }
-        if inner.leading.as_ref().is_some_and(|leading| leading.id != vote) {
-            inner.leading = None;
+        if let Some(leading) = inner.leading.take_if(|leading| leading.id != vote) {
+            inner.led = Some((leading.id, self.holders(&inner, &leading, now)));
             self.expect_lease_soon(now);
             self.cell.end_now();
         }
@@ -297,7 +305,7 @@ impl LeaseManager {
     /// shutting down.
     pub fn disable(&self) {
         let mut inner = self.inner.lock();
-        inner.leading = None;
+        (inner.leading, inner.led) = (None, None);
         inner.min_leader = Some(LeaderId { term: u64::MAX, node_id: NodeId::MAX });
         self.cell.end_now();
     }
@@ -759,10 +767,34 @@ impl LeaseManager {
     #[must_use]
     pub fn possible_lease_holders(&self, now: Duration) -> Option<BTreeSet<NodeId>> {
         let inner = self.inner.lock();
-        let leading = inner.leading.as_ref()?;
-        let mut nodes = self.nodes_to_fence(&inner, leading);
+        Some(self.holders(&inner, inner.leading.as_ref()?, now))
+    }
+
+    /// Returns the leader before this one, if this node leads.
+    #[must_use]
+    pub fn former_leader(&self) -> Option<NodeId> {
+        self.inner.lock().leading.as_ref()?.former
+    }
+
+    /// Returns the other nodes that could hold a lease when this node last stopped leading. `None`
+    /// unless that term is before the one of `successor`.
+    #[must_use]
+    pub fn lease_holders_left_to(&self, successor: LeaderId) -> Option<BTreeSet<NodeId>> {
+        let inner = self.inner.lock();
+        let (led, holders) = inner.led.as_ref()?;
+        let leads_since = inner.leading.as_ref().is_some_and(|leading| leading.id != successor);
+        (*led < successor && !leads_since).then(|| holders.clone())
+    }
+
+    fn holders(
+        &self,
+        inner: &LeaseState,
+        leading: &LeaderState,
+        now: Duration,
+    ) -> BTreeSet<NodeId> {
+        let mut nodes = self.nodes_to_fence(inner, leading);
         nodes.retain(|node| self.may_hold_lease(leading, *node, now));
-        Some(nodes)
+        nodes
     }
 
     fn may_hold_lease(&self, leading: &LeaderState, node: NodeId, now: Duration) -> bool {

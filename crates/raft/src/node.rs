@@ -424,6 +424,19 @@ impl<E: Env> Node<E> {
         self.leases.possible_lease_holders(self.env.boot_now())
     }
 
+    /// Returns the leader before this one, if this node leads.
+    #[must_use]
+    pub fn former_leader(&self) -> Option<NodeId> {
+        self.leases.former_leader()
+    }
+
+    /// Returns the other nodes that could hold a lease when this node last stopped leading. `None`
+    /// unless that term is before the one of `successor`.
+    #[must_use]
+    pub fn lease_holders_left_to(&self, successor: LeaderId) -> Option<BTreeSet<NodeId>> {
+        self.leases.lease_holders_left_to(successor)
+    }
+
     // --- Control plane.
 
     /// Commits and fences a command through the leader. Any node can do this. It returns once every

@@ -2,4 +2,5 @@
 
 pub(crate) mod bucket;
 pub(crate) mod plan;
+mod shortage;
 pub(crate) mod throttle_error;

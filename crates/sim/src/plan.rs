@@ -113,6 +113,15 @@ impl QuotaSettings {
         }
     }
 
+    /// Returns quotas whose bursts are the calls of a second, as at AWS.
+    pub(crate) const fn with_whole_bursts() -> Self {
+        Self {
+            shared: Limit { window: Window::Second, limit: 60, burst: 60 },
+            small: Limit { window: Window::Second, limit: 20, burst: 20 },
+            ..Self::for_scene()
+        }
+    }
+
     fn new(rng: &mut SimRng) -> Self {
         let a_second = |limit, burst| Limit { window: Window::Second, limit, burst };
         let shared = rng.pick(&[40, 40, 60, 90, 150]);

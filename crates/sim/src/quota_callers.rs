@@ -39,6 +39,10 @@ const MEASURED: Duration = Duration::from_secs(2);
 /// How long a caller calls at 1.5 times its rate before admitted calls are counted. The burst is
 /// spent after two seconds. From then on, calls are throttled.
 const BURST_SPENT: Duration = Duration::from_millis(2100);
+/// How long a caller rests, so that its burst is available again.
+const REST: Duration = Duration::from_secs(2);
+/// How many bunches of calls a caller below its quota sends.
+const BUNCHES: usize = 20;
 /// The part of the quota that must be admitted at least, in thousandths.
 const ADMITTED_PERMILLE: u64 = 950;
 
@@ -330,6 +334,11 @@ impl QuotaCallers {
         }
     }
 
+    /// Checks that these nodes admit the whole shared rate.
+    pub(crate) async fn must_get_shared_quota(self: &Arc<Self>, nodes: &[usize]) {
+        self.measure(QuotaKind::Shared, nodes, FULL_RATE_WITHIN, "the nodes that are left").await;
+    }
+
     async fn measure_without_one(self: &Arc<Self>, kind: QuotaKind, lost: usize) {
         let cluster = &self.sim.cluster;
         let all = cluster.members();
@@ -374,6 +383,37 @@ impl QuotaCallers {
             ));
         }
         self.sim.model.lock().counters.quota_measurements += 1;
+    }
+
+    /// Checks that no call of a caller below its quota is throttled. After heavy load and a rest,
+    /// the caller sends its calls in bunches, to one node at a time or to all.
+    pub(crate) async fn must_not_be_throttled(self: &Arc<Self>, rng: &mut SimRng) {
+        let nodes = self.sim.cluster.members();
+        for kind in [QuotaKind::Small, QuotaKind::Shared] {
+            let rejected = || self.sim.invariants.meters().meters[kind as usize].rejected();
+            let limit = self.sim.invariants.meters().meters[kind as usize].limit();
+            self.offer(kind, &nodes, BURST_SPENT).await;
+            sleep(REST).await;
+            let before = rejected();
+            for _ in 0..BUNCHES {
+                let calls = 1 + rng.below(limit.burst * 4 / 5);
+                let alone = rng.permille(700).then(|| rng.pick(&nodes));
+                for _ in 0..calls {
+                    self.call(kind, alone.unwrap_or_else(|| rng.pick(&nodes)));
+                    sleep(Duration::from_micros(rng.below(3000))).await;
+                }
+                // That is 70 % of the rate.
+                sleep(Duration::from_millis(calls * 10_000 / (7 * limit.limit))).await;
+            }
+            sleep(CALL_TIMEOUT).await;
+            let throttled = rejected() - before;
+            if throttled > 0 {
+                self.sim.model.lock().add_violation(format!(
+                    "THROTTLED BELOW THE QUOTA: {throttled} calls of {}",
+                    kind.name()
+                ));
+            }
+        }
     }
 
     /// Calls at 1.5 times the shared rate, evenly, on each of the nodes in turn.

@@ -14,6 +14,7 @@ use keyward_raft::LeaderId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::shortage::Shortage;
 use super::throttle_error::ThrottleError;
 
 /// Demand is measured over at least this time.
@@ -23,6 +24,12 @@ const MEASUREMENT_MIN: Duration = Duration::from_millis(20);
 const WAITER_RETRY_AFTER: Duration = Duration::from_millis(60);
 /// After the leader granted an empty share, the node waits this long before it asks again.
 const EMPTY_SHARE_RETRY_AFTER: Duration = Duration::from_millis(20);
+/// A node asks again after this time at most, even if the tokens of a minute or a day are used up:
+/// other nodes may have returned some.
+const USED_UP_RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Tokens that expire within this time are not returned. Their window may end before the leader gets
+/// them, and they would count for the next one.
+const RETURN_MARGIN: Duration = Duration::from_secs(2);
 
 /// Why a bucket rejected a call.
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +91,9 @@ pub(crate) struct Bucket {
     waiters: AtomicU64,
     /// Until when the leader has no tokens, in nanoseconds of boot time.
     leader_empty_until_ns: AtomicU64,
+    /// When the node asks the leader again all the same.
+    ask_again_at_ns: AtomicU64,
+    pub(crate) shortage: Shortage,
     /// Whether a request for more tokens is queued.
     pub(crate) is_requested: AtomicBool,
     sync: Mutex<LeaderSync>,
@@ -163,6 +173,8 @@ impl Bucket {
             throttled: AtomicU64::new(0),
             waiters: AtomicU64::new(0),
             leader_empty_until_ns: AtomicU64::new(0),
+            ask_again_at_ns: AtomicU64::new(0),
+            shortage: Shortage::default(),
             is_requested: AtomicBool::new(false),
             sync: Mutex::new(LeaderSync {
                 last_accepted: None,
@@ -217,7 +229,8 @@ impl Bucket {
     }
 
     /// Counts a throttled call, and returns its error.
-    pub(crate) fn reject(&self, exhausted: Exhausted) -> KmsError {
+    pub(crate) fn reject(&self, exhausted: Exhausted, now: Duration) -> KmsError {
+        self.shortage.throttled(now);
         self.throttled.fetch_add(1, Ordering::Relaxed);
         let state = self.state.load();
         state.throttle_error.error(&state.limit, exhausted.retry_after)
@@ -229,8 +242,8 @@ impl Bucket {
         WaitGuard(self)
     }
 
-    pub(crate) fn has_waiters(&self) -> bool {
-        self.waiters.load(Ordering::Relaxed) > 0
+    pub(crate) fn waiters(&self) -> u64 {
+        self.waiters.load(Ordering::Relaxed)
     }
 
     fn ended(&self) -> u64 {
@@ -240,8 +253,11 @@ impl Bucket {
     fn exhausted(&self, wait: Duration, no_share: bool, now: Duration) -> Exhausted {
         let until = Duration::from_nanos(self.leader_empty_until_ns.load(Ordering::Relaxed));
         let until = until.saturating_sub(now);
-        if no_share && until.is_zero() {
+        if no_share && now >= Duration::from_nanos(self.ask_again_at_ns.load(Ordering::Relaxed)) {
             return Self::cold();
+        }
+        if !no_share && !self.shortage.is_known(now) && !on(Bug::ThrottlesWithoutAsking) {
+            return Exhausted { retry_after: wait.min(WAITER_RETRY_AFTER), ..Self::cold() };
         }
         Exhausted {
             retry_after: if no_share { until } else { wait },
@@ -297,7 +313,8 @@ impl Bucket {
         if !newer(&state) {
             return;
         }
-        self.leader_empty_until_ns.store(0, Ordering::Relaxed);
+        self.ask_again_at_ns.store(0, Ordering::Relaxed);
+        self.shortage.reduced();
         let granted_in = match &state.source {
             TokenSource::Shared { epoch, .. } => *epoch,
             TokenSource::Prepaid(_) => 0,
@@ -350,6 +367,7 @@ impl Bucket {
         if state.definition != definition || state.limit.is_prepaid() {
             return;
         }
+        self.shortage.granted(now);
         if share.is_none() {
             self.set_leader_empty(EMPTY_SHARE_RETRY_AFTER, now);
         }
@@ -385,6 +403,9 @@ impl Bucket {
         }
         let mut result = (Share::NONE, 0);
         self.replace(now, epoch, |old, share, left| {
+            if share.rate > max.rate || share.burst > max.burst {
+                self.shortage.reduced();
+            }
             let share = Share { rate: share.rate.min(max.rate), burst: share.burst.min(max.burst) };
             let kept = left.min(share.burst * 1000);
             result = (share, left - kept);
@@ -417,8 +438,9 @@ impl Bucket {
     }
 
     fn set_leader_empty(&self, wait: Duration, now: Duration) {
-        let until = u64::try_from(now.saturating_add(wait).as_nanos()).unwrap_or(u64::MAX);
-        self.leader_empty_until_ns.store(until, Ordering::Relaxed);
+        let after = |wait| u64::try_from(now.saturating_add(wait).as_nanos()).unwrap_or(u64::MAX);
+        self.leader_empty_until_ns.store(after(wait), Ordering::Relaxed);
+        self.ask_again_at_ns.store(after(wait.min(USED_UP_RETRY_AFTER)), Ordering::Relaxed);
     }
 
     // --- Reports to the leader.
@@ -463,9 +485,16 @@ impl Bucket {
         sync.demand
     }
 
-    /// Returns whether no call has ended since the last measurement.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.sync.lock().ended_at_measurement == self.ended()
+    /// Decides whether the next request for a share claims all tokens that the Region has left.
+    pub(crate) fn claims_all(&self, now: Duration) -> bool {
+        self.shortage.claims_all(self.waiters() > 0, now)
+    }
+
+    /// Returns whether the bucket has tokens of a minute or a day that the leader can take back.
+    pub(crate) fn can_return_tokens(&self, now: Duration) -> bool {
+        let state = self.state.load();
+        let TokenSource::Prepaid(prepaid) = &state.source else { return false };
+        state.limit.window != Window::Second && prepaid.tokens(now + RETURN_MARGIN) > 0
     }
 
     pub(crate) fn stats(&self, now: Duration) -> BucketStats {

@@ -1,9 +1,12 @@
 //! Messages about quotas.
 
+use std::collections::BTreeSet;
+
+use keyward_model::NodeId;
 use keyward_quota::{BucketId, Share};
 use keyward_raft::LeaderId;
 use keyward_raft::wire;
-use keyward_state::DiskCounter;
+use keyward_state::{DiskCounter, codec};
 use serde::{Deserialize, Serialize};
 
 use crate::buckets::bucket::BucketStats;
@@ -36,6 +39,13 @@ pub(crate) enum QuotaRequest {
     },
     /// Asks for the statistics of all buckets.
     ReportStats,
+    /// From a new leader to the one before: asks which nodes could still hold a lease.
+    ReportHolders {
+        #[serde(with = "wire")]
+        leader: LeaderId,
+        #[serde(with = "codec::Requires::<6>")]
+        since: (),
+    },
 }
 
 /// A response to a [`QuotaRequest`]. Serialized by position.
@@ -60,6 +70,8 @@ pub(crate) enum QuotaResponse {
     Stats(Vec<BucketStats>),
     /// The request was rejected, for this reason.
     Rejected(String),
+    /// To `ReportHolders`.
+    Holders(#[serde(with = "codec::Requires::<6>")] BTreeSet<NodeId>),
 }
 
 /// A node's demand for one bucket.
@@ -73,12 +85,17 @@ pub(crate) struct Demand {
     /// reported this.
     #[serde(with = "wire")]
     pub(crate) last_accepted: Option<(LeaderId, u64)>,
-    /// The calls a second that arrive at the node.
+    /// The calls a second that arrive at the node, or [`Self::ALL`].
     pub(crate) rate: u64,
     /// The prepaid tokens that the node needs now.
     pub(crate) tokens: u64,
     /// The prepaid tokens that the node returns.
     pub(crate) returned: u64,
+}
+
+impl Demand {
+    /// The rate by which a node claims all tokens of a shared bucket, before it throttles a call.
+    pub(crate) const ALL: u64 = 1 << 48;
 }
 
 /// What the leader grants to a node for one bucket.
@@ -88,6 +105,7 @@ pub(crate) enum TokenGrant {
     Share(Share, u64),
     /// Prepaid tokens, and the milliseconds until they expire.
     Tokens(u64, u64),
-    /// Nothing. The leader will have tokens after this many milliseconds.
+    /// Nothing. The leader will have tokens after this many milliseconds. For a shared bucket: a new
+    /// leader does not know yet which shares are free.
     RetryAfter(u64),
 }

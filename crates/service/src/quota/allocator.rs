@@ -15,7 +15,7 @@ use keyward_env::sabotage::{Bug, on};
 use keyward_model::NodeId;
 use keyward_quota::{Allocation, BucketId, Ledger, Limit, RateCell, Share, WindowUse};
 use keyward_raft::LeaderId;
-use keyward_state::{Command, DiskCounter, State};
+use keyward_state::{Command, DiskCounter, RegionVersion, State};
 use parking_lot::Mutex;
 
 use super::Quotas;
@@ -31,6 +31,8 @@ const DEMAND_TTL: Duration = Duration::from_millis(150);
 /// Timeout of the fence before a bucket is converted: every node must count by the new definition
 /// first. The next request for the bucket tries again.
 const CONVERSION_TIMEOUT: Duration = Duration::from_millis(30);
+/// After how many milliseconds a node should ask again, while nodes have yet to report their shares.
+const UNDECIDED_RETRY_MS: u64 = 20;
 /// How often a node checks whether it leads, and must create its allocations.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the leader replicates the usage of long windows.
@@ -91,7 +93,29 @@ impl<E: Env> Quotas<E> {
             unreported.filter(|node| !term.is_unresponsive(*node, now)).collect()
         })?;
         self.collect_shares(leader, unreported).await?;
+        if is_new && self.local.allocator.in_term(leader, |term| term.complete.is_none())? {
+            self.ask_former_leader(leader).await?;
+        }
         Ok(leader)
+    }
+
+    /// Stops waiting for the reports of nodes whose leases the leader before this one knew to have
+    /// ended. After two elections in a row, that is the first leader, which may be down.
+    async fn ask_former_leader(&self, leader: LeaderId) -> Result<(), String> {
+        let can_ask = self.host.node.state().version() >= RegionVersion::SAFE_RETRIES;
+        let former = self.host.node.former_leader();
+        let Some(former) = former.filter(|_| can_ask && !on(Bug::FormerLeaderNotAsked)) else {
+            return Ok(());
+        };
+        let request = QuotaRequest::ReportHolders { leader, since: () };
+        let Some(QuotaResponse::Holders(holders)) = self.send_quota_request(former, request).await
+        else {
+            return Ok(());
+        };
+        self.local.allocator.in_term(leader, |term| {
+            term.unreported.retain(|node| *node == former || holders.contains(node));
+            term.check_complete(self.host.boot_now());
+        })
     }
 
     /// Asks nodes for the shares that they hold. A node that does not respond is asked again by the
@@ -382,6 +406,10 @@ impl<E: Env> Quotas<E> {
             for (demand, _) in demands {
                 let Some(bucket) = term.shared.get_mut(&demand.bucket) else { continue };
                 let target = bucket.target_shares().remove(&from).unwrap_or_default();
+                if demand.rate == Demand::ALL {
+                    // The claim holds once. The next request divides the bucket by real demand.
+                    bucket.demand.remove(&from);
+                }
                 let current = bucket.shares.get(&from).copied().unwrap_or_default();
                 // Before every node has reported, any part of the bucket may be held by a node.
                 let free = if complete { bucket.unallocated_share() } else { Share::NONE };
@@ -394,7 +422,11 @@ impl<E: Env> Quotas<E> {
                 let granted = tokens.min(share.burst.saturating_sub(current.burst) * 1000);
                 bucket.unallocated = RateCell::new(Share::NONE, 0, now);
                 bucket.update_unallocated(tokens - granted, now);
-                grants.push((demand.bucket, demand.definition, TokenGrant::Share(share, granted)));
+                let grant = match share.is_none() && !complete {
+                    true => TokenGrant::RetryAfter(UNDECIDED_RETRY_MS),
+                    false => TokenGrant::Share(share, granted),
+                };
+                grants.push((demand.bucket, demand.definition, grant));
             }
             grants
         })

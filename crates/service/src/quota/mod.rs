@@ -42,11 +42,12 @@ use crate::buckets::plan::QuotaPlan;
 use crate::host::Host;
 use allocator::QuotaAllocator;
 
-/// How long a call waits if this node has not received a share of the bucket yet. The call is
-/// throttled only after that.
+/// How long a call waits for the leader's response. The call is throttled only after that.
 const COLD_TIMEOUT: Duration = Duration::from_millis(250);
 /// The same timeout while no leader is known. An election takes about a second.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The same timeout while a new leader waits for the lease of a node that it cannot reach.
+const POSTPONED_TIMEOUT: Duration = Duration::from_secs(4);
 /// Once the node has its share, such a call waits at most this long for the first token.
 const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_millis(25);
 
@@ -99,13 +100,15 @@ impl NodeBuckets {
     }
 
     /// Queues a request to the leader for more tokens. It takes no lock if the bucket is queued
-    /// already.
-    fn request_more(&self, bucket: &Arc<Bucket>) {
-        if bucket.is_requested.swap(true, Ordering::AcqRel) {
-            return;
+    /// already and the call does not wait.
+    fn request_more(&self, bucket: &Arc<Bucket>, waits: bool) {
+        let is_new = !bucket.is_requested.swap(true, Ordering::AcqRel);
+        if is_new {
+            self.exhausted.lock().entry(bucket.id.clone()).or_insert_with(|| Arc::clone(bucket));
         }
-        self.exhausted.lock().entry(bucket.id.clone()).or_insert_with(|| Arc::clone(bucket));
-        self.exhausted_notify.notify_one();
+        if is_new || waits {
+            self.exhausted_notify.notify_one();
+        }
     }
 }
 
@@ -176,8 +179,8 @@ impl<E: Env> Quotas<E> {
     }
 
     /// Requests more tokens from the leader after a bucket was exhausted. Meanwhile the call is
-    /// throttled, unless the bucket is *cold*: the leader has not granted this node anything yet.
-    /// Then the call waits for a short time.
+    /// throttled, unless the bucket is *cold*: the Region may have tokens that this node has not
+    /// asked for yet. Then the call waits for a short time.
     async fn wait_for_tokens(
         &self,
         buckets: &[Arc<Bucket>],
@@ -194,11 +197,12 @@ impl<E: Env> Quotas<E> {
             let guard = exhausted.cold.then(|| bucket.register_waiter());
             let updated = bucket.updated.notified();
             if exhausted.ask_leader {
-                self.local.request_more(bucket);
+                self.local.request_more(bucket, exhausted.cold);
             }
             cold |= exhausted.cold;
             let throttled = if exhausted.cold {
                 let timeout = match self.host.node.leader_id() {
+                    _ if bucket.shortage.is_postponed(env.boot_now()) => POSTPONED_TIMEOUT,
                     Some(_) => COLD_TIMEOUT,
                     None => LEADERLESS_TIMEOUT,
                 };
@@ -207,7 +211,7 @@ impl<E: Env> Quotas<E> {
                 !cold || exhausted.retry_after > FIRST_TOKEN_TIMEOUT
             };
             if throttled {
-                return Err(bucket.reject(exhausted));
+                return Err(bucket.reject(exhausted, env.boot_now()));
             }
             env.timeout(exhausted.retry_after, updated).await;
             drop(guard);

@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyward_env::Env;
+use keyward_env::sabotage::{Bug, on};
 use keyward_model::NodeId;
-use keyward_quota::{BucketId, PrepaidTokens, Share};
+use keyward_quota::{BucketId, PrepaidTokens, Share, Window};
 use keyward_state::codec;
 
 use super::Quotas;
@@ -15,8 +16,10 @@ use crate::buckets::bucket::Bucket;
 use crate::messages::quota::{Demand, QuotaRequest, QuotaResponse, TokenGrant};
 use crate::messages::{AppRequest, AppResponse};
 
-/// Minimum time between two requests to the leader. It doubles after each response that changes
-/// nothing, up to [`REQUEST_INTERVAL_MAX`].
+/// Minimum time between two requests to the leader while calls wait for them.
+const WAITER_INTERVAL: Duration = Duration::from_millis(2);
+/// Minimum time between two requests for shares while calls are throttled. It doubles after each
+/// response that changes nothing, up to [`REQUEST_INTERVAL_MAX`].
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_INTERVAL_MAX: Duration = Duration::from_millis(160);
 /// Timeout of a request to the leader, which may have to ask all other nodes first.
@@ -25,7 +28,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const PENDING_GRANT_TIMEOUT: Duration = Duration::from_millis(50);
 /// How often a node returns prepaid tokens that no call has used.
 const RETURN_INTERVAL: Duration = Duration::from_secs(1);
-/// How many milliseconds a node's calls can continue with the prepaid tokens that it requests.
+/// How many milliseconds a node's calls can continue with the tokens of a minute or a day that it
+/// requests.
 const PREPAID_PERIOD_MS: u64 = 250;
 
 impl<E: Env> Quotas<E> {
@@ -33,11 +37,16 @@ impl<E: Env> Quotas<E> {
     pub(crate) async fn run_quota_requests(self: Arc<Self>) {
         let env = self.host.env().clone();
         let mut pause = REQUEST_INTERVAL;
-        let mut last_return = env.boot_now();
+        let (mut last_return, mut next_request) = (env.boot_now(), Duration::ZERO);
         while !self.host.node.is_stopped() {
-            env.timeout(RETURN_INTERVAL, self.local.exhausted_notify.notified()).await;
-            let mut demands = self.exhausted_demands();
+            let timeout = match self.local.exhausted.lock().is_empty() {
+                true => RETURN_INTERVAL,
+                false => next_request.saturating_sub(env.boot_now()),
+            };
+            env.timeout(timeout, self.local.exhausted_notify.notified()).await;
             let now = env.boot_now();
+            let is_due = now >= next_request;
+            let mut demands = self.exhausted_demands(is_due);
             if now >= last_return + RETURN_INTERVAL {
                 last_return = now;
                 demands.extend(self.idle_demands());
@@ -46,20 +55,25 @@ impl<E: Env> Quotas<E> {
             if demands.is_empty() {
                 continue;
             }
+            let asks_for_share = demands.iter().any(|demand| demand.rate > 0 && demand.tokens == 0);
             self.local.request_in_flight.store(true, Ordering::SeqCst);
             let result = self.request_shares(demands).await;
             self.local.request_in_flight.store(false, Ordering::SeqCst);
             self.local.request_ended.notify_waiters();
-            let unchanged = match result {
-                Ok(unchanged) => unchanged,
+            if asks_for_share {
+                pause = match result {
+                    Ok(true) => (pause * 2).min(REQUEST_INTERVAL_MAX),
+                    _ => REQUEST_INTERVAL,
+                };
+                next_request = env.boot_now() + pause;
+            }
+            match result {
+                Ok(_) => env.sleep(WAITER_INTERVAL).await,
                 Err(why) => {
                     tracing::debug!(%why, "failed to request shares of quotas");
-                    false
+                    env.sleep(REQUEST_INTERVAL).await;
                 }
-            };
-            pause =
-                if unchanged { (pause * 2).min(REQUEST_INTERVAL_MAX) } else { REQUEST_INTERVAL };
-            env.sleep(pause).await;
+            }
             // Calls that waited for prepaid tokens have used them by now.
             let now = env.boot_now();
             if self.local.prepaid.lock().values().any(|bucket| bucket.has_spent(now)) {
@@ -99,24 +113,33 @@ impl<E: Env> Quotas<E> {
         spent.iter().map(|bucket| self.demand_of(bucket, 0, 0, bucket.take_prepaid(now))).collect()
     }
 
-    /// Returns the demands for the buckets that were exhausted since the last call.
-    fn exhausted_demands(&self) -> Vec<Demand> {
-        let exhausted = std::mem::take(&mut *self.local.exhausted.lock());
+    /// Returns the demands for the buckets that were exhausted since the last call. Unless a request
+    /// `is_due`, buckets for which no call waits stay in the queue.
+    fn exhausted_demands(&self, is_due: bool) -> Vec<Demand> {
+        let mut queue = self.local.exhausted.lock();
+        let exhausted: Vec<_> =
+            queue.extract_if(.., |_, bucket| is_due || bucket.waiters() > 0).collect();
+        drop(queue);
         let now = self.host.boot_now();
-        exhausted
-            .into_values()
-            .filter(|bucket| {
-                bucket.is_requested.store(false, Ordering::Release);
-                // Without a waiting call, prepaid tokens would stay unused here while other nodes
-                // need them.
-                !bucket.state().limit.is_prepaid() || bucket.has_waiters()
-            })
-            .map(|bucket| {
-                let rate = bucket.demand(now).max(1);
-                let tokens = (rate * PREPAID_PERIOD_MS / 1000).clamp(1, PrepaidTokens::MAX);
-                self.demand_of(&bucket, rate, tokens, bucket.take_prepaid(now))
-            })
-            .collect()
+        let demand = |(_, bucket): (BucketId, Arc<Bucket>)| {
+            bucket.is_requested.store(false, Ordering::SeqCst);
+            let (limit, rate) = (bucket.state().limit, bucket.demand(now).max(1));
+            if !limit.is_prepaid() {
+                let rate = if bucket.claims_all(now) { Demand::ALL } else { rate };
+                return Some(self.demand_of(&bucket, rate, 0, 0));
+            }
+            // Tokens that no call waits for would stay unused here while other nodes need them.
+            let waiters = Some(bucket.waiters()).filter(|waiters| *waiters > 0)?;
+            let tokens = if limit.window != Window::Second || on(Bug::SmallQuotaInAdvance) {
+                (rate * PREPAID_PERIOD_MS / 1000).max(waiters)
+            } else {
+                // A rate cannot take tokens back. If some have just arrived, the calls try those.
+                bucket.has_spent(now).then_some(waiters)?
+            };
+            let tokens = tokens.min(PrepaidTokens::MAX);
+            Some(self.demand_of(&bucket, rate, tokens, bucket.take_prepaid(now)))
+        };
+        exhausted.into_iter().filter_map(demand).collect()
     }
 
     fn demand_of(&self, bucket: &Bucket, rate: u64, tokens: u64, returned: u64) -> Demand {
@@ -134,7 +157,7 @@ impl<E: Env> Quotas<E> {
         }
     }
 
-    /// Returns the prepaid tokens of idle buckets to the leader, and drops buckets that no quota
+    /// Returns the unused tokens of minutes and days to the leader, and drops buckets that no quota
     /// defines any more.
     fn idle_demands(&self) -> Vec<Demand> {
         let state = self.host.node.state();
@@ -147,7 +170,7 @@ impl<E: Env> Quotas<E> {
         let now = self.host.boot_now();
         let mut demands = Vec::new();
         for bucket in self.local.known_buckets() {
-            if bucket.state().limit.is_prepaid() && bucket.is_idle() {
+            if bucket.can_return_tokens(now) {
                 let returned = bucket.take_prepaid(now);
                 if returned > 0 {
                     demands.push(self.demand_of(&bucket, 0, 0, returned));
@@ -198,6 +221,9 @@ impl<E: Env> Quotas<E> {
                     changed = true;
                     bucket.add_prepaid(definition, tokens, Duration::from_millis(lasts), now);
                     self.local.prepaid.lock().insert(bucket.id.clone(), bucket);
+                }
+                TokenGrant::RetryAfter(_) if !bucket.state().limit.is_prepaid() => {
+                    bucket.shortage.postponed(now);
                 }
                 // This node does not ask again before the leader has tokens.
                 TokenGrant::RetryAfter(wait) => {
@@ -289,6 +315,11 @@ impl<E: Env> Quotas<E> {
                 QuotaResponse::Reduced(limits.iter().map(reduce).collect())
             }
             QuotaRequest::ReportStats => QuotaResponse::Stats(self.stats(now)),
+            QuotaRequest::ReportHolders { leader, .. } => {
+                let holders = self.host.node.lease_holders_left_to(leader);
+                let unknown = || QuotaResponse::Rejected("this process has not led".to_owned());
+                holders.map_or_else(unknown, QuotaResponse::Holders)
+            }
         }
     }
 }

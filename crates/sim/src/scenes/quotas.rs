@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::SceneContext;
+use crate::cluster::CrashKind;
 use crate::quota_callers::QuotaCallers;
 use crate::runtime::HARNESS;
+use crate::simulation::Simulation;
 use crate::sleep;
 
 /// How often the scene is repeated.
@@ -41,6 +43,32 @@ impl SceneContext {
             let _ = more_calls.await;
             self.heal();
         }
+        Some(())
+    }
+
+    /// The leader dies, and its successor loses the other node for a moment. The leader after that
+    /// cannot tell from the log that the first one holds no lease. Callers must still get their
+    /// quota at once.
+    pub(super) async fn a_second_election(
+        &mut self,
+        quota_callers: &Arc<QuotaCallers>,
+    ) -> Option<()> {
+        let first = self.leader().await?;
+        let (one, other) = self.others(first)?;
+        quota_callers.offer_shared(&[first, one, other], FULL_RATE_AFTER).await;
+        let cluster = &self.sim.cluster;
+        cluster.kill(first, CrashKind::Kill);
+        let term = |sim: &Simulation| {
+            let serving = |machine| sim.cluster.running(machine)?.kms.node().serving_term();
+            serving(one).max(serving(other))
+        };
+        let second = self.until(term).await?;
+        self.cut_both(one, other);
+        self.until(|sim| (term(sim) != Some(second)).then_some(())).await?;
+        cluster.network.heal();
+        self.until(|sim| term(sim).filter(|term| *term > second)).await?;
+        quota_callers.must_get_shared_quota(&[one, other]).await;
+        self.heal();
         Some(())
     }
 }
