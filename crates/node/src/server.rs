@@ -35,7 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 fn read_private_key(path: &Path) -> Result<PrivateKeyPem, Failure> {
     let key = pem::read_private_key(path)?;
     let file = fs::metadata(path);
-    let mode = file.map_err(|e| Failure::new(format!("cannot read {}: {e}", path.display())))?.mode();
+    let mode =
+        file.map_err(|e| Failure::new(format!("cannot read {}: {e}", path.display())))?.mode();
     if mode & 0o077 != 0 {
         return Err(Failure::new(format!(
             "{} has mode {:04o}: other users can read the private key",

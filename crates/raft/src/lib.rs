@@ -50,7 +50,9 @@ pub use node::{
     AppHandler, LeaderCallError, Node, NodeConfig, NotServing, SnapshotConfig, StartError,
 };
 pub use openraft::impls::BasicNode;
-pub use recover::{StoresSummary, fetch_status, force_single_member, state_after_log, summarize_stores};
+pub use recover::{
+    StoresSummary, fetch_status, force_single_member, state_after_log, summarize_stores,
+};
 pub use region_time::CLOCK_OFFSET_MAX_MS;
 pub use restore::{
     StatePosition, StoppedStoreVisitor, initialize_restored, read_stopped_stores, state_position,

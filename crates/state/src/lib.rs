@@ -53,8 +53,7 @@ pub use access::{
     Approval, ApprovalRule, ApprovalStatus, ApproverProof, BREAK_GLASS_ROLE, BUILT_IN_PREFIX,
     BoundPolicy, BreakGlass, BreakGlassOpening, Document, Entity, EntityChange, Grant, GrantId,
     HomeId, NewSession, PolicyVersion, PrincipalRef, Session, SessionKind, built_in_policies,
-    is_later_built_in,
-    default_key_policy,
+    default_key_policy, is_later_built_in,
 };
 pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use apply::{EndedAccess, EndedRow, RestorePlan, TOMBSTONE_KEPT_DAYS, apply, restore};

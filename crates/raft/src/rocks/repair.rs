@@ -1,5 +1,5 @@
 //! Removes what a power cut left of unsynced writes, and nothing else
-//! (`docs/decisions/0023-power-cuts.md`).
+//! (`docs/decisions/0024-power-cuts.md`).
 //!
 //! RocksDB appends to its manifest and its write-ahead logs, so only their ends can be unsynced. A
 //! repair cuts each file at its first damage. It is tried on a copy first, and is valid only if the

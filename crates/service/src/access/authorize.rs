@@ -227,7 +227,10 @@ impl<'a> Check<'a> {
                 id: identity.id(),
                 session_arn: identity.session_arn,
                 service: identity.service(),
-                is_bound_by_name: principals::is_bound_by_name(self.requester.state, identity.entity),
+                is_bound_by_name: principals::is_bound_by_name(
+                    self.requester.state,
+                    identity.entity,
+                ),
             },
             policies: self.requester,
             action: self.action,

@@ -118,7 +118,9 @@ impl<'a> ActionContext<'a> {
                 && request.text("Scope") != other_scope
                 && (!only_used || self.is_selected_use(attached > 0, boundaries > 0))
         };
-        let all = self.entities().chain(built_in_policies(self.state.version()).iter().map(|policy| &**policy));
+        let all = self
+            .entities()
+            .chain(built_in_policies(self.state.version()).iter().map(|policy| &**policy));
         self.page(members(kind).1, all.filter(is_selected).map(by_arn), |entity| {
             self.summary(entity, &uses)
         })

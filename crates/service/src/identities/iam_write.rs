@@ -56,8 +56,11 @@ impl<E: Env> Identities<E> {
         name: &str,
     ) -> Result<Document, KmsError> {
         let source = (kind, name, ctx.request.text(parameter));
-        let document =
-            self.host.costly_decisions.parse(self.host.env(), ctx.requester.payer(), source).await?;
+        let document = self
+            .host
+            .costly_decisions
+            .parse(self.host.env(), ctx.requester.payer(), source)
+            .await?;
         let is_managed = ctx.request.action.name().starts_with("CreatePolicy");
         document.check_new(is_managed, ctx.state.version()).map(|()| document)
     }
