@@ -1,4 +1,5 @@
 """The files of docs/files.md, as editors, shells and mail programs save them."""
+
 import base64
 import datetime
 import hashlib
@@ -18,9 +19,25 @@ from support import ACCOUNT, OTHER_REGION, REGION, TIMEOUT_SECONDS, Regions
 
 FAILED, USAGE, REJECTED = 1, 2, 3
 KEY = hashlib.sha256(b"key material").digest()
-POLICY = json.dumps({"Version": "2012-10-17", "Statement": [{
-    "Sid": "Zoë", "Effect": "Allow", "Principal": {"AWS": f"arn:aws:iam::{ACCOUNT}:root"}, "Action": "kms:*",
-    "Resource": "*"}]}, indent=2, ensure_ascii=False) + "\n"
+POLICY = (
+    json.dumps(
+        {
+            "Version": "2012-10-17",
+            "Statement": [
+                {
+                    "Sid": "Zoë",
+                    "Effect": "Allow",
+                    "Principal": {"AWS": f"arn:aws:iam::{ACCOUNT}:root"},
+                    "Action": "kms:*",
+                    "Resource": "*",
+                }
+            ],
+        },
+        indent=2,
+        ensure_ascii=False,
+    )
+    + "\n"
+)
 
 
 def powershell(text):
@@ -32,7 +49,7 @@ def notepad(text):
 
 
 def mailed(text):
-    lines = [line[at:at + 50] for line in text.splitlines() for at in range(0, len(line), 50)]
+    lines = [line[at : at + 50] for line in text.splitlines() for at in range(0, len(line), 50)]
     return "\r\n".join(["Zoë wrote:", *(f"> {line}" for line in lines), "", "Thanks", ""]).encode("cp1252")
 
 
@@ -60,9 +77,15 @@ class Shell:
 
     def __call__(self, words, *arguments, stdin=b"", status=0, region=REGION):
         arguments = [self.file(one) if isinstance(one, bytes) else one for one in arguments]
-        result = subprocess.run([self.regions.binary, *shlex.split(words), *arguments], input=stdin, cwd=self.directory,
-                                env={**os.environ, **self.regions.env[region]}, capture_output=True,
-                                timeout=TIMEOUT_SECONDS, check=False)
+        result = subprocess.run(
+            [self.regions.binary, *shlex.split(words), *arguments],
+            input=stdin,
+            cwd=self.directory,
+            env={**os.environ, **self.regions.env[region]},
+            capture_output=True,
+            timeout=TIMEOUT_SECONDS,
+            check=False,
+        )
         assert result.returncode == status, result
         return (result.stderr if status else result.stdout).decode()
 
@@ -142,23 +165,48 @@ def test_errors_name_the_file_the_position_and_the_cause_but_no_secret(k):
     assert "not issued by the given CA" in error and "::" not in error
 
 
-@pytest.mark.parametrize("words", [
-    "key list --ca", "key list --cert", "key list --key", "key decrypt", "key encrypt alias/a", "key import a",
-    "key create --policy", "region add", "cluster join", "server --config", "drill check", "authority add",
-    "break-glass open --reason test", "key derive-shared-secret alias/a", "audit verify --export . --public-key"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        "key list --ca",
+        "key list --cert",
+        "key list --key",
+        "key decrypt",
+        "key encrypt alias/a",
+        "key import a",
+        "key create --policy",
+        "region add",
+        "cluster join",
+        "server --config",
+        "drill check",
+        "authority add",
+        "break-glass open --reason test",
+        "key derive-shared-secret alias/a",
+        "audit verify --export . --public-key",
+    ],
+)
 def test_every_kind_has_a_limit(k, words):
     status = USAGE if re.match("key (decrypt|encrypt|import|create)", words) else FAILED
     assert "/dev/zero: it is longer than" in k(words, "/dev/zero", status=status)
     assert "Is a directory" in k(words, k.directory, status=FAILED)
 
 
-@pytest.mark.parametrize("content, cause, encoding, meant", [
-    (base64.b64encode(KEY) + b"\n", "base64 and a line feed", "base64", KEY),
-    (base64.b64encode(KEY), "holds base64", "raw", base64.b64encode(KEY)),
-    (powershell(KEY.hex() + "\n"), "hex digits", "hex", KEY),
-    (b"a secret of a webhook, in plain words!\n", "text and a line feed", "text", b"a secret of a webhook, in plain words!"),
-    (KEY + b"\n", "a line feed follows", "raw", KEY + b"\n"),
-], ids=["base64", "raw", "hex", "text", "line-feed"])
+@pytest.mark.parametrize(
+    "content, cause, encoding, meant",
+    [
+        (base64.b64encode(KEY) + b"\n", "base64 and a line feed", "base64", KEY),
+        (base64.b64encode(KEY), "holds base64", "raw", base64.b64encode(KEY)),
+        (powershell(KEY.hex() + "\n"), "hex digits", "hex", KEY),
+        (
+            b"a secret of a webhook, in plain words!\n",
+            "text and a line feed",
+            "text",
+            b"a secret of a webhook, in plain words!",
+        ),
+        (KEY + b"\n", "a line feed follows", "raw", KEY + b"\n"),
+    ],
+    ids=["base64", "raw", "hex", "text", "line-feed"],
+)
 def test_ambiguous_key_material_needs_an_encoding(k, content, cause, encoding, meant):
     key = k.key("--external --spec HMAC_256")
     error = k(f"key import {key}", content, status=USAGE)
@@ -184,7 +232,9 @@ def open_root(k, params, passphrase):
 
 
 def cheap_params(check):
-    return f"version = 1\nkdf = argon2id\nmemory_kib = 19456\npasses = 2\nlanes = 1\nsalt = {'0' * 32}\ncheck = {check}\n"
+    return (
+        f"version = 1\nkdf = argon2id\nmemory_kib = 19456\npasses = 2\nlanes = 1\nsalt = {'0' * 32}\ncheck = {check}\n"
+    )
 
 
 def test_a_passphrase_is_the_same_in_every_spelling(k):
@@ -197,10 +247,19 @@ def test_a_passphrase_is_the_same_in_every_spelling(k):
 
 
 # An earlier release opens these roots with the first file only.
-@pytest.mark.parametrize("passphrase, cleaned, check, root", [
-    (b"7 bytes\r\n", b"7 bytes\n", "5f006b5936a8490ffbd229a4e2729052", "05b66f9efe662192f31c4243e6fb2d64"),
-    (powershell("correct horse\n"), b"correct horse", "420c9e25cb29edee9b3c0d06f952a054", "3cd0705ef848298257a84b2556302e27"),
-], ids=["carriage-return", "utf-16"])
+@pytest.mark.parametrize(
+    "passphrase, cleaned, check, root",
+    [
+        (b"7 bytes\r\n", b"7 bytes\n", "5f006b5936a8490ffbd229a4e2729052", "05b66f9efe662192f31c4243e6fb2d64"),
+        (
+            powershell("correct horse\n"),
+            b"correct horse",
+            "420c9e25cb29edee9b3c0d06f952a054",
+            "3cd0705ef848298257a84b2556302e27",
+        ),
+    ],
+    ids=["carriage-return", "utf-16"],
+)
 def test_roots_that_an_earlier_release_created_still_open(k, passphrase, cleaned, check, root):
     assert open_root(k, cheap_params(check).encode(), passphrase) == f"passphrase:{root}"
     assert open_root(k, notepad(cheap_params(check)), cleaned) == f"passphrase:{root}"
@@ -227,8 +286,10 @@ def test_a_chain_is_sent_in_the_order_of_tls(k):
     root, upper, lower, leaf = issue(0, 0), issue(1, 0), issue(2, 1), issue(3, 2)
     k("authority add", powershell(root.decode()))
     key = private_pem(keys[3], serialization.PrivateFormat.TraditionalOpenSSL)
-    errors = [k("key list --cert", chain, "--key", key, status=REJECTED)
-              for chain in [leaf + lower + upper, root + upper + lower + leaf, upper + leaf + lower]]
+    errors = [
+        k("key list --cert", chain, "--key", key, status=REJECTED)
+        for chain in [leaf + lower + upper, root + upper + lower + leaf, upper + leaf + lower]
+    ]
     assert all("user/eve" in error for error in errors)
 
 
