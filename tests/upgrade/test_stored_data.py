@@ -78,7 +78,11 @@ def assert_waits_for_finalizing(old, commit):
         status = node("cluster", "upgrade", "status")
         assert (status["RegionVersion"], status["UpgradePending"]) == (VERSIONS[commit], True)
     # Each of these needs the next version.
-    command = {3: ["principal", "certificates", user("revoked")], 4: ["quota", "budget", "reset", "--each-account"]}
+    command = {
+        3: ["principal", "certificates", user("revoked")],
+        4: ["quota", "budget", "reset", "--each-account"],
+        5: ["principal", "create", user("team:a/late"), "--kind", "user", "--out", "late"],
+    }
     stderr = old.eu.run(*command[VERSIONS[commit]]).stderr
     assert error_code(stderr) == "UnsupportedOperationException"
     assert "keyward cluster upgrade finalize" in stderr
