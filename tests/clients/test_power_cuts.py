@@ -168,7 +168,10 @@ def test_three_nodes_at_once(binary, tmp_path, shim, ports):
             cut_power(damages)
             cluster.assert_recovers()
 
-        # The removal replaces the authority. The nodes save certificates that their older state would reject.
+        # The removal replaces the authority. The CA file changes before the node has a certificate of the new one.
+        ca_file = cluster.nodes[0].config.with_name("ca.pem")
+        first_authority = ca_file.read_text()
+
         def remove_third_node():
             # A leader cannot remove itself.
             cluster.call("operator", "cluster", "transfer", "--to", "1")
@@ -176,7 +179,7 @@ def test_three_nodes_at_once(binary, tmp_path, shim, ports):
 
         wait_until(remove_third_node)
         cluster.nodes.pop().kill()
-        wait_until(lambda: all((node.data / "node-certificate.pem").exists() for node in cluster.nodes))
+        wait_until(lambda: ca_file.read_text() != first_authority)
         cut_power(["lost", "zeros"])
         cluster.assert_recovers()
 

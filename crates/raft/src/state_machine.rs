@@ -211,7 +211,7 @@ impl<E: Env> StateMachine<E> {
         }
         let store = Arc::clone(&self.store);
         // The log is synced, and a state that loses its end in a power cut is restored from the log.
-        // But a node checks its certificate before that, and will now get one from a new authority.
+        // But with an empty state, a node checks its certificate by the CA file, which changes now.
         let authorities = self.visible.load().region.clone().zip(state.region.clone());
         let sync = authorities.is_some_and(|(old, new)| old.ca_certificate != new.ca_certificate);
         self.env.blocking(move || store.write(batch, sync)).await?;
