@@ -16,9 +16,11 @@ use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_version};
 async fn before_version_6_a_retry_of_a_change_to_keys_gets_the_same_result() {
     let directory = tempfile::tempdir().unwrap();
     let kms = region_of_version(RegionVersion::GUARDS, "eu-west-1", directory.path()).await;
+    let authority = kms.node().state().authorities().next().unwrap().fingerprint;
+    let user = caller(USER, Issuer::Outside(authority));
     let pipeline = Pipeline::on_host(Arc::clone(&kms));
     let call = async |request: Request| {
-        let call = Call::new(caller(USER, Issuer::Own), request, TIMEOUT);
+        let call = Call::new(Arc::clone(&user), request, TIMEOUT);
         let invocation_id = InvocationId::of(b"one");
         format!("{:?}", pipeline.handle(Call { invocation_id, ..call }).await.unwrap())
     };
