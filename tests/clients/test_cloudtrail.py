@@ -14,39 +14,35 @@ from test_access_commands import IAM, Person, key_policy, policy, statement, tru
 
 GUEST = "444455556666"
 # CloudTrail user guide, "CloudTrail record contents" and "CloudTrail userIdentity element".
-ALWAYS = set(
-    [
-        "eventVersion",
-        "userIdentity",
-        "eventTime",
-        "eventSource",
-        "eventName",
-        "awsRegion",
-        "sourceIPAddress",
-        "requestParameters",
-        "responseElements",
-        "requestID",
-        "eventID",
-        "readOnly",
-        "eventType",
-        "managementEvent",
-        "eventCategory",
-    ]
-)
-OPTIONAL = set(
-    [
-        "userAgent",
-        "errorCode",
-        "errorMessage",
-        "additionalEventData",
-        "resources",
-        "recipientAccountId",
-        "serviceEventDetails",
-        "sharedEventID",
-        "tlsDetails",
-    ]
-)
-IDENTITY = set(["type", "principalId", "arn", "accountId", "accessKeyId", "userName", "sessionContext", "invokedBy"])
+ALWAYS = {
+    "eventVersion",
+    "userIdentity",
+    "eventTime",
+    "eventSource",
+    "eventName",
+    "awsRegion",
+    "sourceIPAddress",
+    "requestParameters",
+    "responseElements",
+    "requestID",
+    "eventID",
+    "readOnly",
+    "eventType",
+    "managementEvent",
+    "eventCategory",
+}
+OPTIONAL = {
+    "userAgent",
+    "errorCode",
+    "errorMessage",
+    "additionalEventData",
+    "resources",
+    "recipientAccountId",
+    "serviceEventDetails",
+    "sharedEventID",
+    "tlsDetails",
+}
+IDENTITY = {"type", "principalId", "arn", "accountId", "accessKeyId", "userName", "sessionContext", "invokedBy"}
 
 
 def make_calls(dev):

@@ -146,8 +146,8 @@ def test_a_flood_is_summarized_and_hides_no_permitted_call_and_no_other_account(
 def test_calls_of_sts_that_the_protocol_throttles_are_in_the_trail(regions, dev):
     caller = dev.with_access_key(user_in(dev, "100000000003").arn)
     expected = collections.Counter()
-    while expected["ThrottlingException"] < 20:
-        expected[(name := error_name(caller.attempt("GetCallerIdentity"))) and f"{name}Exception"] += 1
+    while expected["Throttling"] < 20:
+        expected[error_name(caller.attempt("GetCallerIdentity"))] += 1
         assert expected.total() < 20_000
     wait_until(lambda: sum(trail_of(regions, caller, "GetCallerIdentity"), collections.Counter()) == expected)
 
@@ -288,7 +288,7 @@ class TestPermittedCalls:
         regions.keyward("principal", "disable", user.arn)
         expected = ({None: 21, "ThrottlingException": 1}, {"ThrottlingException": 19})
         wait_until(lambda: trail_of(regions, user, "Encrypt") == expected)
-        wait_until(lambda: trail_of(regions, dev, "GetCallerIdentity") == ({}, {"ThrottlingException": 20}))
+        wait_until(lambda: trail_of(regions, dev, "GetCallerIdentity") == ({}, {"Throttling": 20}))
 
     def test_a_call_of_sts_has_no_free_bytes(self, dev):
         user, key = self.key_user(dev, "100000000001")
