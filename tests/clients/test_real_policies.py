@@ -131,6 +131,12 @@ class TestServicesOfAws:
         for key in [by_policy, by_grant]:
             assert lint("unregistered-service", key) == lint("stale-grant", key) == []
 
+    def test_a_registration_gains_no_role_of_a_linked_region(self, dev, regions):
+        name, there = aws_name(), Caller("aws", regions, Evidence("real policies", "aws", shown=set()), OTHER_REGION)
+        role = there.role(trust({"Service": name}))
+        wait_until(lambda: isinstance(dev.attempt("GetRole", RoleName=name_of(role)), dict))
+        assert not dev.service(name).can("AssumeRole", RoleArn=role, RoleSessionName="session")
+
     def test_a_deny_applies_to_a_later_service(self, dev):
         name = aws_name()
         key = dev.key(Policy=key_policy(allow("kms:*", to="*"), deny("kms:Encrypt", to={"Service": name})))

@@ -49,6 +49,7 @@ impl<'a> Requester<'a> {
             resource,
             account: self.account(),
             policy: None,
+            is_replicated_policy: false,
             grants: None,
             key: None,
             tags: None,
@@ -89,6 +90,7 @@ impl<'a> Requester<'a> {
         Check {
             account: role.account,
             policy,
+            is_replicated_policy: role.home != self.state.region_id(),
             tags: Some(&role.tags),
             ..self.identity_check(action, &role.arn)
         }
@@ -201,6 +203,9 @@ pub(crate) struct Check<'a> {
     pub(crate) account: AccountId,
     /// The policy of the key, the role or the service's resource.
     pub(crate) policy: Option<&'a BoundPolicy>,
+    /// Whether that policy belongs to a linked Region. It trusts no name that this Region registers
+    /// later.
+    pub(crate) is_replicated_policy: bool,
     pub(crate) grants: Option<(&'a GrantSet, GrantUse<'a>)>,
     pub(crate) key: Option<&'a Key>,
     /// The tags of the resource.
@@ -227,10 +232,8 @@ impl<'a> Check<'a> {
                 id: identity.id(),
                 session_arn: identity.session_arn,
                 service: identity.service(),
-                is_bound_by_name: principals::is_bound_by_name(
-                    self.requester.state,
-                    identity.entity,
-                ),
+                is_bound_by_name: !self.is_replicated_policy
+                    && principals::is_bound_by_name(self.requester.state, identity.entity),
             },
             policies: self.requester,
             action: self.action,

@@ -7,7 +7,8 @@ use keyward_env::sabotage::{Bug, on};
 use keyward_model::{EntityKind, ErrorCode, KmsError};
 use keyward_policy::PolicyKind;
 use keyward_state::{
-    BREAK_GLASS_ROLE, BoundPolicy, Command, Document, Entity, EntityChange, Reply,
+    BREAK_GLASS_ROLE, BoundPolicy, Command, Document, Entity, EntityChange, RegionVersion, Reply,
+    is_later_built_in,
 };
 use serde_json::{Value as Json, json};
 
@@ -29,6 +30,17 @@ fn check_not_reserved(entity: &Entity) -> Result<(), KmsError> {
 }
 
 impl ActionContext<'_> {
+    /// Rejects a built-in policy that this Region's version lacks. `apply` cannot give that reason,
+    /// because it must have the same outcome in earlier binaries.
+    fn check_built_in(&self) -> Result<(), KmsError> {
+        let version = self.state.version();
+        ["PolicyArn", "PermissionsBoundary"]
+            .into_iter()
+            .filter_map(|parameter| self.request.get(parameter))
+            .filter(|arn| is_later_built_in(arn, version))
+            .try_for_each(|arn| version.require(RegionVersion::SAFE_RETRIES, arn))
+    }
+
     /// Rejects an entity that this Region cannot change.
     fn check_changeable(&self, entity: &Entity) -> Result<(), KmsError> {
         if entity.home == self.state.region_id() {
@@ -91,6 +103,7 @@ impl<E: Env> Identities<E> {
         let (request, arn) = (ctx.request, ctx.resource());
         let mut entity = Entity::new(kind, ctx.account, arn.clone());
         check_not_reserved(&entity)?;
+        ctx.check_built_in()?;
         entity.principal_arn().map_or(Ok(()), |arn| check_path(ctx.state, &arn))?;
         entity.tags = ctx.tags.clone();
         entity.description = request.text("Description").to_owned();
@@ -194,6 +207,7 @@ impl<E: Env> Identities<E> {
             Write::DeleteVersion => EntityChange::DeleteVersion(ctx.version_number()),
         };
         ctx.check_changeable(entity)?;
+        ctx.check_built_in()?;
         let command =
             Command::ChangeEntity { arn: entity.arn.clone(), id: entity.id.clone(), change };
         match self.host.change(ctx.deadline, command).await? {
@@ -215,8 +229,7 @@ impl<E: Env> Identities<E> {
         ctx.check_changeable(user)?;
         let (id, secret, sealed) = self.generate_access_key(ctx.state, "AKIA").await?;
         let ends_with = break_glass_of(ctx.state, &ctx.requester.identity).filter(|_| {
-            ctx.state.version() >= keyward_state::RegionVersion::GUARDS
-                && !on(Bug::BreakGlassKeyOutlivesClose)
+            ctx.state.version() >= RegionVersion::GUARDS && !on(Bug::BreakGlassKeyOutlivesClose)
         });
         let command = Command::CreateAccessKey {
             ends_with: ends_with.cloned(),

@@ -13,14 +13,11 @@ use keyward_policy::{PrincipalName, eq_ignore_case};
 
 use super::principals::disable;
 use super::{DONE, Tx};
-use crate::access::{
-    BUILT_IN_PREFIX, Document, Entity, EntityChange, REGION_ENTITY_BYTES_MAX, is_later_built_in,
-};
+use crate::access::{BUILT_IN_PREFIX, Document, Entity, EntityChange, REGION_ENTITY_BYTES_MAX};
 use crate::codec;
 use crate::command::{Outcome, Reply};
 use crate::rows::{Principal, PrincipalKinds};
 use crate::store::Table;
-use crate::version::RegionVersion;
 
 fn already_exists(entity: &Entity) -> KmsError {
     let message =
@@ -259,9 +256,6 @@ impl Tx<'_> {
                     && (other.account == entity.account || arn.starts_with(BUILT_IN_PREFIX))
             };
             if !self.state.entity(&entity.home, arn).is_some_and(fits) {
-                if is_later_built_in(arn, self.state.version()) {
-                    self.state.version().require(RegionVersion::SAFE_RETRIES, arn)?;
-                }
                 return Err(KmsError::not_found(format!(
                     "The {} {arn} does not exist, or belongs to another account or Region.",
                     kind.name()
@@ -314,5 +308,24 @@ impl Tx<'_> {
             codec::encode(&entity),
         );
         self.state.index_entity(Arc::new(entity));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyward_model::AccountId;
+
+    use super::*;
+    use crate::state::State;
+    use crate::store::Batch;
+
+    /// Every node stores the outcome, so it must be that of the binaries which lack the policy.
+    #[test]
+    fn a_policy_of_a_later_version_is_not_found() {
+        let (state, batch) = (&mut State::default(), &mut Batch::default());
+        let mut user = Entity::new(EntityKind::User, AccountId::NONE, String::new());
+        user.boundary = Some(format!("{BUILT_IN_PREFIX}ReadOnlyAccess"));
+        let error = Tx { state, batch, now: Timestamp(0) }.publish_entity(user).unwrap_err();
+        assert_eq!(error.code, ErrorCode::NotFoundException);
     }
 }
