@@ -175,15 +175,8 @@ struct Written {
 }
 
 /// Opens a database and verifies its rows. It creates only a `new` database: if files of an
-/// existing one are missing, the database is damaged.
-fn open_db(path: &Path, tables: &[Table], new: bool) -> io::Result<(DB, Written)> {
-    let synced = match new {
-        true => 0,
-        false => {
-            let _lock = repair::lock(path)?;
-            repair::repair(path, has_log(tables))?
-        }
-    };
+/// existing one are missing, or one of its `synced` writes, the database is damaged.
+fn open_db(path: &Path, tables: &[Table], new: bool, synced: u64) -> io::Result<(DB, Written)> {
     let names = || layout::hosts(tables).map(|table| table.name());
     let families = names().map(|name| ColumnFamilyDescriptor::new(name, options()));
     let mut options = options();
@@ -226,7 +219,7 @@ impl RocksStore {
             // Nothing in an incomplete database was ever acknowledged.
             Some(name) => {
                 remove_leftovers(directory, "")?;
-                let opened = open_db(&directory.join(name), tables, true)?;
+                let opened = open_db(&directory.join(name), tables, true, 0)?;
                 set_current(directory, name)?;
                 // The directories above may be new as well. This process cannot have created one
                 // that it may not read.
@@ -236,9 +229,12 @@ impl RocksStore {
                 opened
             }
             None => {
-                drop(repair::lock(&directory.join(&current))?);
+                let path = directory.join(&current);
+                let lock = repair::lock(&path)?;
                 remove_leftovers(directory, &current)?;
-                open_db(&directory.join(&current), tables, false)?
+                let synced = repair::repair(&path, has_log(tables))?;
+                drop(lock);
+                open_db(&path, tables, false, synced)?
             }
         };
         let shared = RocksShared {
@@ -528,7 +524,8 @@ impl Install for RocksInstall {
         fs::rename(&self.directory, directory.join(&name))?;
         self.committed = true;
         sync_directory(directory)?;
-        let (db, written) = open_db(&directory.join(&name), self.shared.tables, false)?;
+        // No repair: damage in these files is not from a power cut.
+        let (db, written) = open_db(&directory.join(&name), self.shared.tables, false, 0)?;
         set_current(directory, &name)?;
         let mut current = self.shared.written.lock();
         self.shared.db.store(Arc::new(db));

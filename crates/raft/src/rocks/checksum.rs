@@ -153,7 +153,7 @@ mod tests {
             }
             drop(store);
             let path = directory.path().join("db-1");
-            let (db, _) = open_db(&path, &Table::LOG, false).expect("whole");
+            let (db, _) = open_db(&path, &Table::LOG, false, 0).expect("whole");
             let table = family(&db, Table::Log).expect("a table");
             match damage {
                 "older" => db.put_cf(table, b"key", b"first").expect("changed"),

@@ -174,3 +174,41 @@ fn the_end_of_a_manifest_may_be_damaged_only_until_it_is_synced() {
         }
     }
 }
+
+#[test]
+fn damage_to_a_synced_manifest_is_reported_without_a_mark() {
+    let directory = TempDir::new().unwrap();
+    let store = RocksStore::open(directory.path(), &STATE).unwrap();
+    write(&store, 0, 100);
+    let before = files(directory.path());
+    store.purge(&[]).unwrap();
+    write(&store, 1, 100);
+    // An earlier version leaves no mark, and RocksDB's own flushes do not raise it.
+    let (after, manifest) = (with_mark(files(directory.path()), &[]), newest(&before, "MANIFEST"));
+    let start = before[&manifest].len() + 10;
+    for files in damage(&after, &manifest, start..start + 4) {
+        let error = open(&STATE, &files).unwrap_err();
+        assert!(error.contains(&format!("{manifest} is damaged after byte")), "{error}");
+    }
+}
+
+#[test]
+fn a_damaged_checkpoint_is_not_installed() {
+    let directories = [(); 2].map(|()| TempDir::new().unwrap());
+    let [source, target] =
+        directories.each_ref().map(|one| RocksStore::open(one.path(), &STATE).unwrap());
+    write(&source, 0, 100);
+    write(&target, 1, 1);
+    let before = files(directories[0].path());
+    let manifest = newest(&before, "MANIFEST");
+    let (checkpoint, mut install) = (source.checkpoint().unwrap(), target.begin_install().unwrap());
+    for (name, length) in checkpoint.files() {
+        let mut bytes = checkpoint.read(&name, 0, usize::try_from(length).unwrap()).unwrap();
+        if name == manifest {
+            bytes[before[&manifest].len() + 10] ^= 1;
+        }
+        install.write(&name, 0, &bytes).unwrap();
+    }
+    assert!(install.commit().is_err());
+    assert_eq!(target.get(STATE[0], &[1]).unwrap(), Some(vec![1]));
+}

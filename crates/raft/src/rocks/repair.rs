@@ -94,7 +94,10 @@ impl Survey {
             })?;
             // Rows do not match if a write-ahead log continues one that has lost its end.
             let may_drop = !totals.rows_match && !self.syncs_every_write;
-            match self.files.iter_mut().skip(1).rfind(|log| log.kept > 0) {
+            // The oldest one is deleted only after the manifest is synced. So if it does not continue
+            // a damaged manifest, the damage is not from a power cut.
+            let needed = 1 + usize::from(self.files.first().is_some_and(Appended::is_cut));
+            match self.files.iter_mut().skip(needed).rfind(|log| log.kept > 0) {
                 Some(newest) if may_drop => newest.kept = 0,
                 _ => {
                     return totals.check(self.synced).map(|()| trial).map_err(|what| failed(&what));

@@ -94,10 +94,11 @@ impl Index {
     fn check_age(&self, rows: &Transaction<'_>) -> StoreResult {
         let (mut stored, Commits(commits)) = ([0; 20], rows.get("commits")?.unwrap_or_default());
         // A new file counts as zero, and so does one that a power cut has damaged.
-        let copy = match self.commits.read_at(&mut stored, 0)? {
-            8 => Some(&stored[..8]).filter(|number| number.starts_with(&[0; 3])),
-            _ => checked(&stored[8..]),
-        };
+        let length = self.commits.read_at(&mut stored, 0)?;
+        let second = checked(&stored[8..]);
+        // After an earlier version has run, the first number is the higher one.
+        let is_intact = (length == 8 || second.is_some()) && stored.starts_with(&[0; 3]);
+        let copy = is_intact.then_some(&stored[..8]).max(second);
         let copy = copy.and_then(<[u8]>::first_chunk).map_or(0, |copy| u64::from_be_bytes(*copy));
         match copy.saturating_sub(commits) {
             0 => Ok(()),

@@ -205,6 +205,11 @@ fn an_index_from_an_older_backup_removes_files_only_on_request() {
         let error = Store::open(&directory).err().unwrap().to_string();
         assert!(error.contains("lacks the last 2 changes") && object.exists(), "{error}");
     }
+    // An earlier version raises only the first number.
+    let commits = File::options().write(true).open(directory.join(index::COMMITS_FILE)).unwrap();
+    commits.write_all_at(&1_000_000_u64.to_be_bytes(), 0).unwrap();
+    let error = Store::open(&directory).err().unwrap().to_string();
+    assert!(error.contains("lacks the last 999"), "{error}");
     fs::remove_file(directory.join(index::COMMITS_FILE)).unwrap();
     assert!(Store::open(&directory).is_ok() && !object.exists());
 }
