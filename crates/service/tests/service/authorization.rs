@@ -133,6 +133,8 @@ async fn a_principal_without_iam_permissions_can_call_only_the_actions_that_need
                     "VersionId" => "v1",
                     "SourceAccount" => "111122223333",
                     "SecretSha256" => &hash,
+                    "PolicyArn" | "PermissionsBoundary" => "arn:aws:iam::111122223333:policy/p",
+                    "RoleArn" => "arn:aws:iam::111122223333:role/r",
                     _ => &hash[..32],
                 },
             )
