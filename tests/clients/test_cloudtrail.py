@@ -64,6 +64,13 @@ def make_calls(dev):
     with pytest.raises(ClientError) as missing:
         iam.get_user(UserName="nobody")
     made.error = missing.value.response["Error"]["Code"]
+    for unsupported in [iam.update_user, iam.get_login_profile]:
+        with pytest.raises(ClientError, match="InvalidAction"):
+            unsupported(UserName="ada")
+    own_text = dev.aws("iam", own)
+    own_text.meta.events.register("before-call", lambda params, **_: params["body"].update(Action="MyOwnText"))
+    with pytest.raises(ClientError, match="InvalidAction"):
+        own_text.get_user()
 
     shared = statement("kms:Encrypt", Principal={"AWS": f"arn:aws:iam::{GUEST}:root"})
     made.key = kms.create_key(Policy=key_policy(shared))["KeyMetadata"]
@@ -125,7 +132,9 @@ def test_who_created_what(made, find):
     assert find("[?eventName=='CreateRole'].responseElements.role.roleId") == [made.role["RoleId"]]
     assert find("[?eventName=='CreatePolicy'].responseElements.policy.arn") == [made.policy["Arn"]]
     assert find("[].responseElements.policyVersion.[versionId, isDefaultVersion]") == [["v2", True]]
-    assert find("[].responseElements.accessKey.[accessKeyId, userName]") == [[made.access_key["AccessKeyId"], "ada"]]
+    access_keys = "[?eventSource=='{}'].responseElements.accessKey.[accessKeyId, userName]"
+    assert find(access_keys.format("iam.amazonaws.com")) == [[made.access_key["AccessKeyId"], "ada"]]
+    assert find(access_keys.format("operator.keyward"))[-1][0] == made.guest_key["AccessKeyId"]
     assert find("[?eventName=='ScheduleKeyDeletion'].responseElements.keyState") == ["PendingDeletion"]
     [document] = find("[].responseElements.role.assumeRolePolicyDocument")
     assert document.startswith("%7B") and json.loads(urllib.parse.unquote(document)) == json.loads(made.trust)
@@ -183,6 +192,23 @@ def test_errors_and_service_events(made, find):
     [rotated] = find(f"[?eventName=='RotateKey' && serviceEventDetails.keyId=='{made.key['KeyId']}']")
     assert (rotated["sourceIPAddress"], rotated["recipientAccountId"]) == ("AWS Internal", ACCOUNT)
     assert len(rotated["requestID"]) == 36 and rotated["userIdentity"]["accountId"] == ACCOUNT
+
+
+def test_an_unsupported_action_has_its_name_if_aws_has_it(find):
+    expected = [["UpdateUser", False], ["GetLoginProfile", True], ["Unknown", True]]
+    assert find("[?errorCode=='InvalidAction'].[eventName, readOnly]") == expected
+
+
+def test_a_call_without_tls_has_no_tls_details(made):
+    assert "tlsDetails" not in query(made.dev, "--event CreateRole --cloudtrail")[0]
+    assert query(made.dev, "--event CreateRole")[0]["tlsDetails"]["tlsVersion"] == "none"
+    assert set(jmespath.search("[].tlsDetails.tlsVersion", made.export)) == {"TLSv1.3"}
+
+
+def test_a_filter_takes_the_name_from_a_policy_and_warns_of_a_short_principal(made):
+    for name in ["kms:Encrypt", "iam:CreateRole", "sts:AssumeRole"]:
+        assert query(made.dev, f"--event {name}") == query(made.dev, f"--event {name[4:]}") != []
+    assert "needs a whole ARN" in made.dev.run("audit query --principal dev --output=json").stderr
 
 
 def test_an_export_has_only_cloudtrails_members(made):

@@ -97,6 +97,47 @@ def test_crashes_retention_and_former_members(binary):
         assert export(region, "later", "--since 9999-01-01") == []
 
 
+def test_gaps_reach_to_a_removal_and_stay_in_place_when_the_clock_is_advanced(binary):
+    def now():
+        return datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+    def crash():
+        """Returns the gaps of usage, unless the node had just sent its counts."""
+        key = json.loads(wait_until(lambda: region.run("key create", status=None, node=3).stdout))
+        region.called = key["CreationDate"]
+        with region.down(3):
+            region.regions.advance_clock(days=2)
+        return usage_gaps(region)
+
+    with start(binary) as region:
+        region.began = region.query("--limit 1")[0]["eventTime"]
+        [gap] = wait_until(crash)
+        since, called = (datetime.datetime.fromisoformat(time) for time in [gap["Since"], region.called])
+        assert gap["Kind"] == "Crash" and since < called + datetime.timedelta(hours=1)
+        region.regions.advance_clock(days=2)
+        [gap] = export(region, "crash", f"--since {region.began}")
+        assert gap["Kind"] == "Crash" and region.began < gap["Until"] and gap["Since"] <= now()
+
+        # Node 3 records a call that no head covers.
+        region.use(3)
+        region.regions.fault("isolate", f"{REGION}/3")
+        wait_until(lambda: region.run(f"key describe {region.key} --timeout 1", status=None, node=3).returncode)
+        region.use(1)
+        region.regions.advance_clock(days=2)
+        before_removal = now()
+        region.run("cluster remove 3")
+        region.regions.advance_clock(days=2)
+        gaps = export(region, "removed", f"--since {before_removal} --strict", status=1)
+        [gap] = [gap for gap in gaps if gap["Kind"] == "FormerMember"]
+        # The node has 15 s to stop.
+        earliest, latest = (datetime.datetime.fromisoformat(time) for time in [before_removal, now()])
+        end = datetime.datetime.fromisoformat(gap["Until"])
+        assert earliest + datetime.timedelta(seconds=14) <= end <= latest + datetime.timedelta(minutes=1)
+        assert "after its removal" in gap["Message"]
+        [gap] = [gap for gap in usage_gaps(region) if gap["Kind"] == "FormerMember"]
+        assert gap["Until"] > before_removal
+
+
 @pytest.fixture(scope="module")
 def dev(binary):
     with Regions(binary, names=[REGION], flag="--region") as regions:

@@ -175,6 +175,7 @@ def test_each_change_of_a_key_is_made_once(aws, twice, dev):
     kms.revoke_grant(KeyId=key, GrantId=second["GrantId"])
     kms.rotate_key_on_demand(KeyId=key)
     assert len(wait_until(lambda: direct.list_key_rotations(KeyId=key)["Rotations"])) == 1
+    assert len(wait_until(lambda: dev.run(f"audit query --event RotateKey --key-id {key}").stdout.splitlines())) == 1
     kms.create_alias(AliasName=alias, TargetKeyId=key)
     kms.update_alias(AliasName=alias, TargetKeyId=key)
     kms.delete_alias(AliasName=alias)

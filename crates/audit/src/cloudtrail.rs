@@ -111,6 +111,9 @@ fn events(mut event: Json) -> Vec<Json> {
     }
     let forwarder = take(&mut event, "forwardedByRegion");
     set_aside(&mut event, "forwardedByRegion", forwarder);
+    if event["tlsDetails"]["tlsVersion"] == "none" {
+        take(&mut event, "tlsDetails");
+    }
     rename_error(&mut event);
     if event["eventType"] == "AwsServiceEvent" {
         service_event(&mut event);
@@ -184,7 +187,7 @@ fn response(event: &mut Json) {
         (KMS, "ReplicateKey") if elements["replicaKeyMetadata"].is_object() => {
             take(elements, "keyId").and(None)
         }
-        (IAM, _) => {
+        (IAM, _) | (_, "CreateAccessKey") => {
             take(elements, "accessKeyId").map(|id| json!({"accessKey": {"accessKeyId": id}}))
         }
         (STS, _) => {

@@ -151,10 +151,22 @@ impl RecordFilter {
     }
 
     fn filter(self) -> Filter {
+        if self.principal.as_ref().is_some_and(|principal| !principal.starts_with("arn:")) {
+            errln!(
+                "warning: --principal needs a whole ARN, such as arn:aws:iam::111122223333:user/dev"
+            );
+        }
+        // Policies name these operations with their service, and records without.
+        let name = self.event.map(|event| match event.split_once(':') {
+            Some((service, name)) if matches!(&*service.to_lowercase(), "kms" | "iam" | "sts") => {
+                name.to_owned()
+            }
+            _ => event,
+        });
         Filter {
             principal: self.principal,
             key: self.key_id,
-            name: self.event,
+            name,
             error: self.error,
             outcome: self.outcome,
             ..Filter::default()

@@ -12,6 +12,7 @@
 //! * `sigv4.rs` verifies its signature.
 //! * `query.rs` is the Query protocol. `response.rs` encodes responses and errors.
 
+mod action_names;
 mod body;
 mod forwarding;
 mod operations;

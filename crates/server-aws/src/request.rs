@@ -27,6 +27,7 @@ use keyward_service::{
 };
 use tokio::sync::Notify;
 
+use crate::action_names::aws_action;
 use crate::body::RequestBody;
 use crate::forwarding::forwarded_request;
 use crate::operations::{UNKNOWN, operation, recorded_name};
@@ -351,7 +352,12 @@ impl Client {
         let (kms, caller) = (&self.services.kms, &request.caller);
         let message = match query::decode(request.service, &request.body) {
             Ok(message) => message,
-            Err(error) => return Err(self.reject(event, Some(caller), trace, error).await),
+            Err(error) => {
+                let (name, changes) =
+                    aws_action(request.service, &request.body).unwrap_or((UNKNOWN, false));
+                let event = Event { name, changes, ..event };
+                return Err(self.reject(event, Some(caller), trace, error).await);
+            }
         };
         let action = message.action;
         let check_link = |from| kms.links.check_forwarded_action(from, caller, action);

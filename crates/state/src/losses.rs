@@ -35,6 +35,9 @@ pub struct Loss {
     pub since: Timestamp,
     /// The end, inclusive.
     pub until: Timestamp,
+    /// The end by the wall clock, as in audit records. `until` does not tell it, because the clock of a
+    /// development Region can be advanced at any time.
+    pub wall_until: Timestamp,
 }
 
 impl Loss {
@@ -55,12 +58,23 @@ impl Loss {
     }
 }
 
+/// What the last head of a member says about its calls.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Unsent {
+    /// The wall-clock time of its oldest call that it has not sent.
+    since: Option<Timestamp>,
+    /// The Region's clock offset was at least this at each call that it has not sent.
+    least_offset_ms: i64,
+    /// The Region's clock offset at that head.
+    head_offset_ms: i64,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Losses {
     /// From when on losses are noted. `None` before the first head of Region version 6.
     noted_since: Option<Timestamp>,
-    /// For each member, the wall-clock time of its oldest call that it has not sent.
-    unsent: BTreeMap<NodeId, Option<Timestamp>>,
+    /// Has each member with an audit chain.
+    unsent: BTreeMap<NodeId, Unsent>,
     /// The oldest first.
     past: Vec<Loss>,
 }
@@ -71,9 +85,14 @@ impl Losses {
         if self.past.len() > LOSSES_MAX {
             let (oldest, next) = (self.past.remove(0), &mut self.past[0]);
             let (since, until) = (oldest.since.min(next.since), oldest.until.max(next.until));
-            *next = Loss { node: None, was_removed: false, since, until };
+            let wall_until = oldest.wall_until.max(next.wall_until);
+            *next = Loss { node: None, was_removed: false, since, until, wall_until };
         }
     }
+}
+
+fn shifted(time: Timestamp, ms: i64) -> Timestamp {
+    Timestamp(time.0.saturating_add(ms))
 }
 
 impl State {
@@ -97,7 +116,7 @@ impl State {
             .losses
             .unsent
             .iter()
-            .filter_map(|(node, since)| Some((*node, (*since)?)))
+            .filter_map(|(node, unsent)| Some((*node, unsent.since?)))
     }
 
     /// Describes the uses of keys after `last` that the Region may not know. A node that starts again
@@ -116,20 +135,44 @@ impl State {
         lost.map(|loss| loss.gap().message).chain(overdue).collect()
     }
 
-    fn in_region_time(&self, wall: Timestamp) -> Timestamp {
-        Timestamp(wall.0.saturating_add(self.clock_offset_ms))
+    /// Returns a wall-clock time by which a node had been removed. `None` if none is known.
+    #[must_use]
+    pub fn removed_by(&self, node: NodeId) -> Option<Timestamp> {
+        if !self.was_removed(node) {
+            return None;
+        }
+        if let Some(loss) = self.losses().find(|loss| loss.was_removed && loss.node == Some(node)) {
+            return Some(loss.wall_until);
+        }
+        // It left before losses were noted, or its loss was merged. Region time is never behind.
+        let noted = self.usage.progress.losses.noted_since?;
+        let merged = self.losses().filter(|loss| loss.node.is_none());
+        let latest = merged.map(|loss| loss.wall_until).fold(noted, Timestamp::max);
+        Some(latest.min(shifted(self.time, -self.clock_offset_ms)))
+    }
+
+    /// Returns the wall-clock time of a node's last head. It can be too late, but not too early.
+    #[must_use]
+    pub fn last_head_time(&self, node: NodeId) -> Option<Timestamp> {
+        let unsent = self.usage.progress.losses.unsent.get(&node).copied().unwrap_or_default();
+        let head = self.audit_chains.get(&node)?.heads.last()?;
+        Some(shifted(head.committed, -unsent.head_offset_ms))
+    }
+
+    fn has_left(&self, node: NodeId) -> bool {
+        self.was_removed(node) || self.lost.contains_key(&node)
     }
 
     /// A node may have served calls after its last head, so each removal counts as a loss.
     fn losses_of_removed(&self, until: Timestamp) -> impl Iterator<Item = Loss> {
         let members = self.usage.progress.losses.unsent.iter();
-        let removed =
-            members.filter(|(node, _)| self.was_removed(**node) || self.lost.contains_key(node));
+        let removed = members.filter(|(node, _)| self.has_left(**node));
         removed.map(move |(node, unsent)| {
             let last_head = self.audit_chains.get(node).and_then(|chain| chain.heads.last());
-            let unsent = unsent.map(|since| self.in_region_time(since));
+            let unsent = unsent.since.map(|since| shifted(since, unsent.least_offset_ms));
             let since = unsent.or(last_head.map(|head| head.committed)).unwrap_or(until);
-            Loss { node: Some(*node), was_removed: true, since: since.min(until), until }
+            let (since, wall_until) = (since.min(until), shifted(until, -self.clock_offset_ms));
+            Loss { node: Some(*node), was_removed: true, since, until, wall_until }
         })
     }
 }
@@ -147,20 +190,30 @@ impl Tx<'_> {
             losses.unsent.retain(|node, _| Some(*node) != loss.node);
             losses.add(loss);
         }
-        let earlier = losses.unsent.insert(node, commit.unsent_since).flatten();
+        // The removal of a member must be noted even if it commits no further head.
+        for member in state.audit_chains.keys().filter(|member| !state.has_left(**member)) {
+            losses.unsent.entry(*member).or_default();
+        }
+        let (earlier, offset_ms) =
+            (losses.unsent.get(&node).copied().unwrap_or_default(), state.clock_offset_ms);
         let last_head = state.audit_chains.get(&node).and_then(|chain| chain.heads.last());
         if last_head.is_none_or(|head| head.run != commit.run) {
-            let unsent = earlier
-                .zip(last_head)
-                .map(|(since, head)| [state.in_region_time(since), head.committed]);
-            let adopted = commit
-                .adopted_calls
-                .map(|(first, last)| [first, last].map(|at| state.in_region_time(at)));
-            let times = || unsent.into_iter().chain(adopted).flatten();
-            if let Some((since, until)) = times().min().zip(times().max()) {
-                losses.add(Loss { node: Some(node), was_removed: false, since, until });
+            let unsent = earlier.since.zip(state.last_head_time(node));
+            let times =
+                || unsent.into_iter().chain(commit.adopted_calls).flat_map(<[Timestamp; 2]>::from);
+            if let Some((first, wall_until)) = times().min().zip(times().max()) {
+                // The clock may have been advanced meanwhile, so each end takes the wider offset.
+                let last_offset_ms =
+                    commit.adopted_calls.map_or(earlier.head_offset_ms, |_| offset_ms);
+                let since = shifted(first, earlier.least_offset_ms);
+                let until = shifted(wall_until, last_offset_ms);
+                losses.add(Loss { node: Some(node), was_removed: false, since, until, wall_until });
             }
         }
+        let least_offset_ms = commit.unsent_since.map_or(offset_ms, |_| earlier.least_offset_ms);
+        let unsent =
+            Unsent { since: commit.unsent_since, least_offset_ms, head_offset_ms: offset_ms };
+        losses.unsent.insert(node, unsent);
         if losses != state.usage.progress.losses {
             let progress = &mut self.state.usage.progress;
             Arc::make_mut(progress).losses = losses;
@@ -177,7 +230,13 @@ mod tests {
     fn many_losses_are_merged_and_not_forgotten() {
         let mut losses = Losses::default();
         for at in (0..1000).map(Timestamp) {
-            losses.add(Loss { node: Some(1), was_removed: false, since: at, until: at });
+            losses.add(Loss {
+                node: Some(1),
+                was_removed: false,
+                since: at,
+                until: at,
+                wall_until: at,
+            });
         }
         let Loss { node, since, until, .. } = losses.past[0];
         assert_eq!((losses.past.len(), node, since.0), (LOSSES_MAX, None, 0));

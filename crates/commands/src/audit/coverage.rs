@@ -12,8 +12,8 @@ use keyward_usage::{Gap, GapKind, time_text};
 use super::parse_time;
 use super::remote::{NodeRecords, RegionHeads};
 
-/// A node commits a head each second, and cannot serve for long without a majority.
-const SERVES_AFTER_LAST_HEAD_MS: i64 = 4000;
+/// A removed node that reaches a member stops within this time.
+const RUNS_AFTER_REMOVAL_MS: i64 = 15_000;
 /// A crash loses nothing that is older than this.
 const CRASH_MS: i64 = 1000;
 
@@ -27,12 +27,11 @@ pub fn other_nodes(heads: &RegionHeads, nodes: &BTreeSet<NodeId>) -> Vec<Gap> {
         if heads.members.contains(node) {
             return Gap::new(GapKind::NotSelected, *node, format!("node {node} is not selected"));
         }
-        let until =
-            heads.last_commits.get(node).map(|at| Timestamp(at.0 + SERVES_AFTER_LAST_HEAD_MS));
+        let until = heads.last_commits.get(node).map(|at| Timestamp(at.0 + RUNS_AFTER_REMOVAL_MS));
         let period = until.map_or(String::new(), |until| format!(" before {}", time_text(until)));
         let message = format!(
             "the records of former member {node}{period} are not included: use --directory with \
-             its files"
+             its files. If it ran on after its removal, they also have later calls that it rejected"
         );
         Gap::new(GapKind::FormerMember, *node, message).during(None, until)
     };

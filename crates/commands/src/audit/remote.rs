@@ -20,7 +20,7 @@ pub struct RegionHeads {
     pub time: String,
     pub members: BTreeSet<NodeId>,
     pub chains: BTreeMap<NodeId, CommittedHeads>,
-    /// When each node committed its last head, if that is known.
+    /// When each member committed its last head, and each former member was removed, if that is known.
     #[serde(default)]
     pub last_commits: BTreeMap<NodeId, Timestamp>,
     /// The last known call before each crash.

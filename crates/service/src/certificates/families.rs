@@ -58,7 +58,7 @@ impl<E: Env> Certificates<E> {
         create_as: Option<PrincipalKinds>,
         certificate: (Vec<u8>, Timestamp),
     ) -> Command {
-        *call.serial.lock() = Some(hex::encode(&certificate.0));
+        *call.issued.lock() = Some(("serialNumber", hex::encode(&certificate.0)));
         if self.has_families() {
             let holders = match holders_of(&call.state, &call.caller) {
                 unrecorded if unrecorded.is_empty() => unrecorded,
@@ -83,7 +83,7 @@ impl<E: Env> Certificates<E> {
         certificate: (Vec<u8>, Timestamp),
         lifetime_seconds: Option<u32>,
     ) -> Command {
-        *call.serial.lock() = Some(hex::encode(&certificate.0));
+        *call.issued.lock() = Some(("serialNumber", hex::encode(&certificate.0)));
         let (arn, renewed) = (call.caller.principal.clone(), call.caller.serial.clone());
         match self.has_families() && !on(Bug::RenewalOutlivesSource) {
             true => Command::RenewCertificate { arn, renewed, certificate, lifetime_seconds },

@@ -97,6 +97,11 @@ pub(crate) fn call_id() -> Option<CallId> {
     current().filter(|invocation| invocation.has_receipts).map(|invocation| invocation.id)
 }
 
+/// Returns whether an earlier attempt has made the change of the running call.
+pub(crate) fn is_repeated() -> bool {
+    current().is_some_and(|invocation| invocation.is_done)
+}
+
 /// Puts the sealed token of a new session into the receipt of the running call.
 pub(crate) fn keep_session_token(token: SealedToken) {
     if let Some(invocation) = current()

@@ -272,8 +272,13 @@ impl<E: Env> Identities<E> {
             replicated,
             obtained_by: crate::access::holders::holders_of(&state, &call.caller),
         };
-        self.host.change(call.deadline, command).await?;
-        Ok((id, secret))
+        // Noted first, because the caller may disconnect.
+        *call.issued.lock() = Some(("accessKeyId", id.clone()));
+        let created = self.host.change(call.deadline, command).await;
+        if !crate::audit::may_have_changed(created.as_ref().err()) {
+            *call.issued.lock() = None;
+        }
+        created.map(|_| (id, secret))
     }
 
     /// Lists all access keys, or those of one principal. Returns a page, and the marker of the next

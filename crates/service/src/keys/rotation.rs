@@ -104,7 +104,7 @@ impl<E: Env> Keys<E> {
         // Other Regions may have the key. The leader activates the new material once they have it
         // too.
         // The leader records a rotation that does not wait for all Regions.
-        if without.is_empty() {
+        if without.is_empty() && !crate::host::invocation::is_repeated() {
             let details = [("rotationType", Value::Str("ON_DEMAND"))];
             self.host.record_event("RotateKey", ctx.state, key, &details);
         }

@@ -66,7 +66,7 @@ struct RpcCall<'a, 'h> {
     request: &'a OperatorRequest,
     caller: Option<&'a Caller>,
     handler: &'a ErasedHandler<'h>,
-    serial: &'a Mutex<Option<String>>,
+    issued: &'a Mutex<Option<(&'static str, String)>>,
 }
 
 impl<E: Env> Kms<E> {
@@ -82,7 +82,7 @@ impl<E: Env> Kms<E> {
         handler: impl FnOnce(OperatorCall<C>) -> F + Clone + Send + Sync,
     ) -> Result<T, KmsError> {
         let (response, handler) = (&Mutex::new(None), &handler);
-        let serial = &Arc::new(Mutex::new(None));
+        let issued = &Arc::new(Mutex::new(None));
         let erased = move |state, deadline, is_holder_key| -> BoxFuture<'_, Result<(), KmsError>> {
             response.lock().take();
             let call = OperatorCall {
@@ -90,7 +90,7 @@ impl<E: Env> Kms<E> {
                 state,
                 deadline,
                 is_holder_key,
-                serial: Arc::clone(serial),
+                issued: Arc::clone(issued),
             };
             Box::pin(async move {
                 handler.clone()(call).await.map(|value| *response.lock() = Some(value))
@@ -100,7 +100,7 @@ impl<E: Env> Kms<E> {
             request: &request,
             caller: caller.principal(),
             handler: &erased,
-            serial,
+            issued,
         })
         .await?;
         response
@@ -254,8 +254,8 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
         let OperatorRequest { rpc, parameters, trace, .. } = self.request;
         let pairs: Vec<Pair<'_>> =
             parameters.iter().map(|(name, value)| (*name, Value::Str(value))).collect();
-        let serial = self.serial.lock().clone();
-        let response = serial.as_deref().map(|serial| [("serialNumber", Value::Str(serial))]);
+        let issued = self.issued.lock().clone();
+        let response = issued.as_ref().map(|(name, id)| [(*name, Value::Str(id))]);
         put(&Record {
             response: response.as_ref().map(|pairs| pairs.as_slice()),
             parameters: (!pairs.is_empty()).then_some(&pairs),

@@ -29,20 +29,22 @@ fn committed_heads(state: &State, node: NodeId) -> CommittedHeads {
 pub struct KnownTrail {
     /// The committed heads.
     pub committed: CommittedHeads,
-    /// When the node last committed a head. `None` if a recovery or a restore may have lost later ones.
+    /// When a member last committed a head. A former member may have recorded calls without a head, so
+    /// it has the time of its removal. `None` if that is unknown, as after a recovery or a restore.
     pub last_commit: Option<Timestamp>,
     /// The last known call before each crash of the node.
     pub crashes: Vec<Timestamp>,
 }
 
-fn known_trail(state: &State, node: NodeId) -> KnownTrail {
-    let on_wall = |time: Timestamp| Timestamp(time.0.saturating_sub(state.clock_offset_ms));
-    let chain = state.audit_chains.get(&node).filter(|_| !state.lost.contains_key(&node));
+fn known_trail(state: &State, node: NodeId, is_member: bool) -> KnownTrail {
     let crashes = state.losses().filter(|loss| loss.node == Some(node) && !loss.was_removed);
     KnownTrail {
         committed: committed_heads(state, node),
-        last_commit: chain.and_then(|chain| chain.heads.last()).map(|head| on_wall(head.committed)),
-        crashes: crashes.map(|loss| on_wall(loss.until)).collect(),
+        last_commit: match is_member {
+            true => state.last_head_time(node),
+            false => state.removed_by(node).filter(|_| !state.lost.contains_key(&node)),
+        },
+        crashes: crashes.map(|loss| loss.wall_until).collect(),
     }
 }
 
@@ -59,7 +61,8 @@ impl<E: Env> Trails<E> {
         let state = call.state;
         let members = self.host.node.members().into_iter().map(|member| member.node);
         let nodes = members.chain(state.audit_chains.keys().chain(state.lost.keys()).copied());
-        Ok(nodes.map(|node| (node, known_trail(&state, node))).collect())
+        let trail = |node| known_trail(&state, node, self.host.node.has_member(node));
+        Ok(nodes.map(|node| (node, trail(node))).collect())
     }
 
     /// Returns a page of a member's records.
