@@ -14,7 +14,8 @@ import subprocess
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import pkcs12
 from support import ACCOUNT, OTHER_REGION, REGION, TIMEOUT_SECONDS, Regions
 
 FAILED, USAGE, REJECTED = 1, 2, 3
@@ -244,6 +245,32 @@ def test_a_passphrase_is_the_same_in_every_spelling(k):
     assert open_root(k, params, powershell("correct horse\n\n")) == "passphrase:bf63b586a7d65f6b92501e072cf21f03"
     error = add_root(k, params, b"correct horse \n", status=REJECTED)
     assert "wrong passphrase" in error and f"file-{k.files}: line 1, column 14: this blank" in error
+
+
+def test_a_new_root_refuses_a_passphrase_in_a_code_page(k):
+    params = k.directory / "params"
+    error = add_root(k, params, "pässword of mine\r\n".encode("cp1252"), status=REJECTED)
+    assert "file-1: line 1, column 2: this byte is not UTF-8" in error and not params.exists()
+    open_root(k, params, KEY)
+
+
+def test_a_narrow_ciphertext_in_a_letter(k):
+    digits = k(f"key encrypt {k.key()}", stdin=b"hello").strip()
+    body = "".join(digits[at : at + 30] + "\n" for at in range(0, len(digits), 30))
+    assert k("key decrypt", f"Hi Bob,\n\n{body}\nBest regards,\nAlice\n".encode()) == "hello"
+
+
+def test_errors_about_binary_files_name_the_file(k):
+    for words in ["snapshot inspect", "file decrypt -o out", "file inspect"]:
+        for path in [k.file(b""), k.file(b"something else"), k.directory]:
+            assert f"{path}: " in k(words, path, status=FAILED)
+    key = rsa.generate_private_key(65537, 2048)
+    public = key.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
+    heads = k.file(b"{}")
+    assert f"{heads}.sig: " in k("audit verify --directory . --heads", heads, "--public-key", public, status=FAILED)
+    archive = pkcs12.serialize_key_and_certificates(b"a", key, None, None, serialization.NoEncryption())
+    for option in ["--cert", "--key", "--ca"]:
+        assert "openssl pkcs12" in k(f"key list {option}", archive, status=FAILED)
 
 
 # An earlier release opens these roots with the first file only.

@@ -198,7 +198,12 @@ impl Output {
         Ok(Self::File { file, temporary_path, is_named: true, target })
     }
 
-    fn finish(self, result: Result<esdk::Summary, EsdkError>) -> Result<esdk::Summary, Failure> {
+    fn finish(
+        self,
+        input: &Path,
+        result: Result<esdk::Summary, EsdkError>,
+    ) -> Result<esdk::Summary, Failure> {
+        let failure = |error| failure(input, error);
         match (self, result) {
             (Self::Stdout, Err(EsdkError::Write(error))) => Err(output::write_error(&error)),
             (Self::Stdout | Self::Device(_), result) => result.map_err(failure),
@@ -239,7 +244,7 @@ fn cannot_write(target: &Path, error: &std::io::Error) -> Failure {
 
 /// Returns the failure for an error. If the service rejected a call, the exit status is that of the
 /// call.
-fn failure(error: EsdkError) -> Failure {
+fn failure(input: &Path, error: EsdkError) -> Failure {
     let rejected_call = match &error {
         EsdkError::KeySource(source) | EsdkError::KeyOpener { source, .. } => {
             match source.downcast_ref() {
@@ -251,7 +256,11 @@ fn failure(error: EsdkError) -> Failure {
     };
     match rejected_call {
         Some(call) => Failure::from(call).with_message_of(&error),
-        None => Failure::from_error(error),
+        None if matches!(error, EsdkError::Write(_) | EsdkError::KeySource(_)) => {
+            Failure::from_error(error)
+        }
+        None if input == Path::new("-") => Failure::from_error(error).about("standard input"),
+        None => Failure::from_error(error).about(input.display()),
     }
 }
 
@@ -323,7 +332,7 @@ pub async fn file(
                 let on_progress = progress(total, "encrypting");
                 let result =
                     esdk::encrypt(&mut service, &options, &*entropy, reader, &output, on_progress);
-                output.finish(result)
+                output.finish(&input, result)
             };
             (target == Path::new("-"), RealEnv.blocking(work).await?, target)
         }
@@ -342,7 +351,7 @@ pub async fn file(
             let work = move || {
                 let on_progress = progress(total, "decrypting");
                 let result = esdk::decrypt(&mut service, &options, reader, &output, on_progress);
-                output.finish(result)
+                output.finish(&input, result)
             };
             (target == Path::new("-"), RealEnv.blocking(work).await?, target)
         }
@@ -375,7 +384,7 @@ fn default_output(input: &Path) -> Result<PathBuf, Failure> {
 
 fn print_header(input: &Path, format: Format) -> Result<(), Failure> {
     let (reader, _) = open_input(input)?;
-    let header = esdk::inspect(reader).map_err(Failure::from_error)?;
+    let header = esdk::inspect(reader).map_err(|error| failure(input, error))?;
     let keys: Vec<_> = header
         .encrypted_data_keys
         .iter()

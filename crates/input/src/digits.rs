@@ -56,12 +56,72 @@ impl Unwrapped {
         high.map_or(Ok(bytes), |_| Err(cut_off()))
     }
 
-    /// Returns the characters of a base64 value, without the prose, label and quotes around it.
-    fn base64_range(&self) -> Range<usize> {
-        let is_word = |line: &Range<usize>| {
-            line.clone().skip(1).all(|at| self.gap_before(at).is_empty())
-                && self.bytes[line.clone()].iter().all(|byte| is_base64(*byte))
+    fn is_word(&self, line: &Range<usize>) -> bool {
+        line.clone().skip(1).all(|at| self.gap_before(at).is_empty())
+            && self.bytes[line.clone()].iter().all(|byte| is_base64(*byte))
+    }
+
+    fn is_prose(&self, word: &Range<usize>) -> bool {
+        self.bytes[word.clone()][1..].iter().all(u8::is_ascii_lowercase)
+    }
+
+    /// Returns whether a blank line precedes this one.
+    fn is_apart(&self, line: &Range<usize>) -> bool {
+        self.gap_before(line.start).matches('\n').count() > 1
+    }
+
+    /// Returns where the text after the last colon and blank of a line begins.
+    fn label_end(&self, line: &Range<usize>) -> Option<usize> {
+        let mut places = line.clone().skip(1);
+        places.rfind(|at| self.bytes[at - 1] == b':' && !self.gap_before(*at).is_empty())
+    }
+
+    /// Returns whether the last of these lines ends a value: it is padded, or shorter than the one
+    /// before.
+    fn ends_value(&self, lines: &[Range<usize>]) -> bool {
+        matches!(lines, [.., before, last] if last.len() < before.len())
+            || lines.last().is_some_and(|last| self.bytes[last.end - 1] == b'=')
+    }
+
+    /// Returns the first and the last line of a value whose lines are as short as words. Only whole
+    /// paragraphs count, so that a damaged line is reported and not left out.
+    fn narrow_lines(&self, lines: &[Range<usize>]) -> Option<(Range<usize>, Range<usize>)> {
+        let is_fence = |line: &Range<usize>| self.bytes[line.clone()].starts_with(b"```");
+        let paragraphs: Vec<_> = lines
+            .chunk_by(|line, next| {
+                let is_label = self.bytes[line.end - 1] == b':' || self.label_end(next).is_some();
+                !(self.is_apart(next) || is_label || is_fence(line) || is_fence(next))
+            })
+            .collect();
+        let is_prose =
+            |lines: &[Range<usize>]| lines.iter().all(|line| line.len() > 1 && self.is_prose(line));
+        let is_data = |lines: &&[Range<usize>]| {
+            let words = lines.iter().filter(|line| self.is_word(line));
+            words.map(Range::len).sum::<usize>() >= RUN_MIN && !is_prose(lines)
         };
+        let mut first = paragraphs.iter().position(is_data)?;
+        let mut last = paragraphs.iter().rposition(is_data)?;
+        // A stray blank line can split off a short piece.
+        let is_piece = |lines: &[Range<usize>]| {
+            lines.iter().all(|line| self.is_word(line)) && !is_prose(lines)
+        };
+        let width = paragraphs[first][0].len();
+        while first > 0
+            && is_piece(paragraphs[first - 1])
+            && paragraphs[first - 1][0].len() == width
+        {
+            first -= 1;
+        }
+        while paragraphs.get(last + 1).is_some_and(|next| is_piece(next))
+            && !self.ends_value(paragraphs[last])
+        {
+            last += 1;
+        }
+        Some((paragraphs[first].first()?.clone(), paragraphs[last].last()?.clone()))
+    }
+
+    /// Returns the first and the last line of a value that has a line too long for a word.
+    fn wide_lines(&self, lines: &[Range<usize>]) -> Option<(Range<usize>, Range<usize>)> {
         let is_data = |line: &Range<usize>| {
             let mut run = 0;
             line.clone().any(|at| {
@@ -70,34 +130,38 @@ impl Unwrapped {
                 run >= RUN_MIN
             })
         };
-        let is_apart = |line: &Range<usize>| self.gap_before(line.start).matches('\n').count() > 1;
-        let lines = self.lines();
-        let (Some(mut first), Some(mut last)) =
-            (lines.iter().position(is_data), lines.iter().rposition(is_data))
-        else {
-            return 0..self.bytes.len();
-        };
+        let mut first = lines.iter().position(is_data)?;
+        let mut last = lines.iter().rposition(is_data)?;
         // Wrapping leaves short pieces at both ends.
-        let double_spaced = first < last && is_apart(&lines[last]);
-        while first > 0 && is_word(&lines[first - 1]) && !is_apart(&lines[first]) {
+        let double_spaced = first < last && self.is_apart(&lines[last]);
+        while first > 0 && self.is_word(&lines[first - 1]) && !self.is_apart(&lines[first]) {
             first -= 1;
         }
         let data_end = last;
-        let is_prose =
-            |word: &Range<usize>| self.bytes[word.clone()][1..].iter().all(u8::is_ascii_lowercase);
         while let Some(next) = lines.get(last + 1)
             && self.bytes[next.start - 1] != b'='
-            && is_word(next)
-            && (!is_apart(next) || !is_prose(next) || double_spaced && last == data_end)
+            && self.is_word(next)
+            && (!self.is_apart(next)
+                || double_spaced && last == data_end
+                || !self.is_prose(next)
+                    && (double_spaced || !self.ends_value(&lines[first..=last])))
         {
             last += 1;
         }
-        let Range { mut start, mut end } = lines[first].start..lines[last].end;
+        Some((lines[first].clone(), lines[last].clone()))
+    }
+
+    /// Returns the characters of a base64 value, without the prose, label and quotes around it.
+    fn base64_range(&self) -> Range<usize> {
+        let lines = self.lines();
+        let Some((first, last)) = self.wide_lines(&lines).or_else(|| self.narrow_lines(&lines))
+        else {
+            return 0..self.bytes.len();
+        };
+        let Range { mut start, mut end } = first.start..last.end;
         // The second `=` can have a line of its own.
         end += usize::from(self.bytes.get(end) == Some(&b'=') && (end - start) % 4 == 3);
-        let is_label_end =
-            |at: &usize| self.bytes[at - 1] == b':' && !self.gap_before(*at).is_empty();
-        start = lines[first].clone().skip(1).rfind(is_label_end).unwrap_or(start);
+        start = self.label_end(&first).unwrap_or(start);
         if let [quote @ (b'"' | b'\'' | b'`'), rest @ ..] = &self.bytes[start..]
             && let Some(len) = rest.iter().position(|byte| byte == quote)
             && start + len + 3 >= end

@@ -37,6 +37,8 @@ const DASHES: &[u8] = b"-----";
 pub(crate) const BEGIN: &[u8] = b"-----BEGIN";
 const END: &[u8] = b"-----END";
 const SEQUENCE: u8 = 0x30;
+/// Maximum number of different blocks in a file. Finding repetitions compares each pair.
+const BLOCKS_MAX: usize = 4096;
 
 /// A block of a PEM file.
 pub struct Block {
@@ -99,6 +101,13 @@ fn private_key_label(der: &[u8]) -> Option<&'static str> {
     }
 }
 
+/// Returns whether this is PKCS #12 (RFC 7292): a sequence of any length, even an indefinite one,
+/// that begins with version 3.
+fn is_pkcs12(ber: &[u8]) -> bool {
+    let [SEQUENCE, len @ 0x80..=0x84, rest @ ..] = ber else { return false };
+    matches!(rest.get(usize::from(len - 0x80)..), Some([2, 1, 3, SEQUENCE, ..]))
+}
+
 /// A `BEGIN` or `END` line with a known label.
 struct Boundary {
     begins: bool,
@@ -155,15 +164,26 @@ impl Input {
         labels: &[&'static str],
         what: &str,
     ) -> Result<Vec<Block>, InputError> {
+        let wants_key = labels.contains(&PKCS8);
         let bare = |der: Bytes| {
-            let label = private_key_label(&der);
-            if label.map_or(labels.contains(&PKCS8), |label| !labels.contains(&label)) {
-                return Err(self.error(format!("it holds no {what}, but other DER: {CONVERT}")));
-            }
-            Ok(vec![Block { label: label.unwrap_or(labels[0]), der, line: 1 }])
+            let other = match private_key_label(&der) {
+                _ if is_pkcs12(&der) => {
+                    "a PKCS #12 archive: convert it with `openssl pkcs12 -nodes -in FILE`"
+                }
+                Some(label) if labels.contains(&label) => {
+                    return Ok(vec![Block { label, der, line: 1 }]);
+                }
+                Some(_) if wants_key => "another format: convert it with `openssl pkey`",
+                Some(_) => "a private key: is this the right file?",
+                None if wants_key => {
+                    "other DER: if that is an encrypted key, decrypt it with `openssl pkey`"
+                }
+                None => return Ok(vec![Block { label: labels[0], der, line: 1 }]),
+            };
+            Err(self.error(format!("it holds no {what}, but {other}")))
         };
         // A text can begin with the byte of a sequence too, which is the digit 0.
-        if sequence(self.bytes()).is_some() && self.text().is_err() {
+        if is_pkcs12(self.bytes()) || sequence(self.bytes()).is_some() && self.text().is_err() {
             return bare(self.bytes().to_vec().into());
         }
         let text = Unwrapped::of(self)?;
@@ -175,6 +195,9 @@ impl Input {
                 if blocks.iter().all(|known| known.der != block.der) {
                     blocks.push(block);
                 }
+                if blocks.len() > BLOCKS_MAX {
+                    return Err(self.error(format!("it holds more than {BLOCKS_MAX} {what}s")));
+                }
             } else if other.as_ref().is_none_or(|other: &Boundary| {
                 other.fix.is_empty() && boundary.begins && !boundary.fix.is_empty()
             }) {
@@ -184,14 +207,17 @@ impl Input {
         match other {
             _ if !blocks.is_empty() => Ok(blocks),
             Some(Boundary { label, fix, start, .. }) => {
-                let fix = if fix.is_empty() { "is this the right file?" } else { fix };
+                // No conversion makes a certificate of a key, or the reverse.
+                let is_key = |label: &str| label.ends_with(" KEY");
+                let helps = !fix.is_empty() && is_key(label) == is_key(labels[0]);
+                let fix = if helps { fix } else { "is this the right file?" };
                 Err(text.error_at(
                     start,
                     format!("the file holds no {what}, but a block {label}: {fix}"),
                 ))
             }
             None => match text.base64(0..text.bytes.len()) {
-                Ok(der) if sequence(&der).is_some() => bare(der),
+                Ok(der) if sequence(&der).is_some() || is_pkcs12(&der) => bare(der),
                 _ => Err(self.error(format!(
                     "it holds no {what}: no line is -----BEGIN {}-----",
                     labels[0]

@@ -148,8 +148,15 @@ fn base64_is_found_however_it_was_mailed() {
     for len in [32, 48, 100, 101, 102, 256] {
         let (value, digits) = (noise(len, len), STANDARD.encode(noise(len, len)));
         let mut files = mailed(&format!("{digits}\n"));
-        // Narrow lines of base64 cannot be told from words.
-        files.retain(|file| !file.starts_with("Hello") || file.contains(&digits[..32]));
+        for width in 1..=80 {
+            let body = wrapped(&digits, width, "\n");
+            files.extend([
+                format!("Hi Bob,\n\n{body}\nBest regards,\nAlice\n"),
+                format!("Hello\n\n{body}\nThanks\nAlice\n"),
+                format!("Hi\nit is:\n```\n{body}```\n"),
+                body,
+            ]);
+        }
         files.extend([
             format!("\"{digits}\"\n"),
             format!("{{\n \"Mac\": \"{digits}\",\n \"A\": 1\n}}"),
@@ -165,6 +172,8 @@ fn base64_is_found_however_it_was_mailed() {
         (format!("{digits}\n{digits}\n"), "line 1, column 44: the base64 ends here"),
         (digits[..41].to_owned(), "line 1, column 41: this is not base64 as a whole"),
         ("\r\n".to_owned(), "it is empty"),
+        (format!("Hi Bob,\n\n*{}", wrapped(&digits, 8, "\n")), "line 3, column 1: this character"),
+        (format!("{0}\nor else\n\n{0}", wrapped(&digits, 20, "\n")), "the base64 ends here"),
     ] {
         assert!(error(input(&file).base64()).contains(expected), "{expected}");
     }
@@ -231,6 +240,46 @@ fn earlier_readings_of_a_secret_are_known_with_and_without_the_file() {
     }
     assert_eq!(*input("horse\n\n").earlier_secret().unwrap(), b"horse\n");
     assert!(input("correct horse\r\n").doubt_about_secret().is_none());
+}
+
+#[test]
+fn a_secret_in_a_code_page_is_told_from_random_bytes() {
+    for file in [
+        &b"p\xe4ssword of mine\r\n"[..],
+        b"ten \x80 a month",
+        b"\xef\xe0\xf0\xee\xeb\xfc \xec\xee\xe9\n",
+        b"\x83\x70\x83\x58\x83\x8f\x81\x5b\x83\x68\r\n",
+        b"\xff\xfep\0a\0s\0s\0w\0o\0r\0d\0\n",
+    ] {
+        assert!(error(input(file).check_secret_encoding()).starts_with("f: line 1, column"));
+    }
+    for file in (0..2000).map(|seed| noise(seed, 32)).chain(saved("pässword of mine\n")) {
+        input(file).check_secret_encoding().unwrap();
+    }
+    for earlier in [&b"p\xe4ss"[..], b"p\xe4ss\r"] {
+        assert!(earlier_readings("päss".as_bytes()).iter().any(|reading| **reading == earlier));
+    }
+}
+
+#[test]
+fn advice_fits_the_format_of_the_file() {
+    let mut archive = key(1);
+    archive[5] = 3;
+    let indefinite = [&[0x30, 0x80][..], &archive[3..], &[0, 0]].concat();
+    for file in [STANDARD.encode(&archive).into(), archive, indefinite] {
+        assert!(error(input(&file).chain()).contains("openssl pkcs12"));
+        assert!(error(input(&file).private_key()).contains("openssl pkcs12"));
+    }
+    for file in [key(1), encode_pem("EC PRIVATE KEY", &key(1)).as_bytes().to_vec()] {
+        assert!(error(input(file).chain()).ends_with("is this the right file?"));
+    }
+}
+
+#[test]
+fn the_number_of_blocks_is_limited() {
+    let block = |n: u8, m: u8| encode_pem("CERTIFICATE", &[0x30, 2, n, m]).to_string();
+    let file: String = (0..17).flat_map(|n| (0..=255).map(move |m| block(n, m))).collect();
+    assert_eq!(error(input(file).authorities()), "f: it holds more than 4096 certificates");
 }
 
 #[test]

@@ -15,6 +15,8 @@ pub(crate) struct Unwrapped {
     pub bytes: Bytes,
     /// Where each character is in the text.
     offsets: Vec<usize>,
+    /// Where each line feed is in the text.
+    line_feeds: Vec<usize>,
 }
 
 fn is_invisible(character: char) -> bool {
@@ -51,7 +53,8 @@ impl Unwrapped {
                 "it is empty"
             }));
         }
-        Ok(Self { text, bytes, offsets })
+        let line_feeds = text.match_indices('\n').map(|(at, _)| at).collect();
+        Ok(Self { text, bytes, offsets, line_feeds })
     }
 
     /// Also leaves out each `=` at the end of a line, with which quoted-printable wraps lines.
@@ -93,7 +96,8 @@ impl Unwrapped {
     }
 
     pub fn line_of(&self, at: usize) -> usize {
-        self.text.line_of(self.offset(at))
+        let offset = self.offset(at);
+        1 + self.line_feeds.partition_point(|line_feed| *line_feed < offset)
     }
 
     pub fn error_at(&self, at: usize, why: impl Into<String>) -> InputError {

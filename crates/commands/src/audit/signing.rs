@@ -81,7 +81,10 @@ impl FileVerifier {
     pub fn verify(&self, path: &Path, message: &[u8]) -> Result<String, String> {
         let signature = Input::file(signature_path(path), Kind::DIGITS)
             .and_then(|file| file.hex())
-            .map_err(|error| format!("cannot read the signature: {}", error.detail()))?;
+            .map_err(|error| {
+                let file = signature_path(path);
+                format!("cannot read the signature {}: {}", file.display(), error.detail())
+            })?;
         match self.0.verify(ALGORITHM, MessageType::Raw, message, &signature) {
             Ok(()) => Ok(hex::encode(signature)),
             Err(_) => {

@@ -209,6 +209,7 @@ impl RootOptions for PassphraseOptions {
     fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure> {
         let file = self.passphrase()?;
         let root = if create && !self.params.exists() {
+            file.check_secret_encoding()?;
             if let Some(doubt) = file.doubt_about_secret() {
                 tracing::warn!("{doubt}");
             }

@@ -45,7 +45,10 @@ pub fn open(path: &Path, activity: &'static str) -> Result<FileReader, RestoreEr
     let length = file.metadata().map_err(io_error("read", path))?.len();
     let report = Box::new(progress(Some(length), activity));
     let inner = BufReader::with_capacity(256 * 1024, file);
-    Ok(Reader::open(ProgressReader { inner, bytes: 0, report })?)
+    Reader::open(ProgressReader { inner, bytes: 0, report }).map_err(|error| RestoreError::Io {
+        what: path.display().to_string(),
+        why: keyward_model::describe(&error),
+    })
 }
 
 /// The rows of a snapshot that come before its keys, for example domain keys and tombstones.

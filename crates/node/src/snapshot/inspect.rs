@@ -58,16 +58,19 @@ pub fn fields(header: &Header) -> Vec<(&'static str, Value)> {
 pub async fn inspect(connect: &ConnectArgs, format: Format, file: PathBuf) -> Result<(), Failure> {
     let authorities = connect.ca.as_deref().map(pem::authorities).transpose()?;
     let read = move || -> Result<(Header, Option<Result<(), SnapshotError>>), Failure> {
-        let source: Box<dyn Read> = if file == Path::new("-") {
+        let is_stdin = file == Path::new("-");
+        let name = if is_stdin { Path::new("standard input") } else { &file };
+        let unusable = |error: SnapshotError| Failure::from_error(error).about(name.display());
+        let source: Box<dyn Read> = if is_stdin {
             Box::new(std::io::stdin())
         } else {
             Box::new(File::open(&file).map_err(io_error("read", &file))?)
         };
-        let reader = Reader::open(BufReader::with_capacity(256 * 1024, source))
-            .map_err(Failure::from_error)?;
+        let reader =
+            Reader::open(BufReader::with_capacity(256 * 1024, source)).map_err(unusable)?;
         let header = reader.header().clone();
         let Some(authorities) = authorities else { return Ok((header, None)) };
-        let trailer = reader.skip().map_err(Failure::from_error)?;
+        let trailer = reader.skip().map_err(unusable)?;
         let signer = authorities.iter().find(|authority| trailer.verify(authority).is_ok());
         match trailer.verify(signer.unwrap_or(&authorities[0])) {
             // The signature matches the header, even if another authority issued its certificate.
@@ -75,7 +78,7 @@ pub async fn inspect(connect: &ConnectArgs, format: Format, file: PathBuf) -> Re
             signed @ (Ok(()) | Err(SnapshotError::OtherAuthority { .. })) => {
                 Ok((header, Some(signed)))
             }
-            Err(error) => Err(Failure::from_error(error)),
+            Err(error) => Err(unusable(error)),
         }
     };
     let (header, signed) = RealEnv.blocking(read).await?;
