@@ -127,6 +127,35 @@ class TestAes256:
         denied(own, owner.key(), MARK)
 
 
+def test_only_sse_c_can_be_blocked(dev):
+    bucket = dev.bucket()
+
+    def block(*types):
+        rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
+        rules = [rule | {"BlockedEncryptionTypes": {"EncryptionType": types}}]
+        dev.s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": rules})
+
+    block("SSE-C")
+    assert default_of(dev, bucket) == {"SSEAlgorithm": "AES256"}
+    block()
+    assert "always blocked" in fails("NotImplemented", block, "NONE")
+
+
+@pytest.mark.parametrize(
+    "body, cause",
+    [
+        (b"<Delete><Object><Key>a</Key><Colour>b</Colour></Object></Delete>", "<Colour> is unknown"),
+        (b"<Delete><Object></Object></Delete>", "a required element is missing"),
+        (b"<Delete><Object><Key>a</Key></Object><Quiet>maybe</Quiet></Delete>", "a value is invalid"),
+        (b"<Delete><Object>", "not a valid <Delete>"),
+    ],
+)
+def test_an_xml_error_names_its_cause(dev, body, cause):
+    bucket, s3 = dev.bucket(), dev.user(ALL_S3).s3
+    s3.meta.events.register_first("before-call.s3.DeleteObjects", lambda params, **_: params.update(body=body))
+    assert cause in fails("MalformedXML", s3.delete_objects, Bucket=bucket, Delete={"Objects": [{"Key": "a"}]})
+
+
 def crash(user):
     """Kills the S3 server, and waits for the next one."""
     pid = user.regions.s3_pid()
@@ -217,3 +246,4 @@ class TestLimits:
         result = subprocess.run([f"{binary}-s3", "--config", wrong], check=False, capture_output=True, text=True,
                                 timeout=TIMEOUT_SECONDS)
         assert result.returncode == 1 and '[account_bytes] has "11112222333"' in result.stderr
+        assert f"line {len(wrong.read_text().splitlines())}, column 1: " in result.stderr

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -140,13 +141,26 @@ impl Secret {
     }
 }
 
+/// Returns where a TOML text has the last of these nested keys.
+fn span_of(text: &str, keys: &[&str]) -> Option<Range<usize>> {
+    let document = toml::de::DeTable::parse(text).ok()?;
+    let (mut table, mut span) = (Some(document.get_ref()), None);
+    for name in keys {
+        let (key, value) = table?.iter().find(|(key, _)| key.get_ref() == name)?;
+        (table, span) = (value.get_ref().as_table(), Some(key.span()));
+    }
+    span
+}
+
 impl Config {
     pub fn load(path: &Path) -> Result<Self, StartError> {
         let mut config: Self = read(path, Kind::CONFIGURATION, |file| {
             let text = file.text()?;
-            toml::from_str(&text).map_err(|error| text.toml_error(error.span(), error.message()))
+            let config: Self = toml::from_str(&text)
+                .map_err(|error| text.toml_error(error.span(), error.message()))?;
+            config.check().map_err(|(keys, why)| text.toml_error(span_of(&text, &keys), &why))?;
+            Ok(config)
         })?;
-        config.check().map_err(|problem| unusable(path, problem))?;
         let Self { data, tls, keyward, peers, .. } = &mut config;
         let own = [
             data,
@@ -165,27 +179,34 @@ impl Config {
         Ok(config)
     }
 
-    fn check(&self) -> Result<(), String> {
-        for region in self.peers.keys().chain([&self.region]) {
-            region.parse::<Region>().map_err(|error| error.to_string())?;
+    /// Fails with the keys that lead to the wrong setting, and the cause.
+    fn check(&self) -> Result<(), (Vec<&str>, String)> {
+        self.region.parse::<Region>().map_err(|error| (vec!["region"], error.to_string()))?;
+        for region in self.peers.keys().map(String::as_str) {
+            region.parse::<Region>().map_err(|error| (vec!["peers", region], error.to_string()))?;
         }
         if self.peers.contains_key(&self.region) {
-            return Err(format!("[peers.{}] names this server's Region: remove it", self.region));
+            let why = format!("[peers.{}] names this server's Region: remove it", self.region);
+            return Err((vec!["peers", &self.region], why));
         }
         let is_known =
             |name: &&String| *name == OTHER_ACCOUNTS || name.parse::<AccountId>().is_ok();
         if let Some(name) = self.account_bytes.keys().find(|name| !is_known(name)) {
-            return Err(format!(
+            let why = format!(
                 "[account_bytes] has {name:?}: use an account id of 12 digits, or {OTHER_ACCOUNTS}"
-            ));
+            );
+            return Err((vec!["account_bytes", name], why));
         }
         if self.keyward.endpoints.is_empty() {
-            return Err("keyward.endpoints is empty: list the AWS endpoints of the nodes".into());
+            let why = "keyward.endpoints is empty: list the AWS endpoints of the nodes";
+            return Err((vec!["keyward", "endpoints"], why.into()));
         }
         match self.bucket_key_seconds {
             0..=BUCKET_KEY_SECONDS_MAX => Ok(()),
             other => {
-                Err(format!("bucket_key_seconds is {other}: use 0 to {BUCKET_KEY_SECONDS_MAX}"))
+                let why =
+                    format!("bucket_key_seconds is {other}: use 0 to {BUCKET_KEY_SECONDS_MAX}");
+                Err((vec!["bucket_key_seconds"], why))
             }
         }
     }

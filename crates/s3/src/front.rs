@@ -168,9 +168,14 @@ impl Server {
         }
         let body = match request.operation.name {
             "PutBucketPolicy" => body,
+            "PutBucketEncryption" => xml::without_blocked_types(xml::normalize(&body)?)?.into(),
             _ => xml::normalize(&body)?.into(),
         };
-        self.dispatch(call, body.into()).await
+        let response = self.dispatch(call, body.clone().into()).await?;
+        if response.status() == StatusCode::BAD_REQUEST {
+            xml::explain(request.operation.name, &body)?;
+        }
+        Ok(response)
     }
 
     /// Returns the upload that a request names, and its condition keys. These remain after the

@@ -1,7 +1,10 @@
 //! Keeps names intact in XML. `s3s` writes control characters as they are, and does not read text
 //! quite as XML 1.0 says.
 
-use s3s::{S3Result, s3_error};
+use s3s::xml::{DeError, Deserialize, Deserializer};
+use s3s::{S3Result, dto, s3_error};
+
+use crate::error::not_implemented;
 
 pub const DECLARATION: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
 
@@ -62,6 +65,89 @@ pub fn normalize(body: &[u8]) -> S3Result<String> {
         rest = &rest[length..];
     }
     Ok(normal)
+}
+
+/// Removes `BlockedEncryptionTypes`, which `s3s` does not know. SSE-C is always blocked here.
+pub fn without_blocked_types(mut text: String) -> S3Result<String> {
+    const END: &str = "</BlockedEncryptionTypes>";
+    const EMPTY: &str = "<BlockedEncryptionTypes/>";
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Blocked {
+        #[serde(default, rename = "EncryptionType")]
+        types: Vec<String>,
+    }
+    let Some(start) = text.find("<BlockedEncryptionTypes>") else {
+        return Ok(text.replacen(EMPTY, "", 1).replacen(&EMPTY.replace('/', " /"), "", 1));
+    };
+    let malformed =
+        || s3_error!(MalformedXML, "BlockedEncryptionTypes must be a list of EncryptionType.");
+    let end = start + text[start..].find(END).ok_or_else(malformed)? + END.len();
+    let blocked: Blocked = quick_xml::de::from_str(&text[start..end]).map_err(|_| malformed())?;
+    if blocked.types.iter().any(|name| name != "SSE-C") {
+        return Err(not_implemented(
+            "other BlockedEncryptionTypes than SSE-C, which is always blocked",
+        ));
+    }
+    text.replace_range(start..end, "");
+    Ok(text)
+}
+
+/// Fails with the cause if `s3s` cannot read the body of an operation. Its own error has no message.
+pub fn explain(operation: &str, body: &[u8]) -> S3Result {
+    match operation {
+        "CompleteMultipartUpload" => explain_as::<dto::CompletedMultipartUpload>(
+            body,
+            "CompleteMultipartUpload",
+            "Part PartNumber ETag ChecksumCRC32 ChecksumCRC32C ChecksumCRC64NVME ChecksumSHA1 \
+             ChecksumSHA256",
+        ),
+        "CreateBucket" if !body.is_empty() => explain_as::<dto::CreateBucketConfiguration>(
+            body,
+            "CreateBucketConfiguration",
+            "LocationConstraint",
+        ),
+        "DeleteObjects" => explain_as::<dto::Delete>(
+            body,
+            "Delete",
+            "Object Key VersionId ETag LastModifiedTime Size Quiet",
+        ),
+        "PutBucketEncryption" => explain_as::<dto::ServerSideEncryptionConfiguration>(
+            body,
+            "ServerSideEncryptionConfiguration",
+            "Rule ApplyServerSideEncryptionByDefault SSEAlgorithm KMSMasterKeyID BucketKeyEnabled",
+        ),
+        "PutObjectTagging" => explain_as::<dto::Tagging>(body, "Tagging", "TagSet Tag Key Value"),
+        _ => Ok(()),
+    }
+}
+
+fn explain_as<T: for<'xml> Deserialize<'xml>>(body: &[u8], root: &str, known: &str) -> S3Result {
+    let mut reader = Deserializer::new(body);
+    let Err(error) = T::deserialize(&mut reader).and_then(|_| reader.expect_eof()) else {
+        return Ok(());
+    };
+    if body.is_empty() {
+        return Err(s3_error!(MissingRequestBodyError, "The body is empty. Send a <{root}>."));
+    }
+    let why = match error {
+        DeError::UnexpectedTagName | DeError::UnexpectedStart => {
+            let text = String::from_utf8_lossy(body);
+            let tags = text.split('<').skip(1);
+            let mut names = tags.filter_map(|tag| tag.split(|c: char| !c.is_alphanumeric()).next());
+            let is_known = |name: &str| name == root || known.split(' ').any(|one| one == name);
+            match names.find(|name| !name.is_empty() && !is_known(name)) {
+                Some(name) => format!("the element <{name:.64}> is unknown"),
+                None => "an element is in the wrong place".to_owned(),
+            }
+        }
+        DeError::MissingField => "a required element is missing".to_owned(),
+        DeError::DuplicateField => "an element is repeated".to_owned(),
+        DeError::InvalidContent => "a value is invalid, such as a number or a boolean".to_owned(),
+        DeError::UnexpectedEof => "it is cut off, or is not XML".to_owned(),
+        other => format!("{:.200}", other.to_string()),
+    };
+    Err(s3_error!(MalformedXML, "The body is not a valid <{root}>: {why}."))
 }
 
 /// Finishes the body of a response. A parser would take a carriage return for a line feed.
