@@ -44,7 +44,7 @@ impl AuditService for AuditServiceHandler {
                     let chains = chains.into_iter().map(|(node, chain)| v1::AuditChain {
                         node_id: node,
                         member: self.0.kms.node().has_member(node),
-                        last_commit_ms: chain.last_commit.map(|time| time.0),
+                        member_until_ms: chain.member_until.map(|time| time.0),
                         crashes_ms: chain.crashes.iter().map(|time| time.0).collect(),
                         first_sequence: chain.committed.first,
                         heads: chain

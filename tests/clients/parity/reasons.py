@@ -23,6 +23,7 @@ IMPOSSIBLE_ERRORS = [
      "PutKeyPolicy RetireGrant RevokeGrant",
      "The operation works in every key state."),
     ("LimitExceeded", "EnableKey", "Disabled keys already count toward the limit on keys."),
+    ("Disabled", "GetPublicKey", "The public key of a disabled key is returned, as in AWS's table of key states."),
     ("InvalidKeyUsage", "GetPublicKey", "A key without a public key returns UnsupportedOperation."),
     ("UnsupportedOperation", "GetKeyRotationStatus", "Keyward returns false for a key that cannot rotate."),
     ("KMSInternal", " ".join(name for name in SUPPORTED if name not in READS_MATERIAL),

@@ -27,7 +27,7 @@ pub fn other_nodes(heads: &RegionHeads, nodes: &BTreeSet<NodeId>) -> Vec<Gap> {
         if heads.members.contains(node) {
             return Gap::new(GapKind::NotSelected, *node, format!("node {node} is not selected"));
         }
-        let until = heads.last_commits.get(node).map(|at| Timestamp(at.0 + RUNS_AFTER_REMOVAL_MS));
+        let until = heads.member_until.get(node).map(|at| Timestamp(at.0 + RUNS_AFTER_REMOVAL_MS));
         let period = until.map_or(String::new(), |until| format!(" before {}", time_text(until)));
         let message = format!(
             "the records of former member {node}{period} are not included: use --directory with \

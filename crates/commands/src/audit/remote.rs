@@ -22,7 +22,7 @@ pub struct RegionHeads {
     pub chains: BTreeMap<NodeId, CommittedHeads>,
     /// When each member committed its last head, and each former member was removed, if that is known.
     #[serde(default)]
-    pub last_commits: BTreeMap<NodeId, Timestamp>,
+    pub member_until: BTreeMap<NodeId, Timestamp>,
     /// The last known call before each crash.
     #[serde(default)]
     pub crashes: Vec<(NodeId, Timestamp)>,
@@ -35,9 +35,9 @@ impl RegionHeads {
             .audit(Retry::Safe, request, |mut c, r| async move { c.get_audit_heads(r).await })
             .await?;
         let (mut members, mut chains) = (BTreeSet::new(), BTreeMap::new());
-        let (mut last_commits, mut crashes) = (BTreeMap::new(), Vec::new());
+        let (mut member_until, mut crashes) = (BTreeMap::new(), Vec::new());
         for chain in response.chains {
-            last_commits.extend(chain.last_commit_ms.map(|ms| (chain.node_id, Timestamp(ms))));
+            member_until.extend(chain.member_until_ms.map(|ms| (chain.node_id, Timestamp(ms))));
             crashes.extend(chain.crashes_ms.iter().map(|ms| (chain.node_id, Timestamp(*ms))));
             let heads = chain.heads.into_iter().map(|v1::AuditHead { sequence, hash }| {
                 Ok(ChainHead { sequence, hash: hash.try_into().map_err(Failure::from_error)? })
@@ -48,7 +48,7 @@ impl RegionHeads {
         }
         let region = response.region.parse().map_err(Failure::from_error)?;
         let time = format_time(RealEnv.wall_now_ms() / 1000);
-        Ok(Self { region, time, members, chains, last_commits, crashes })
+        Ok(Self { region, time, members, chains, member_until, crashes })
     }
 
     /// Returns the wanted nodes, or else all members.

@@ -31,7 +31,7 @@ pub struct KnownTrail {
     pub committed: CommittedHeads,
     /// When a member last committed a head. A former member may have recorded calls without a head, so
     /// it has the time of its removal. `None` if that is unknown, as after a recovery or a restore.
-    pub last_commit: Option<Timestamp>,
+    pub member_until: Option<Timestamp>,
     /// The last known call before each crash of the node.
     pub crashes: Vec<Timestamp>,
 }
@@ -40,7 +40,7 @@ fn known_trail(state: &State, node: NodeId, is_member: bool) -> KnownTrail {
     let crashes = state.losses().filter(|loss| loss.node == Some(node) && !loss.was_removed);
     KnownTrail {
         committed: committed_heads(state, node),
-        last_commit: match is_member {
+        member_until: match is_member {
             true => state.last_head_time(node),
             false => state.removed_by(node).filter(|_| !state.lost.contains_key(&node)),
         },
