@@ -103,9 +103,15 @@ def aws(dev):
     own = {"AccessKeyId": dev.env["AWS_ACCESS_KEY_ID"], "SecretAccessKey": dev.env["AWS_SECRET_ACCESS_KEY"]}
 
     def client(service, url=dev.env["AWS_ENDPOINT_URL_KMS"], key=own, region=REGION, invocation=None, attempts=5):
-        made = boto3.client(service, region, endpoint_url=url, aws_access_key_id=key["AccessKeyId"],
-                            aws_secret_access_key=key["SecretAccessKey"], aws_session_token=key.get("SessionToken"),
-                            config=Config(retries={"total_max_attempts": attempts}))
+        made = boto3.client(
+            service,
+            region,
+            endpoint_url=url,
+            aws_access_key_id=key["AccessKeyId"],
+            aws_secret_access_key=key["SecretAccessKey"],
+            aws_session_token=key.get("SessionToken"),
+            config=Config(retries={"total_max_attempts": attempts}),
+        )
         if invocation:
             made.meta.events.register("before-send", lambda request, **_: request.headers.update({ID: invocation}))
         return made
@@ -183,8 +189,14 @@ def test_each_change_of_a_key_is_made_once(aws, twice, dev):
     kms.update_key_description(KeyId=key, Description="")
     kms.tag_resource(KeyId=key, Tags=[{"TagKey": "b", "TagValue": "2"}])
     kms.untag_resource(KeyId=key, TagKeys=["a"])
-    for change in [kms.enable_key_rotation, kms.disable_key_rotation, kms.disable_key, kms.enable_key,
-                   kms.schedule_key_deletion, kms.cancel_key_deletion]:
+    for change in [
+        kms.enable_key_rotation,
+        kms.disable_key_rotation,
+        kms.disable_key,
+        kms.enable_key,
+        kms.schedule_key_deletion,
+        kms.cancel_key_deletion,
+    ]:
         change(KeyId=key)
 
 
@@ -194,9 +206,13 @@ def test_an_import_and_its_deletion_are_made_once(aws, twice, proxy):
     parameters = direct.get_parameters_for_import(KeyId=key, WrappingAlgorithm=algorithm, WrappingKeySpec="RSA_2048")
 
     def request():
-        return {"KeyId": key, "ImportToken": parameters["ImportToken"], "ImportType": "NEW_KEY_MATERIAL",
-                "ExpirationModel": "KEY_MATERIAL_DOES_NOT_EXPIRE",
-                "EncryptedKeyMaterial": reference.wrap(parameters["PublicKey"], algorithm, os.urandom(32))}
+        return {
+            "KeyId": key,
+            "ImportToken": parameters["ImportToken"],
+            "ImportType": "NEW_KEY_MATERIAL",
+            "ExpirationModel": "KEY_MATERIAL_DOES_NOT_EXPIRE",
+            "EncryptedKeyMaterial": reference.wrap(parameters["PublicKey"], algorithm, os.urandom(32)),
+        }
 
     # The first attempt has nothing to delete. Its retry must not delete what was imported since.
     proxy.meanwhile = lambda: direct.import_key_material(**request())
@@ -217,7 +233,9 @@ def test_each_change_of_iam_is_made_once(aws, twice):
     iam.create_role(**role, Path="/team/", AssumeRolePolicyDocument=trust(f"{IAM}:root"))
     iam.update_role_description(**role, Description="one")
     iam.update_role(**role, Description="two")
-    managed = {"PolicyArn": iam.create_policy(PolicyName=name, Path="/team/", PolicyDocument=ALLOW_ALL)["Policy"]["Arn"]}
+    managed = {
+        "PolicyArn": iam.create_policy(PolicyName=name, Path="/team/", PolicyDocument=ALLOW_ALL)["Policy"]["Arn"]
+    }
     assert iam.create_policy_version(**managed, PolicyDocument=ALLOW_ALL)["PolicyVersion"]["VersionId"] == "v2"
     assert len(direct.list_policy_versions(**managed)["Versions"]) == 2
     iam.delete_policy_version(**managed, VersionId="v2")
@@ -242,9 +260,11 @@ def test_credentials_are_the_same_and_no_file_has_their_secrets(aws, twice, regi
     role = aws("iam").create_role(RoleName=name, AssumeRolePolicyDocument=trust(dev.arn))["Role"]["Arn"]
     aws("iam").create_user(UserName=name)
     secrets = []
-    for issued in [twice("sts").assume_role(RoleArn=role, RoleSessionName="one")["Credentials"],
-                   twice("sts").get_session_token()["Credentials"],
-                   twice("iam").create_access_key(UserName=name)["AccessKey"]]:
+    for issued in [
+        twice("sts").assume_role(RoleArn=role, RoleSessionName="one")["Credentials"],
+        twice("sts").get_session_token()["Credentials"],
+        twice("iam").create_access_key(UserName=name)["AccessKey"],
+    ]:
         assert aws("sts", key=issued).get_caller_identity()["Arn"]
         secrets += [issued[member].encode() for member in ["SecretAccessKey", "SessionToken"] if member in issued]
     for path in regions.data.rglob("*"):

@@ -41,8 +41,15 @@ def deletion(bucket, *keys):
     return "POST", f"{bucket}?delete=", f"<Delete>{objects}</Delete>".encode()
 
 
-SOURCES = {"x+y": "x y", "x%20y": "x y", "x%2By": "x+y", "x%252By": "x%2By", "x+y?versionId=null": "x y",
-           "%C3%BC%2f%3F": "ü/?", "ü/%3F": "ü/?"}
+SOURCES = {
+    "x+y": "x y",
+    "x%20y": "x y",
+    "x%2By": "x+y",
+    "x%252By": "x%2By",
+    "x+y?versionId=null": "x y",
+    "%C3%BC%2f%3F": "ü/?",
+    "ü/%3F": "ü/?",
+}
 
 
 @each("route", ["local", "forwarded", "from another Region"])
@@ -51,12 +58,18 @@ def test_the_source_of_a_copy(dev, route):
     source, target = (dev if route == "local" else far).bucket(), (far if route == "forwarded" else dev).bucket()
     fill(dev, source, set(SOURCES.values()))
     for number, (spelling, name) in enumerate(SOURCES.items()):
-        *request, headers = dev.signed_put(target, b"", {"x-amz-copy-source": f"{'/' * (number % 2)}{source}/{spelling}"})
+        *request, headers = dev.signed_put(
+            target, b"", {"x-amz-copy-source": f"{'/' * (number % 2)}{source}/{spelling}"}
+        )
         assert dev.fetch(*request, {header: value.encode() for header, value in headers.items()})[0] == 200
         assert dev.get(target).decode() == name
     upload = dev.begin_upload(target)
-    _, body = exchange(dev, "PUT", f"{target}/a?partNumber=1&uploadId={upload['UploadId']}",
-                       headers={"x-amz-copy-source": f"{source}/x+y"})
+    _, body = exchange(
+        dev,
+        "PUT",
+        f"{target}/a?partNumber=1&uploadId={upload['UploadId']}",
+        headers={"x-amz-copy-source": f"{source}/x+y"},
+    )
     dev.complete(upload, [{"PartNumber": 1, "ETag": texts(body, "ETag")[0]}])
     assert dev.get(target) == b"x y"
 
@@ -70,8 +83,14 @@ def test_the_source_that_is_copied_is_the_one_that_is_authorized(dev, bucket):
 
 def test_an_ambiguous_source_is_rejected(dev, bucket):
     fill(dev, bucket, ["100%", "b", "b?c"])
-    for spelling, code in [("100%", "InvalidArgument"), ("b?c", "InvalidArgument"), ("%FF", "InvalidArgument"),
-                           ("b%00", "InvalidArgument"), ("", "InvalidArgument"), ("b?versionId=1", "NotImplemented")]:
+    for spelling, code in [
+        ("100%", "InvalidArgument"),
+        ("b?c", "InvalidArgument"),
+        ("%FF", "InvalidArgument"),
+        ("b%00", "InvalidArgument"),
+        ("", "InvalidArgument"),
+        ("b?versionId=1", "NotImplemented"),
+    ]:
         assert dev.fetch(*dev.signed_put(bucket, b"", {"x-amz-copy-source": f"{bucket}/{spelling}"}))[1] == code
 
 
@@ -102,8 +121,15 @@ def test_white_space_survives_xml(dev, bucket):
 
 
 def test_references_and_line_ends_in_a_deletion(dev, bucket):
-    spellings = {"&#x1F600;": "😀", "&#252;": "ü", "&#60;b&#x3E;": "<b>", "&#38;lt;": "&lt;", "&amp;#65;": "&#65;",
-                 "c\r\n": "c\n", "d&#13;\n": "d\r\n"}
+    spellings = {
+        "&#x1F600;": "😀",
+        "&#252;": "ü",
+        "&#60;b&#x3E;": "<b>",
+        "&#38;lt;": "&lt;",
+        "&amp;#65;": "&#65;",
+        "c\r\n": "c\n",
+        "d&#13;\n": "d\r\n",
+    }
     others = ["<", "A", "c\r\n", "d\n"]
     fill(dev, bucket, [*spellings.values(), *others])
     assert texts(dev.fetch(*dev.signed(*deletion(bucket, *spellings)))[1], "Key") == list(spellings.values())
@@ -142,8 +168,18 @@ def test_headers_have_the_spelling_of_s3_and_errors_the_request_id(dev, region):
     dev.put(bucket, Metadata={"Team": "shop"}, CacheControl="no-cache")
     assert dev.head(bucket)["Metadata"] == {"team": "shop"}
     names = {name for name, _ in exchange(dev, "GET", f"{bucket}/a", headers={"Range": "bytes=0-1"})[0].getheaders()}
-    assert names >= {"ETag", "Content-Length", "Content-Type", "Content-Range", "Last-Modified", "Accept-Ranges",
-                     "Cache-Control", "Date", "x-amz-meta-team", "x-amz-request-id"}
+    assert names >= {
+        "ETag",
+        "Content-Length",
+        "Content-Type",
+        "Content-Range",
+        "Last-Modified",
+        "Accept-Ranges",
+        "Cache-Control",
+        "Date",
+        "x-amz-meta-team",
+        "x-amz-request-id",
+    }
     for path in [f"{bucket}/missing", f"{bucket}?max-keys=x", f"{bucket}?versions=", "missing-bucket"]:
         response, body = exchange(dev, "GET", path)
         assert response.status >= 400 and texts(body, "RequestId") == [response.headers["x-amz-request-id"]]
@@ -151,51 +187,85 @@ def test_headers_have_the_spelling_of_s3_and_errors_the_request_id(dev, region):
 
 def test_harmless_headers_and_parameters(dev, bucket):
     common = {"x-amz-api-version": "2006-03-01", "x-amz-te": "append-md5", "x-amz-request-payer": "requester"}
-    create = {"x-amz-acl": "", "x-amz-storage-class": "STANDARD", "x-amz-object-lock-legal-hold": "OFF",
-              "x-amz-metadata-directive": "REPLACE", "x-amz-checksum-algorithm": "CRC32"}
+    create = {
+        "x-amz-acl": "",
+        "x-amz-storage-class": "STANDARD",
+        "x-amz-object-lock-legal-hold": "OFF",
+        "x-amz-metadata-directive": "REPLACE",
+        "x-amz-checksum-algorithm": "CRC32",
+    }
     for method, path, headers in [
-        ("PUT", "-2", {"x-amz-bucket-object-lock-enabled": "false", "x-amz-acl": "private"}), ("HEAD", "-2", {}),
-        ("PUT", "/a?x-id=PutObject&x-job=1", create), ("POST", "/a?uploads=", create),
+        ("PUT", "-2", {"x-amz-bucket-object-lock-enabled": "false", "x-amz-acl": "private"}),
+        ("HEAD", "-2", {}),
+        ("PUT", "/a?x-id=PutObject&x-job=1", create),
+        ("POST", "/a?uploads=", create),
         ("GET", "/a?_=123&versionId=null", {"x-amz-checksum-mode": "enabled"}),
-        ("HEAD", "/a?versionId=null", {}), ("GET", "/a?tagging=&versionId=null", {}),
+        ("HEAD", "/a?versionId=null", {}),
+        ("GET", "/a?tagging=&versionId=null", {}),
         ("GET", "?list-type=2", {"x-amz-optional-object-attributes": "RestoreStatus"}),
-        ("DELETE", "/a?versionId=null", {"x-amz-bypass-governance-retention": "true"}), ("DELETE", "-2", {}),
+        ("DELETE", "/a?versionId=null", {"x-amz-bypass-governance-retention": "true"}),
+        ("DELETE", "-2", {}),
     ]:
         response, body = exchange(dev, method, bucket + path, headers=common | headers)
         assert response.status < 300, (method, path, body)
     assert dev.names(bucket) == []
     dev.put(bucket)
-    dev.s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a", "VersionId": "null"}]},
-                          BypassGovernanceRetention=True)
+    dev.s3.delete_objects(
+        Bucket=bucket, Delete={"Objects": [{"Key": "a", "VersionId": "null"}]}, BypassGovernanceRetention=True
+    )
     assert dev.names(bucket) == []
 
 
 def test_a_promise_that_the_server_cannot_keep_is_refused(dev, bucket):
     dev.put(bucket)
     for method, path, headers in [
-        *(("PUT", "/a", {name: value}) for name, value in [
-            ("x-amz-acl", "public-read"), ("x-amz-grant-read", "id=1"), ("x-amz-object-lock-mode", "COMPLIANCE"),
-            ("x-amz-object-lock-legal-hold", "ON"), ("x-amz-storage-class", "GLACIER"), ("x-amz-write-offset-bytes", "1"),
-            ("x-amz-server-side-encryption", "aws:kms:dsse"), ("x-amz-server-side-encryption-customer-algorithm", "AES256")]),
-        ("PUT", "-2", {"x-amz-bucket-object-lock-enabled": "true"}), ("DELETE", "/a?versionId=1", {}),
-        ("GET", "/a?versionId=1", {}), ("GET", "/a?attributes=", {}), ("PUT", "/a?unknown=", {}),
+        *(
+            ("PUT", "/a", {name: value})
+            for name, value in [
+                ("x-amz-acl", "public-read"),
+                ("x-amz-grant-read", "id=1"),
+                ("x-amz-object-lock-mode", "COMPLIANCE"),
+                ("x-amz-object-lock-legal-hold", "ON"),
+                ("x-amz-storage-class", "GLACIER"),
+                ("x-amz-write-offset-bytes", "1"),
+                ("x-amz-server-side-encryption", "aws:kms:dsse"),
+                ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
+            ]
+        ),
+        ("PUT", "-2", {"x-amz-bucket-object-lock-enabled": "true"}),
+        ("DELETE", "/a?versionId=1", {}),
+        ("GET", "/a?versionId=1", {}),
+        ("GET", "/a?attributes=", {}),
+        ("PUT", "/a?unknown=", {}),
         *(("PUT", f"?{name}=", {}) for name in ["versioning", "tagging", "lifecycle", "acl", "object-lock"]),
     ]:
         assert dev.fetch(*dev.signed(method, bucket + path, b"", headers)) == (501, "NotImplemented"), (path, headers)
     assert dev.get(bucket) == DATA
 
 
-OWNER = {"Owner": {"ID": ACCOUNT}, "Grants": [{"Grantee": {"ID": ACCOUNT, "Type": "CanonicalUser"}, "Permission": "FULL_CONTROL"}]}
+OWNER = {
+    "Owner": {"ID": ACCOUNT},
+    "Grants": [{"Grantee": {"ID": ACCOUNT, "Type": "CanonicalUser"}, "Permission": "FULL_CONTROL"}],
+}
 CONSTANTS = {
-    "get_bucket_versioning": {}, "get_bucket_logging": {}, "get_bucket_notification_configuration": {},
-    "get_bucket_accelerate_configuration": {}, "get_bucket_request_payment": {"Payer": "BucketOwner"},
+    "get_bucket_versioning": {},
+    "get_bucket_logging": {},
+    "get_bucket_notification_configuration": {},
+    "get_bucket_accelerate_configuration": {},
+    "get_bucket_request_payment": {"Payer": "BucketOwner"},
     "get_bucket_ownership_controls": {"OwnershipControls": {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}},
-    "get_bucket_acl": OWNER, "get_object_acl": OWNER, "get_bucket_tagging": "NoSuchTagSet", "get_bucket_cors": "NoSuchCORSConfiguration",
-    "get_bucket_website": "NoSuchWebsiteConfiguration", "get_bucket_lifecycle_configuration": "NoSuchLifecycleConfiguration",
+    "get_bucket_acl": OWNER,
+    "get_object_acl": OWNER,
+    "get_bucket_tagging": "NoSuchTagSet",
+    "get_bucket_cors": "NoSuchCORSConfiguration",
+    "get_bucket_website": "NoSuchWebsiteConfiguration",
+    "get_bucket_lifecycle_configuration": "NoSuchLifecycleConfiguration",
     "get_bucket_replication": "ReplicationConfigurationNotFoundError",
     "get_object_lock_configuration": "ObjectLockConfigurationNotFoundError",
-    "get_public_access_block": "NoSuchPublicAccessBlockConfiguration", "get_object_retention": "InvalidRequest",
-    "get_object_legal_hold": "InvalidRequest"}
+    "get_public_access_block": "NoSuchPublicAccessBlockConfiguration",
+    "get_object_retention": "InvalidRequest",
+    "get_object_legal_hold": "InvalidRequest",
+}
 
 
 def test_settings_that_never_change(dev, bucket):

@@ -42,14 +42,25 @@ def call(user, tmp_path):
         (tmp_path / "in" / name).write_bytes(content)
     url = user.env["AWS_ENDPOINT_URL_S3"]
     variables = user.env | {
-        "PATH": os.environ["PATH"], "HOME": str(tmp_path), "AWS_EC2_METADATA_DISABLED": "true", "CHECKPOINT_DISABLE": "1",
-        "AWS_ACCESS_KEY_ID": user.credentials["AccessKeyId"], "AWS_SECRET_ACCESS_KEY": user.credentials["SecretAccessKey"],
-        "AWS_REGION": REGION, "S3_ENDPOINT_URL": url, "RCLONE_CONFIG_KW_TYPE": "s3", "RCLONE_CONFIG_KW_PROVIDER": "Other",
-        "RCLONE_CONFIG_KW_ENV_AUTH": "true", "RCLONE_CONFIG_KW_ENDPOINT": url, "RCLONE_CONFIG_KW_REGION": REGION}
+        "PATH": os.environ["PATH"],
+        "HOME": str(tmp_path),
+        "AWS_EC2_METADATA_DISABLED": "true",
+        "CHECKPOINT_DISABLE": "1",
+        "AWS_ACCESS_KEY_ID": user.credentials["AccessKeyId"],
+        "AWS_SECRET_ACCESS_KEY": user.credentials["SecretAccessKey"],
+        "AWS_REGION": REGION,
+        "S3_ENDPOINT_URL": url,
+        "RCLONE_CONFIG_KW_TYPE": "s3",
+        "RCLONE_CONFIG_KW_PROVIDER": "Other",
+        "RCLONE_CONFIG_KW_ENV_AUTH": "true",
+        "RCLONE_CONFIG_KW_ENDPOINT": url,
+        "RCLONE_CONFIG_KW_REGION": REGION,
+    }
 
     def call(*command, **changes):
         changed = {name: value for name, value in (variables | changes).items() if value is not None}
         return run(*command, env=changed, cwd=tmp_path)
+
     return call
 
 
@@ -84,8 +95,17 @@ def test_s5cmd(user, call, tmp_path):
 @each("provider", ["Other", "AWS"])
 def test_rclone(user, bucket, call, tmp_path, provider):
     def rclone(*arguments):
-        return call(program("rclone"), "--ca-cert", user.env["AWS_CA_BUNDLE"], "--retries=1", "--s3-upload-cutoff=5M",
-                    "--s3-copy-cutoff=5M", *arguments, AWS_CA_BUNDLE=None, RCLONE_CONFIG_KW_PROVIDER=provider)
+        return call(
+            program("rclone"),
+            "--ca-cert",
+            user.env["AWS_CA_BUNDLE"],
+            "--retries=1",
+            "--s3-upload-cutoff=5M",
+            "--s3-copy-cutoff=5M",
+            *arguments,
+            AWS_CA_BUNDLE=None,
+            RCLONE_CONFIG_KW_PROVIDER=provider,
+        )
 
     rclone("sync", "in", f"kw:{bucket}/a")
     assert stored(user, bucket, "a/") == FILES
@@ -132,12 +152,30 @@ def test_pyarrow(user, bucket, call):
 @each("name", ["terraform", "tofu"])
 def test_the_backend_of_terraform(user, call, tmp_path, name):
     bucket, key = user.bucket(), "team a+b/é.tfstate"
-    backend = {"bucket": bucket, "key": key, "region": REGION, "encrypt": True, "use_path_style": True, "use_lockfile": True}
-    (tmp_path / "main.tf.json").write_text(json.dumps({
-        "terraform": {"backend": {"s3": backend}}, "resource": {"terraform_data": {"a": {"input": "secret"}}},
-        "output": {"a": {"value": "${terraform_data.a.output}"}}}))
-    for words in ["init -input=false", "apply -auto-approve", "workspace new other", "workspace select default",
-                  "workspace delete other"]:
+    backend = {
+        "bucket": bucket,
+        "key": key,
+        "region": REGION,
+        "encrypt": True,
+        "use_path_style": True,
+        "use_lockfile": True,
+    }
+    (tmp_path / "main.tf.json").write_text(
+        json.dumps(
+            {
+                "terraform": {"backend": {"s3": backend}},
+                "resource": {"terraform_data": {"a": {"input": "secret"}}},
+                "output": {"a": {"value": "${terraform_data.a.output}"}},
+            }
+        )
+    )
+    for words in [
+        "init -input=false",
+        "apply -auto-approve",
+        "workspace new other",
+        "workspace select default",
+        "workspace delete other",
+    ]:
         call(program(name), *words.split())
     assert call(program(name), "output", "-raw", "a") == "secret"
     assert user.names(bucket) == [key] and user.head(bucket, key)["ServerSideEncryption"] == "AES256"
@@ -147,7 +185,7 @@ def test_the_first_release_reads_aes256_as_the_managed_key(user, bucket, tmp_pat
     old = pathlib.Path(run(ROOT / "tests/upgrade/build-release.sh", "ac50cd6").strip()) / "keyward-s3"
     user.put(bucket, body=LARGE)
     config = shutil.copytree(user.regions.data / "s3", tmp_path / "s3") / REGION / "keyward-s3.toml"
-    config.write_text(re.sub(r'(?m)^listen = .*', 'listen = "127.0.0.1:0"', config.read_text()))
+    config.write_text(re.sub(r"(?m)^listen = .*", 'listen = "127.0.0.1:0"', config.read_text()))
     with subprocess.Popen([old, "--config", config], stdout=subprocess.PIPE, text=True) as server:
         try:
             reader = User(user.regions, user.credentials)

@@ -23,7 +23,9 @@ ACCOUNTS = map(str, itertools.count(500_000_000_000))
 
 
 def encryption(response):
-    return {name: response[name] for name in response.keys() & {"ServerSideEncryption", "SSEKMSKeyId", "BucketKeyEnabled"}}
+    return {
+        name: response[name] for name in response.keys() & {"ServerSideEncryption", "SSEKMSKeyId", "BucketKeyEnabled"}
+    }
 
 
 def md5(content):
@@ -61,7 +63,9 @@ class TestAes256:
         last = user.s3.upload_part_copy(PartNumber=2, **source | upload)
         etags = [first["ETag"], last["CopyPartResult"]["ETag"]]
         done = user.complete(upload, [{"PartNumber": number, "ETag": etag} for number, etag in enumerate(etags, 1)])
-        assert [encryption(response) for response in [put, copy, first, last, done, user.head(bucket, "c")]] == [AES256] * 6
+        assert [encryption(response) for response in [put, copy, first, last, done, user.head(bucket, "c")]] == [
+            AES256
+        ] * 6
         assert [user.get(bucket, name) for name in "abc"] == [DATA, DATA, LARGE]
         assert [put["ETag"], *etags] == [f'"{md5(content)}"' for content in [DATA, *PARTS]]
         files = dev.files() - before
@@ -98,9 +102,13 @@ class TestAes256:
 
     def test_the_access_key_of_the_server_reaches_only_marked_data_keys_of_its_region(self, dev):
         file = tomllib.loads((dev.regions.data / "s3" / REGION / "credentials.toml").read_text())
-        own = User(dev.regions, {"AccessKeyId": file["access_key_id"], "SecretAccessKey": file["secret_access_key"]}).kms
+        own = User(
+            dev.regions, {"AccessKeyId": file["access_key_id"], "SecretAccessKey": file["secret_access_key"]}
+        ).kms
         name = new_name()
-        registered = dev.regions.keyward("service", "register", f"{name}.example", "--output", "json", region=OTHER_REGION)
+        registered = dev.regions.keyward(
+            "service", "register", f"{name}.example", "--output", "json", region=OTHER_REGION
+        )
         foreign = User(dev.regions, json.loads(registered))
         wait_until(lambda: succeeds(foreign.client("sts").get_caller_identity))
 
@@ -108,7 +116,13 @@ class TestAes256:
             return f"arn:aws:kms:{REGION}:{account}:alias/aws/s3"
 
         def denied(client, key, context):
-            fails("AccessDeniedException", client.generate_data_key, KeyId=key, NumberOfBytes=32, EncryptionContext=context)
+            fails(
+                "AccessDeniedException",
+                client.generate_data_key,
+                KeyId=key,
+                NumberOfBytes=32,
+                EncryptionContext=context,
+            )
 
         denied(foreign.kms, f"arn:aws:kms:{REGION}:{ACCOUNT}:alias/aws/{name}_example", MARK)
         assert name not in str(dev.kms.get_paginator("list_aliases").paginate().build_full_result())
@@ -120,7 +134,9 @@ class TestAes256:
             for client, context in [(own, {}), (own, {"keyward:owner": "other"}), (foreign.kms, MARK), (dev.kms, MARK)]:
                 denied(client, alias(account), context)
             assert owner.kms.list_keys()["Keys"] == keys
-            blob = own.generate_data_key(KeyId=alias(account), NumberOfBytes=32, EncryptionContext=MARK)["CiphertextBlob"]
+            blob = own.generate_data_key(KeyId=alias(account), NumberOfBytes=32, EncryptionContext=MARK)[
+                "CiphertextBlob"
+            ]
         assert len(own.decrypt(CiphertextBlob=blob, EncryptionContext=MARK)["Plaintext"]) == 32
         fails("AccessDeniedException", owner.kms.decrypt, CiphertextBlob=blob, EncryptionContext=MARK)
         fails("AccessDeniedException", own.encrypt, KeyId=alias(account), Plaintext=b"a", EncryptionContext=MARK)
@@ -243,7 +259,8 @@ class TestLimits:
     def test_an_invalid_account_stops_the_server(self, configured, binary):
         wrong = configured.config.with_name("wrong.toml")
         wrong.write_text(configured.config.read_text() + "11112222333 = 1\n")
-        result = subprocess.run([f"{binary}-s3", "--config", wrong], check=False, capture_output=True, text=True,
-                                timeout=TIMEOUT_SECONDS)
+        result = subprocess.run(
+            [f"{binary}-s3", "--config", wrong], check=False, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+        )
         assert result.returncode == 1 and '[account_bytes] has "11112222333"' in result.stderr
         assert f"line {len(wrong.read_text().splitlines())}, column 1: " in result.stderr
