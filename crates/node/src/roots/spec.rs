@@ -170,6 +170,9 @@ impl PassphraseOptions {
             .map(|directory| Path::new(&directory).join("keyward-passphrase"))
             .filter(|path| path.exists());
         if let Some(path) = self.credential.as_ref().or(of_systemd.as_ref()) {
+            if self.params.exists() && path.try_exists().is_ok_and(|exists| !exists) {
+                return Err(Failure::from_error(RootError::Missing { path: path.clone() }));
+            }
             return Ok(Input::file(path, Kind::SECRET)?);
         }
         let text = rpassword::prompt_password("Passphrase of the root: ").map_err(|e| {
