@@ -54,7 +54,7 @@ impl Input {
     }
 
     /// Returns a chain in the order of TLS, DER: the holder's certificate, and then the issuer of
-    /// each certificate. The remaining ones follow.
+    /// each certificate. The remaining ones follow. A file that has such an order keeps its own.
     pub fn chain(&self) -> Result<Vec<Vec<u8>>, InputError> {
         let blocks = self.blocks(&[CERTIFICATE], "certificate")?;
         if blocks.len() > CHAIN_MAX {
@@ -73,6 +73,15 @@ impl Input {
                  the one that belongs to the private key, and its issuers",
                 rest[first].0.line, rest[second].0.line
             )));
+        }
+        // A Region's chain has several certificates of one authority, and one that fits no other, in
+        // the order that TLS libraries need.
+        let is_in_place = |at: usize| {
+            let issued = rest.iter().position(|(_, other)| has_issued(&rest[at].1, other));
+            issued.map_or(at > 1, |issued| issued < at)
+        };
+        if leaves.first() == Some(&0) && (1..rest.len()).all(is_in_place) {
+            return Ok(rest.iter().map(|(block, _)| block.der.to_vec()).collect());
         }
         let mut chain = vec![rest.remove(leaves.first().copied().unwrap_or(0))];
         // An authority can have two certificates. Only the one that another has signed leads on.
