@@ -82,9 +82,10 @@ impl Upgrade {
     /// which release that is.
     #[must_use]
     pub fn shared(machines: usize, seed: u64) -> SharedUpgrade {
-        let from = match seed.is_multiple_of(2) {
-            true => RegionVersion::OLDEST,
-            false => RegionVersion::CERTIFICATE_FAMILIES,
+        let from = match seed % 3 {
+            0 => RegionVersion::OLDEST,
+            1 => RegionVersion::CERTIFICATE_FAMILIES,
+            _ => RegionVersion::GUARDS,
         };
         let binaries = vec![(Binary::Old, 0); machines];
         Arc::new(Mutex::new(Self { from, binaries, ..Self::default() }))
