@@ -18,7 +18,7 @@ from support import OTHER_REGION, REGION, ROOT, reserve_ports, wait_until
 pytestmark = pytest.mark.integration
 
 RELEASE = "ac50cd6"
-OLD_VERSION, NEW_VERSION = 3, 6
+OLD_VERSION, NEW_VERSION = 3, 7
 SCHEMA_ERROR = f"the record has schema {NEW_VERSION}, and this build knows schemas 1 to {OLD_VERSION}"
 FINALIZE = ["cluster", "upgrade", "finalize", "--yes"]
 

@@ -23,8 +23,10 @@ impl RegionVersion {
     pub const GUARDS: Self = Self(5);
     /// Added the results of changes that an SDK may retry.
     pub const SAFE_RETRIES: Self = Self(6);
+    /// Added recovery keys, and the identity that copies backups.
+    pub const RECOVERY_KEYS: Self = Self(7);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::SAFE_RETRIES;
+    pub const NEWEST: Self = Self::RECOVERY_KEYS;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.
