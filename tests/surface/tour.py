@@ -16,6 +16,8 @@ NOT_RUN = {
     "keyward-s3": "it prints a log",
     "keyward server": "it prints a log",
     "keyward completions": "it prints a script",
+    "keyward manual": "it prints no fields",
+    "keyward drill vault-of-files": "it is hidden, and only a drill calls it",
     "keyward dev": "it prints text, and is only for development",
     "keyward bench": "serde_types.py has its report",
     "keyward cluster (add|remove)": "it prints no fields",
@@ -56,6 +58,7 @@ def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
         records(k, key, config)
         found = metrics.entries(root, tomllib.loads(config.read_text())["observe"]["listen"])
         k("parity")
+        k("cluster status --check")
         approvals(k, key)
         replication(k, regions)
     return found
@@ -386,6 +389,8 @@ def roots(k: Shell) -> None:
 
 def drill(k: Shell) -> None:
     k.write("drill.toml", DRILL)
+    k("drill list")
+    k("drill show leader-kill")
     k("drill check drill.toml")
     with reserve_ports() as ports:
         k(f"drill run drill.toml --report report --port-base {ports.getsockname()[1]} --expect-fail")

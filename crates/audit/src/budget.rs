@@ -2,6 +2,7 @@
 //! Calls beyond a budget are only counted, in a summary for their account.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_model::{AccountId, ErrorCode, PrincipalArn, Region, Timestamp};
@@ -86,11 +87,14 @@ struct Group {
 pub(crate) struct Budgets {
     bytes: u64,
     shards: [Mutex<BTreeMap<Payer, Spending>>; SHARDS],
+    /// The calls in all summaries so far.
+    pub(crate) summarized: AtomicU64,
 }
 
 impl Budgets {
     pub(crate) fn new(bytes: u64) -> Self {
-        Self { bytes: bytes.max(1), shards: std::array::from_fn(|_| Mutex::default()) }
+        let shards = std::array::from_fn(|_| Mutex::default());
+        Self { bytes: bytes.max(1), shards, summarized: AtomicU64::new(0) }
     }
 
     fn with_spending<T>(
@@ -126,6 +130,7 @@ impl Budgets {
     /// Adds a call to its account's summary. Returns true if this begins a summary.
     pub(crate) fn count(&self, call: &CountedCall<'_>, now: Duration, time: Timestamp) -> bool {
         let CountedCall { principal, name, error, .. } = *call;
+        self.summarized.fetch_add(1, Ordering::Relaxed);
         self.with_spending(call, now, |one| {
             let summary = one.summary.get_or_insert_with(|| Summary {
                 due: now + SUMMARY_TIME,

@@ -16,6 +16,7 @@ use keyward_proto::v1;
 use serde_json::{Value, json};
 
 use crate::ca_file::{AFTER_REMOVAL, current_authority};
+use crate::cluster_health::{Health, Verdict, judge, without_status};
 use crate::upgrade::{UpgradeCommand, Versions, upgrade};
 
 /// The commands of `keyward cluster`.
@@ -57,7 +58,14 @@ pub enum ClusterCommand {
   keyward cluster readdress 1=10.1.0.1:7100 2=10.1.0.2:7100 3=10.1.0.3:7100")]
     Readdress(ReaddressArgs),
     /// Show the nodes, their versions, their leases, their clocks and their roots
-    Status,
+    #[command(after_help = "Examples:
+  keyward cluster status
+  keyward cluster status --check > /dev/null && systemctl restart keyward")]
+    Status {
+        /// Exit with status 5 if the Region is degraded, and 6 if it does not serve, and say why
+        #[arg(long)]
+        check: bool,
+    },
     /// Print the certificate of the Region's current authority: the CA file of clients
     #[command(after_help = "Examples:
   keyward cluster ca
@@ -116,12 +124,15 @@ pub async fn cluster(
         ClusterCommand::Join(args) => join(args, format).await?,
         ClusterCommand::Invite { valid } => invite(&operator()?, format, valid).await?,
         ClusterCommand::Upgrade(command) => upgrade(&operator()?, format, command).await?,
-        ClusterCommand::Status => {
+        ClusterCommand::Status { check } => {
             let request = v1::ClusterStatusRequest {};
             let status = operator()?
                 .operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await })
-                .await?;
-            print_status(format, &status);
+                .await
+                .map_err(if check { without_status } else { Failure::from })?;
+            let verdict = check.then(|| judge(&status));
+            print_status(format, &status, verdict.as_ref());
+            verdict.map_or(Ok(()), Verdict::into_result)?;
         }
         ClusterCommand::Ca { out } => {
             current_authority(&operator()?, format, out.as_deref()).await?;
@@ -169,7 +180,7 @@ pub async fn cluster(
     Ok(())
 }
 
-fn print_status(format: Format, status: &v1::ClusterStatusResponse) {
+fn print_status(format: Format, status: &v1::ClusterStatusResponse, verdict: Option<&Verdict>) {
     let columns = [
         "Node",
         "Address",
@@ -237,11 +248,19 @@ fn print_status(format: Format, status: &v1::ClusterStatusResponse) {
         }
         outln!("{}\n", versions.summary());
         print_list(format, "Nodes", &columns, &rows);
+        if verdict.is_some_and(|verdict| verdict.health == Health::Healthy) {
+            outln!("\nThe Region is healthy.");
+        }
     } else {
-        print_json(json!({
+        let mut shown = json!({
             "Nodes": objects(&columns, &rows),
             "RegionVersion": versions.region(),
             "UpgradePending": versions.is_pending(),
-        }));
+        });
+        if let Some(verdict) = verdict {
+            shown["Health"] = json!(verdict.health.name());
+            shown["Reasons"] = json!(verdict.reasons);
+        }
+        print_json(shown);
     }
 }

@@ -24,6 +24,7 @@ mod ca_file;
 mod certificate_files;
 mod certificates;
 mod cluster;
+mod cluster_health;
 mod file;
 mod gaps;
 mod keys;
@@ -39,6 +40,7 @@ use clap::Subcommand;
 use keyward_console::{ConnectArgs, Failure};
 use keyward_env::LocalBoxFuture;
 use keyward_node::SnapshotCommand;
+use keyward_node::recovery_key::{RecoveryKeyCommand, recovery_key};
 
 pub use access::AccessCommand;
 pub use access_keys::AccessKeyCommand;
@@ -100,6 +102,9 @@ pub enum Command {
     /// Save, inspect, verify and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Manage the offline key that opens backups after all machines are lost
+    #[command(subcommand)]
+    RecoveryKey(RecoveryKeyCommand),
     /// Measure a deployment under load
     Bench(Box<BenchCommand>),
     /// Search, verify and export the audit trails
@@ -123,6 +128,7 @@ impl Command {
             Self::Cluster(_) => "keyward cluster status",
             Self::Region(_) => "keyward region status, keyward region report",
             Self::Root(_) => "keyward root list",
+            Self::RecoveryKey(_) => "keyward recovery-key show",
             _ => "keyward key list, keyward alias list",
         }
     }
@@ -171,6 +177,7 @@ impl Command {
             Self::Region(command) => regions::region(&connect.operator()?, format, command).await,
             Self::Root(command) => roots::root(&connect.operator()?, format, command).await,
             Self::Snapshot(command) => keyward_node::snapshot(connect, format, command).await,
+            Self::RecoveryKey(command) => recovery_key(connect, command).await,
             Self::Usage(command) => command.run(connect).await,
             Self::Bench(command) => bench::bench(connect, format, *command).await,
             Self::Audit(command) => audit::audit(connect, command).await,

@@ -17,6 +17,10 @@ pub enum Exit {
     Rejected = 3,
     /// The outcome is unknown: the change may have taken effect.
     Unknown = 4,
+    /// `cluster status --check`: the Region serves calls, but something has failed.
+    Degraded = 5,
+    /// `cluster status --check`: the Region serves no calls.
+    NotServing = 6,
     /// The reader of standard output closed the pipe: 128 + SIGPIPE, as shells report it.
     ClosedPipe = 141,
 }

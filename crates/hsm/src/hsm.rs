@@ -16,7 +16,8 @@ use crate::context::CanonicalContext;
 use crate::domain::{DOMAIN_KEY_BYTES, domain_key_id, wrap_aad};
 use crate::error::{ArenaError, HsmError, RootError};
 use crate::material::{BACKING_KEY_BYTES, BackingKey, PlainMaterial, material_id};
-use crate::provider::{CryptoProvider, RingProvider};
+use crate::provider::{CryptoProvider, RingProvider, scrub_stack};
+use crate::recovery::{self, RecoverySecret};
 use crate::reseal::{self, ResealRequest, ResealSecret};
 use crate::root::{RootFuture, RootId, RootProvider};
 use crate::sealing::SALT_BYTES;
@@ -251,6 +252,15 @@ impl Hsm {
         let latest = self.roots.read().iter().filter_map(|root| root.health().last_success()).max();
         let removed = Duration::from_nanos(self.removed_root_success_ns.load(Ordering::Acquire));
         latest.unwrap_or(watch.started_at).max(watch.started_at).max(removed)
+    }
+
+    /// Returns how long keys stay usable if no root responds any more. `None` before
+    /// [`Hsm::watch_roots`].
+    #[must_use]
+    pub fn grace_left(&self) -> Option<Duration> {
+        let watch = self.watch.get()?;
+        let silent = watch.clock.boot_now().saturating_sub(self.last_success(watch));
+        Some(watch.config.grace.saturating_sub(silent))
     }
 
     /// Returns one probe interval, or the rest of the grace period if that is shorter.
@@ -499,6 +509,38 @@ impl Hsm {
         let copy = self.wrap(&root, id, &key).await?;
         self.domains.write().insert(id, Arc::new(key));
         Ok(copy)
+    }
+
+    // --- Domain keys for a recovery key.
+
+    /// Seals open domain keys to the public part of a recovery key, in one message.
+    ///
+    /// # Errors
+    /// [`HsmError::DomainKeyNotOpen`], [`HsmError::RecoveryPublicKey`].
+    pub fn seal_for_recovery(
+        &self,
+        public_key: &[u8],
+        ids: &[DomainKeyId],
+    ) -> Result<Vec<u8>, HsmError> {
+        let keys: Vec<_> = ids.iter().map(|id| self.domain_key(*id)).collect::<Result<_, _>>()?;
+        let message = recovery::seal(&*self.entropy, public_key, &keys);
+        scrub_stack();
+        message
+    }
+
+    /// Opens the domain keys in a message of [`Hsm::seal_for_recovery`]. Anybody can make such a
+    /// message, so the caller must have authenticated it.
+    ///
+    /// # Errors
+    /// [`HsmError::RecoveryDecryptionFailed`], or the locked memory is full.
+    pub fn open_recovered(&self, secret: &RecoverySecret, message: &[u8]) -> Result<(), HsmError> {
+        let opened = recovery::open(secret, message, &mut |bytes| {
+            let key = self.allocate(|arena| arena.copy_in(bytes))?;
+            self.domains.write().insert(domain_key_id(&*self.crypto, &key), Arc::new(key));
+            Ok(())
+        });
+        scrub_stack();
+        opened
     }
 
     // --- Backing keys.

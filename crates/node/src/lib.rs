@@ -9,20 +9,24 @@
 //! Region does.
 //!
 //! # Files
-//! * `server.rs` starts a node, and `observe.rs` serves its metrics and health checks.
+//! * `server.rs` starts a node, and `stop.rs` stops it. `observe.rs` serves its metrics, and
+//!   `health.rs` its health checks. `watch/` updates its gauges, and logs its faults.
 //! * `setup.rs` creates a Region or joins one.
 //! * `roots/spec.rs` has the options of each root provider. `prompt.rs` reads secrets at a terminal.
-//! * `snapshot/` saves, verifies and restores backups.
+//! * `snapshot/` saves, verifies and restores backups. `recovery_key/` has the key that opens them.
 //! * `stopped.rs` opens the disks of a stopped node, for the commands that repair it.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod aws_certificate;
 mod config;
 mod credentials;
 mod data_version;
+mod development;
 #[cfg(test)]
 #[path = "../../../tests/support/fuzz.rs"]
 mod fuzz;
+mod health;
 mod metric_help;
 mod notify;
 mod observe;
@@ -31,23 +35,31 @@ pub mod prompt;
 mod readdress;
 mod recover;
 mod recover_operator;
+pub mod recovery_key;
 mod roots;
 mod server;
 mod setup;
 mod snapshot;
+mod stop;
 mod stopped;
 mod usage_metrics;
+mod watch;
 
 pub use config::{
     AuditSection, AwsSection, Config, ConfigError, ConfigFile, ConfigSource, HsmSection, LogFormat,
     NodeSection, ObserveSection, Overrides, RegionsSection, TimerProfile, TlsSection,
     certificate_seconds,
 };
+pub use development::{CALLER_CERTIFICATE_DAYS, CallerFiles, Development};
+pub use keyward_service::FIXED_ACCESS_KEY;
 pub use observe::start_log;
+pub use config::node_variables;
 pub use readdress::{ReaddressArgs, readdress};
 pub use recover::{RecoverArgs, recover};
 pub use recover_operator::{RecoverOperatorArgs, recover_operator};
 pub use roots::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirOptions};
-pub use server::{RunMode, check, run, run_with_transport, shutdown_signal};
+pub use server::{RunMode, check, run, run_for_development};
 pub use setup::{InitArgs, JoinArgs, NodeArgs, init, invite, join};
 pub use snapshot::{NodeRootsArgs, SnapshotCommand, snapshot};
+pub use stop::shutdown_signal;
+pub use watch::CLOCK_OFFSET_WARNING_MS;

@@ -3,6 +3,31 @@
 /// The name of a counter ends with `_total`. All others are gauges, except for [`HISTOGRAM`].
 const HELP: &[(&str, &str)] = &[
     ("keyward_audit_chain_broken", "1 if this node found changed audit files when it started"),
+    (
+        "keyward_audit_failing",
+        "1 while this node cannot write its audit trail, and serves no calls",
+    ),
+    ("keyward_audit_summarized_calls_total", "Calls that have only a count in an audit summary"),
+    ("keyward_audit_throttled_calls_total", "Calls throttled by their account's audit budget"),
+    ("keyward_authentication_failures_total", "Calls whose caller was not accepted, by reason"),
+    (
+        "keyward_backup_audit_timestamp_seconds",
+        "When a backup last copied all audit trails, in seconds since the Unix epoch; 0 if never",
+    ),
+    (
+        "keyward_backup_stored_timestamp_seconds",
+        "When the last stored backup was taken, in seconds since the Unix epoch; 0 if there is none",
+    ),
+    ("keyward_certificates_expiring", "Certificates that expire soon and were not renewed"),
+    ("keyward_clock_offset_seconds", "Offset of a member's clock from the median, on the leader"),
+    ("keyward_connections_open", "Open connections, by port"),
+    ("keyward_member_up", "1 while a member responds to this node"),
+    ("keyward_node_info", "1, with the Region and the id of this node as labels"),
+    ("keyward_raft_voters", "Members that vote"),
+    ("keyward_raft_voters_up", "Voters that respond to this node, including itself"),
+    ("keyward_recovery_key_set", "1 if the Region has a recovery key"),
+    ("keyward_root_failing", "1 while a root of this node fails, or cannot be opened"),
+    ("keyward_root_grace_remaining_seconds", "How long keys stay usable if no root responds"),
     ("keyward_audit_uncommitted_records", "Audit records that no committed chain head covers yet"),
     (
         "keyward_backup_timestamp_seconds",
@@ -55,12 +80,16 @@ const HELP: &[(&str, &str)] = &[
         "keyward_region_behind_seconds",
         "Age in seconds of the state that was replicated from a Region",
     ),
-    ("keyward_region_last_contact_seconds", "Seconds since a Region last responded, on the leader"),
+    (
+        "keyward_region_last_contact_seconds",
+        "Seconds without a response of a Region, on the leader",
+    ),
     ("keyward_region_unreplicated", "Changes here that a Region has not applied yet"),
     (
         "keyward_region_unreplicated_seconds",
         "Age in seconds of the oldest change that a Region has not applied yet",
     ),
+    ("keyward_serving", "1 while this node has a lease, an audit trail and usable keys"),
     ("keyward_service_requests_rejected_total", "Invalid or throttled requests to services"),
     ("keyward_unsealed_evictions_total", "Unsealed keys that were evicted from the cache"),
     ("keyward_unsealed_hits_total", "Uses of a key that was already unsealed"),

@@ -1,6 +1,6 @@
-//! Observability: logs, metrics, `/livez` and `/readyz`.
+//! The log, and the pages of metrics.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,12 +14,12 @@ use hyper_util::rt::TokioIo;
 use keyward_api::Operation;
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::{RootHealth, RootStatus};
 use keyward_listener::{Listener, http};
-use keyward_model::{ErrorCode, Region};
+use keyward_model::ErrorCode;
 use keyward_service::Kms;
 use keyward_usage::Grouping;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use parking_lot::Mutex;
 use tower::ServiceExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -30,12 +30,17 @@ use crate::metric_help::describe_metrics;
 use crate::old_metrics;
 use crate::usage_metrics::UsageMetrics;
 
-/// The interval between updates of the gauges.
-const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between updates of the metrics of the process and its disks.
 const PROCESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which the recorder aggregates its samples. Until then, it keeps every sample.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The errors of calls that are Keyward's fault.
+const WATCHED_ERRORS: [ErrorCode; 3] = [
+    ErrorCode::DependencyTimeoutException,
+    ErrorCode::KeyUnavailableException,
+    ErrorCode::KMSInternalException,
+];
 
 /// Standard error, as the log writes to it. A line that cannot be written is lost and counted.
 /// (`tracing-subscriber` itself would report the error on standard error, and panic.)
@@ -88,10 +93,41 @@ pub fn set_log_filter(section: &ObserveSection) -> Result<(), Failure> {
     }
 }
 
+/// The metrics of this process.
+#[derive(Clone)]
+pub struct Metrics {
+    /// The global recorder. It never forgets a series.
+    global: PrometheusHandle,
+    /// The groups of [`replace_series`].
+    groups: Arc<Mutex<BTreeMap<&'static str, PrometheusHandle>>>,
+}
+
+impl Metrics {
+    fn render(&self) -> String {
+        let groups: Vec<_> = self.groups.lock().values().cloned().collect();
+        groups.iter().chain([&self.global]).map(PrometheusHandle::render).collect()
+    }
+}
+
+/// Replaces a group of series with those that `set` sets. So the series of a removed member, root,
+/// link or quota disappear. A metric must be in one group only, or in none.
+pub fn replace_series(metrics: Option<&Metrics>, group: &'static str, set: impl FnOnce()) {
+    let Some(Metrics { groups, .. }) = metrics else {
+        return metrics::with_local_recorder(&metrics::NoopRecorder, set);
+    };
+    let recorder = PrometheusBuilder::new().build_recorder();
+    metrics::with_local_recorder(&recorder, || {
+        describe_metrics();
+        set();
+    });
+    // The lock is free again when the former series are dropped.
+    let _former = groups.lock().insert(group, recorder.handle());
+}
+
 /// Installs the metrics recorder and runs its upkeep. Returns `None` if the process already has a
 /// recorder.
 #[must_use]
-pub fn start_metrics() -> Option<PrometheusHandle> {
+pub fn start_metrics() -> Option<Metrics> {
     let seconds = [
         0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
         5.0, 10.0,
@@ -108,14 +144,14 @@ pub fn start_metrics() -> Option<PrometheusHandle> {
     metrics::gauge!("keyward_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
     metrics::gauge!("process_start_time_seconds").set(RealEnv.wall_now_ms() as f64 / 1000.0);
     initialize_counters();
-    Some(handle)
+    Some(Metrics { global: handle, groups: Arc::default() })
 }
 
 /// Initializes the counters that alerts watch. To Prometheus, a counter whose first value is 1 has
 /// never increased, so these start at 0.
 fn initialize_counters() {
     for operation in Operation::ALL {
-        for outcome in ["ok", ErrorCode::DependencyTimeoutException.name()] {
+        for outcome in WATCHED_ERRORS.map(ErrorCode::name).into_iter().chain(["ok"]) {
             metrics::counter!("keyward_calls_total", "operation" => operation.name(), "outcome" => outcome)
                 .increment(0);
         }
@@ -123,7 +159,15 @@ fn initialize_counters() {
     for reason in keyward_connection::REJECTION_REASONS {
         metrics::counter!("keyward_connections_rejected_total", "reason" => reason).increment(0);
     }
+    for reason in keyward_service::AUTHENTICATION_FAILURES {
+        metrics::counter!("keyward_authentication_failures_total", "reason" => reason).increment(0);
+    }
+    for outcome in ["decided", "refused"] {
+        metrics::counter!("keyward_costly_decisions_total", "outcome" => outcome).increment(0);
+    }
+    metrics::counter!("keyward_audit_throttled_calls_total").increment(0);
     metrics::counter!("keyward_log_lines_lost_total").increment(0);
+    metrics::counter!("keyward_service_requests_rejected_total").increment(0);
     metrics::counter!("keyward_pending_deletion_uses_total").increment(0);
 }
 
@@ -184,143 +228,19 @@ fn update_disk_gauges(disks: &[(&'static str, PathBuf)]) -> std::io::Result<()> 
     Ok(())
 }
 
-/// Keeps the gauges of the node current.
-#[expect(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
-pub async fn update_gauges(kms: Arc<Kms<RealEnv>>, alarm: Duration) {
-    let mut late = BTreeSet::new();
-    while !kms.node().is_stopped() {
-        let status = kms.node().status();
-        let cache = kms.hsm().cache_stats();
-        let serves = kms.node().admit_now().is_ok();
-        let state = kms.node().state();
-        metrics::gauge!("keyward_keys_pending_deletion").set(state.pending_deletion_count() as f64);
-        let expiry = state.expiries().next().map(|(date, ..)| date.0 - kms.node().region_now().0);
-        metrics::gauge!("keyward_key_material_expiry_seconds")
-            .set(expiry.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0));
-        let unpurged = state.deletion_count().saturating_sub(status.purged);
-        metrics::gauge!("keyward_deletions_unpurged").set(unpurged as f64);
-        metrics::counter!("keyward_recovered_node_requests_total")
-            .absolute(kms.node().rejected_exclusions());
-        let (version, newest) = (state.version(), keyward_state::RegionVersion::NEWEST);
-        metrics::gauge!("keyward_region_version").set(version.number());
-        metrics::gauge!("keyward_region_version_supported").set(newest.number());
-        let is_pending = state.region.is_some() && version < newest;
-        metrics::gauge!("keyward_upgrade_pending").set(u8::from(is_pending));
-        metrics::gauge!("keyward_raft_term").set(status.term as f64);
-        metrics::gauge!("keyward_raft_is_leader").set(f64::from(u8::from(kms.node().leads())));
-        metrics::gauge!("keyward_raft_leader_id").set(status.leader.unwrap_or(0) as f64);
-        metrics::gauge!("keyward_raft_committed_index").set(status.committed as f64);
-        metrics::gauge!("keyward_raft_applied_index").set(status.applied as f64);
-        metrics::gauge!("keyward_lease_seconds").set(status.lease_ms as f64 / 1000.0);
-        metrics::gauge!("keyward_lease_serving").set(f64::from(u8::from(serves)));
-        metrics::gauge!("keyward_keys").set(kms.node().state().key_count() as f64);
-        let fullest = state.account_budgets().map(|(_, budget)| budget.ratio()).fold(0.0, f64::max);
-        metrics::gauge!("keyward_budget_used_ratio", "of" => "fullest_account").set(fullest);
-        metrics::gauge!("keyward_budget_used_ratio", "of" => "region")
-            .set(state.budget(keyward_state::BudgetScope::Region).ratio());
-        metrics::gauge!("keyward_unsealed_keys").set(cache.keys as f64);
-        metrics::counter!("keyward_unsealed_hits_total").absolute(cache.hits);
-        metrics::counter!("keyward_unsealed_misses_total").absolute(cache.misses);
-        metrics::counter!("keyward_unsealed_evictions_total").absolute(cache.evictions);
-        metrics::gauge!("keyward_audit_uncommitted_records")
-            .set(kms.trails.uncommitted_records() as f64);
-        metrics::gauge!("keyward_audit_chain_broken")
-            .set(f64::from(u8::from(kms.trails.is_chain_broken())));
-        update_quota_metrics(&kms);
-        update_link_gauges(&kms, alarm, &mut late);
-        RealEnv.sleep(GAUGE_INTERVAL).await;
-    }
-}
-
-/// Updates the metrics of each quota. The accounts and principals that a quota limits have no
-/// metrics of their own, because there may be a hundred thousand.
-fn update_quota_metrics(kms: &Kms<RealEnv>) {
-    let mut sums = std::collections::BTreeMap::<[String; 4], [u64; 4]>::new();
-    for figures in kms.quotas.stats(RealEnv.boot_now()) {
-        let (scope, covers) = (&figures.quota.scope, &figures.quota.covers);
-        let name = [
-            scope.kind().to_owned(),
-            scope.holder().unwrap_or_default(),
-            covers.to_string(),
-            figures.limit.window.to_string(),
-        ];
-        let sum = sums.entry(name).or_default();
-        let one = [figures.admitted, figures.throttled, figures.share.rate, figures.tokens];
-        sum.iter_mut().zip(one).for_each(|(sum, one)| *sum += one);
-    }
-    for (name, [admitted, throttled, share, tokens]) in sums {
-        let old_label = ("quota", old_metrics::quota_label(&name));
-        let labels: Vec<metrics::Label> = ["scope", "holder", "covers", "window"]
-            .into_iter()
-            .zip(name)
-            .chain([old_label])
-            .map(|(label, value)| metrics::Label::new(label, value))
-            .collect();
-        metrics::counter!("keyward_quota_admitted_total", labels.clone()).absolute(admitted);
-        metrics::counter!("keyward_quota_throttled_total", labels.clone()).absolute(throttled);
-        metrics::gauge!("keyward_quota_share", labels.clone()).set(share as f64);
-        metrics::gauge!("keyward_quota_tokens", labels).set(tokens as f64);
-    }
-}
-
-/// Updates the gauges of the links with other Regions. Only the leader measures them, so they are 0
-/// on every other node.
-fn update_link_gauges(kms: &Kms<RealEnv>, alarm: Duration, late: &mut BTreeSet<Region>) {
-    metrics::gauge!("keyward_multi_region_admitted")
-        .set(f64::from(u8::from(kms.links.is_admitted())));
-    let leads = kms.node().leads();
-    for link in kms.links.link_status() {
-        let region = link.region.to_string();
-        let set = |name: &'static str, value: f64| {
-            let value = if leads { value } else { 0.0 };
-            metrics::gauge!(name, "region" => region.clone()).set(value);
-        };
-        let seconds = |ms: Option<u64>| ms.unwrap_or(0) as f64 / 1000.0;
-        set("keyward_region_last_contact_seconds", seconds(link.last_contact_ms));
-        set("keyward_region_behind", link.behind as f64);
-        set("keyward_region_behind_seconds", seconds(link.behind_ms));
-        set("keyward_region_unreplicated", link.unshipped as f64);
-        set("keyward_region_unreplicated_seconds", seconds(link.unshipped_ms));
-        let is_late = leads && link.lag().is_none_or(|lag| lag > alarm);
-        set("keyward_region_alarm", f64::from(u8::from(is_late)));
-        match is_late {
-            true if late.insert(link.region.clone()) => tracing::warn!(
-                region = %link.region,
-                alarm_seconds = alarm.as_secs(),
-                unshipped = link.unshipped,
-                failing = link.failing,
-                "the replication lag exceeds regions.alarm_seconds: changes that are not shipped \
-                 yet would be lost with this Region (`keyward region status`)"
-            ),
-            false if late.remove(&link.region) => {
-                tracing::info!(region = %link.region, "the replication lag is below \
-                                                       regions.alarm_seconds again");
-            }
-            _ => {}
-        }
-    }
-}
-
-#[derive(Clone)]
-struct ObserveState {
-    kms: Arc<Kms<RealEnv>>,
-    metrics: Option<PrometheusHandle>,
-}
-
 /// Serves health checks and metrics until the process ends.
 pub async fn serve(
     listener: Listener,
     kms: Arc<Kms<RealEnv>>,
-    metrics: Option<PrometheusHandle>,
+    metrics: Option<Metrics>,
     usage_by: Vec<Grouping>,
 ) {
     let usage = UsageMetrics::new(Arc::clone(&kms), usage_by);
     let router: Router = Router::new()
-        .route("/livez", get(livez))
-        .route("/readyz", get(readyz))
+        .merge(crate::health::routes(kms))
         .route("/metrics", get(metrics_page))
         .route("/metrics/usage", get(UsageMetrics::serve).with_state(usage))
-        .with_state(ObserveState { kms, metrics });
+        .with_state(metrics);
     let connections = listener.accept(std::future::pending(), |socket, peer, mut stop| {
         let router = router.clone();
         let service = service_fn(move |request| router.clone().oneshot(request));
@@ -333,52 +253,9 @@ pub async fn serve(
     connections.await.closed().await;
 }
 
-async fn livez(State(state): State<ObserveState>) -> (StatusCode, String) {
-    match state.kms.node().fatal_error() {
-        None => (StatusCode::OK, "alive\n".to_owned()),
-        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("consensus has stopped: {why}\n")),
-    }
-}
-
-async fn readyz(State(state): State<ObserveState>) -> (StatusCode, String) {
-    let not_ready = |why: String| (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n"));
-    if let Some(why) = state.kms.node().fatal_error() {
-        return not_ready(format!("consensus has stopped: {why}"));
-    }
-    if state.kms.is_stopping() {
-        return not_ready("this node is stopping".to_owned());
-    }
-    if state.kms.node().state().region.is_none() {
-        return not_ready("this node is not a member of a Region yet".to_owned());
-    }
-    // Checked before the lease, because a leader gives up its lease when the audit trail fails.
-    if let Some(why) = state.kms.audit().failing() {
-        return not_ready(format!("cannot write the audit trail: {why}"));
-    }
-    if let Err(rejection) = state.kms.node().admit_now() {
-        return not_ready(rejection.to_string());
-    }
-    if let Err(error) = state.kms.hsm().check_available() {
-        return not_ready(error.to_string());
-    }
-    let failing = |status: &RootStatus| matches!(status.health, RootHealth::Failing { .. });
-    let roots = state.kms.hsm().roots();
-    if roots.iter().all(failing) {
-        let reasons = roots.iter().map(|status| match &status.health {
-            RootHealth::Failing { reason, .. } => format!("{}: {reason}", status.id),
-            _ => status.id.to_string(),
-        });
-        return not_ready(format!(
-            "no root responds (unsealed keys stay usable for a while): {}",
-            reasons.collect::<Vec<_>>().join("; ")
-        ));
-    }
-    (StatusCode::OK, "ready\n".to_owned())
-}
-
-async fn metrics_page(State(state): State<ObserveState>) -> (StatusCode, String) {
-    match &state.metrics {
-        Some(handle) => (StatusCode::OK, old_metrics::with_old_names(handle.render())),
+async fn metrics_page(State(metrics): State<Option<Metrics>>) -> (StatusCode, String) {
+    match metrics {
+        Some(metrics) => (StatusCode::OK, old_metrics::with_old_names(metrics.render())),
         None => (StatusCode::NOT_FOUND, "only the first node of a process serves metrics\n".into()),
     }
 }

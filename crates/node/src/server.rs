@@ -2,12 +2,10 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{self, OptionFuture};
 use keyward_audit::{RealFiles, Retention, Trail, TrailConfig};
 use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles};
 use keyward_console::output::{Format, print_line};
@@ -21,31 +19,20 @@ use keyward_server_grpc::{GrpcRegionTransport, GrpcServer, GrpcTransport, Server
 use keyward_service::{Audit, Kms, RecordBudget, RegionDelays};
 use keyward_state::{State, Table};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{oneshot, watch};
 
+use crate::aws_certificate;
 use crate::config::Config;
+use crate::development::Development;
 use crate::credentials::{self, Credentials};
 use crate::roots::{self, Roots};
-use crate::{notify, observe};
+use crate::observe;
 
-/// Interval between checks whether consensus has stopped.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between attempts to register a queued operator.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reads a private key. Rejects one that other users can read.
-fn read_private_key(path: &Path) -> Result<PrivateKeyPem, Failure> {
-    let key = pem::read_private_key(path)?;
-    let file = fs::metadata(path);
-    let mode =
-        file.map_err(|e| Failure::new(format!("cannot read {}: {e}", path.display())))?.mode();
-    if mode & 0o077 != 0 {
-        return Err(Failure::new(format!(
-            "{} has mode {:04o}: other users can read the private key",
-            path.display(),
-            mode & 0o7777
-        ))
-        .next(format!("chmod 600 {}", path.display())));
-    }
-    Ok(PrivateKeyPem::new(key.to_vec()))
+pub(crate) fn read_private_key(path: &Path) -> Result<PrivateKeyPem, Failure> {
+    Ok(PrivateKeyPem::new(pem::read_guarded_key(path)?.to_vec()))
 }
 
 /// Reads the certificate files that the configuration names. Prefers the renewed certificate.
@@ -67,6 +54,8 @@ pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
     })?;
     // `root` only applies to the first start. Later starts read the node's own record of its roots.
     shown.extend(roots::recorded_roots(config)?);
+    let limits = toml::Value::try_from(config.limits).map_err(|e| format_error(&e))?;
+    shown.insert("limits".to_owned(), limits);
     match format {
         Format::Table => {
             print_line(toml::to_string_pretty(&shown).map_err(|e| format_error(&e))?.trim_end());
@@ -76,6 +65,7 @@ pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
         }
     }
     reject_development_settings(config)?;
+    aws_certificate::load(config)?;
     let files = tls_files(config)?;
     node_id(config, &files)?;
     let tls = Terminator::new(&files).map_err(Failure::from_error)?;
@@ -114,11 +104,17 @@ async fn reload_on_hangup(
     mut hangup: Signal,
     config: Config,
     certificate_reloader: CertificateReloader,
+    latest: tokio::sync::watch::Sender<Config>,
 ) {
     while hangup.recv().await.is_some() {
-        let reloaded = config.reload().map_err(Failure::from_error).and_then(|config| {
-            certificate_reloader.reload(&config)?;
-            observe::set_log_filter(&config.observe)
+        let reloaded = config.reload().map_err(Failure::from_error).and_then(|new| {
+            certificate_reloader.reload(&new)?;
+            observe::set_log_filter(&new.observe)?;
+            if (&new.proxy, new.limits) != (&config.proxy, config.limits) {
+                tracing::warn!("changes of [proxy] and [limits] take effect at the next start");
+            }
+            latest.send_replace(new);
+            Ok(())
         });
         match reloaded {
             Ok(()) => tracing::info!("certificates and log filter were reloaded"),
@@ -145,7 +141,7 @@ pub async fn run(
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), Failure> {
     reject_development_settings(&config)?;
-    run_with_transport(config, mode, Box::new(|_, transport| transport), Box::pin(stop)).await
+    run_boxed(config, mode, None, Box::pin(stop)).await
 }
 
 /// Rejects delays of replication. In production, they would also delay the disabling of principals.
@@ -158,24 +154,29 @@ fn reject_development_settings(config: &Config) -> Result<(), Failure> {
         .next("remove them, and rehearse delays with `keyward dev up --aws-like-delays`"))
 }
 
-/// Does the same as [`run`], but `wrap` can replace the transport to the other nodes. It gets the
-/// node's id and the usual transport. Development Regions use this to cut connections. Their
-/// configuration may also delay replication.
-pub fn run_with_transport(
+/// Does the same as [`run`], for a node of a development Region. Its configuration may also delay
+/// replication.
+pub fn run_for_development(
     config: Config,
-    mode: RunMode,
-    wrap: WrapTransport,
+    development: Development,
     stop: BoxFuture<'_, ()>,
 ) -> LocalBoxFuture<'_, Result<(), Failure>> {
-    Box::pin(run_node(config, mode, wrap, stop))
+    run_boxed(config, RunMode::Serve, Some(development), stop)
 }
 
-type WrapTransport = Box<dyn FnOnce(NodeId, Arc<dyn Transport>) -> Arc<dyn Transport> + Send>;
+fn run_boxed(
+    config: Config,
+    mode: RunMode,
+    development: Option<Development>,
+    stop: BoxFuture<'_, ()>,
+) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Box::pin(run_node(config, mode, development, stop))
+}
 
 async fn run_node(
     config: Config,
     mode: RunMode,
-    wrap: WrapTransport,
+    mut development: Option<Development>,
     stop: BoxFuture<'_, ()>,
 ) -> Result<(), Failure> {
     keyward_hsm::harden_process().map_err(Failure::from_error)?;
@@ -206,6 +207,7 @@ async fn run_node(
         Failure::from_error(error)
             .next(format!("check node.listen, and the files {certificate}, {key} and {authority}"))
     })?;
+    grpc_server.terminator().configure(config.limits, config.proxy.clone());
     let aws_server = match config.aws.listen {
         Some(listen) if mode == RunMode::Serve => {
             Some(bind_aws_server(&config, listen, &grpc_server).await?)
@@ -245,10 +247,16 @@ async fn run_node(
         tracing::warn!("the memory for keys is not locked: see hsm.allow_unlocked");
     }
 
-    let transport = wrap(id, Arc::new(GrpcTransport::new(grpc_server.terminator())));
+    let mut transport: Arc<dyn Transport> = Arc::new(GrpcTransport::new(grpc_server.terminator()));
+    if let Some(wrap) = development.as_mut().and_then(|it| it.wrap_transport.take()) {
+        transport = wrap(id, transport);
+    }
     let node = start_node(&config, id, transport).await?;
     let certificate_reloader = CertificateReloader { id, tls: grpc_server.terminator() };
     let state = node.state();
+    if development.is_some() {
+        Development::check(&config, &state)?;
+    }
     certificate_reloader.tls.check(&state).map_err(|error| {
         // The renewed certificate is lost with the data, and the CA file may be newer than the first.
         let if_empty = match state.region {
@@ -283,10 +291,19 @@ async fn run_node(
     links.use_region_time(kms.node());
     kms.links.set_region_transport(links);
     kms.links.set_region_delays(config.regions.delays());
-    kms.certificates.set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), &config)));
+    let (latest, reloaded) = tokio::sync::watch::channel(config.clone());
+    if aws_server.is_some() {
+        RealEnv.spawn(aws_certificate::keep_current(grpc_server.terminator(), reloaded.clone()));
+    }
+    kms.certificates.set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), reloaded)));
     kms.start();
+    if let Some(development) = development {
+        development.start(&kms);
+    }
     if mode == RunMode::Serve {
         kms.stock_rsa_keys();
+        kms.open_domain_keys_early();
+        crate::watch::start(&kms, &config, metrics.as_ref());
         RealEnv.spawn(register_queued_operator(Arc::clone(&kms), config.node.data.clone()));
     }
     if let Some(listener) = observe_listener {
@@ -296,24 +313,24 @@ async fn run_node(
             metrics,
             config.observe.usage_by.clone(),
         ));
-        let alarm = Duration::from_secs(config.regions.alarm_seconds);
-        RealEnv.spawn(observe::update_gauges(Arc::clone(&kms), alarm));
         RealEnv.spawn(observe::update_process_metrics(Arc::clone(&kms), config.clone()));
     }
     tracing::info!(node = id, region = %config.node.region, listen = %config.node.listen,
         "the node is up");
+    let drain_seconds = config.node.drain_seconds;
     if let Some(hangup) = hangup {
-        RealEnv.spawn(reload_on_hangup(hangup, config, certificate_reloader));
+        RealEnv.spawn(reload_on_hangup(hangup, config, certificate_reloader, latest));
     }
-    serve(grpc_server, aws_server, kms, stop, mode).await
+    crate::stop::serve_until(stop, grpc_server, aws_server, kms, mode, drain_seconds).await
 }
 
-/// Binds the server for AWS's protocols. It uses the certificate of the gRPC server.
+/// Binds the server for AWS's protocols. Without a certificate of its own, it uses the node's.
 async fn bind_aws_server(
     config: &Config,
     listen: SocketAddr,
     grpc_server: &GrpcServer,
 ) -> Result<AwsServer, Failure> {
+    grpc_server.terminator().set_server_certificate(aws_certificate::load(config)?);
     let server_config = AwsServerConfig {
         listen,
         tls: config.aws.tls,
@@ -343,7 +360,7 @@ async fn register_queued_operator(kms: Arc<Kms<RealEnv>>, data: PathBuf) {
             }
             Err(error) => tracing::warn!(%error, "the queued operator is not registered yet"),
         }
-        RealEnv.sleep(POLL_INTERVAL * 4).await;
+        RealEnv.sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -443,74 +460,13 @@ async fn start_node(
     let node_config = NodeConfig::new(id, config.address(), config.timers.timers());
     let node = Node::start_on_host(node_config, Arc::new(log), Arc::new(state), transport)
         .await
-        .map_err(Failure::from_error)?;
-    Ok(node)
-}
-
-async fn serve(
-    grpc_server: GrpcServer,
-    aws_server: Option<AwsServer>,
-    kms: Arc<Kms<RealEnv>>,
-    stop: impl Future<Output = ()> + Send,
-    mode: RunMode,
-) -> Result<(), Failure> {
-    // The servers stop when `closing` is dropped.
-    let (closing, closed) = watch::channel(());
-    let stop_server = || {
-        let mut closed = closed.clone();
-        async move { drop(closed.changed().await) }
-    };
-    let (service, stop_grpc) = (Arc::clone(&kms), stop_server());
-    let (ended, mut end) = oneshot::channel();
-    RealEnv.spawn(async move {
-        let result = grpc_server.serve(service, Box::pin(stop_grpc)).await;
-        drop(ended.send(result));
-    });
-    let aws_end = aws_server.map(|aws_server| {
-        let (service, stop_aws) = (Arc::clone(&kms), stop_server());
-        let (ended, end) = oneshot::channel::<()>();
-        RealEnv.spawn(async move {
-            aws_server.serve(service, Box::pin(stop_aws)).await;
-            drop(ended);
-        });
-        end
-    });
-    if mode == RunMode::Serve {
-        notify::send(notify::READY);
-    }
-    let fatal = async {
-        loop {
-            if let Some(why) = kms.node().fatal_error() {
-                let failure = Failure::new(format!("consensus stopped on this node: {why}"));
-                return match kms.node().is_excluded() {
-                    true => failure,
-                    false => {
-                        failure.next("check the disk and the log above, then start the node again")
-                    }
-                };
+        .map_err(|error| match error {
+            keyward_raft::StartError::Excluded(_) => {
+                Failure::from_error(error).with_exit(keyward_console::Exit::Rejected)
             }
-            RealEnv.sleep(POLL_INTERVAL).await;
-        }
-    };
-    let outcome = tokio::select! {
-        () = stop => Ok(()),
-        failure = fatal => Err(failure),
-        result = &mut end => return match result {
-            Ok(Err(error)) => Err(Failure::from_error(error)),
-            _ => Err(Failure::new("the gRPC server stopped unexpectedly")),
-        },
-    };
-    if mode == RunMode::Serve {
-        notify::send(notify::STOPPING);
-    }
-    let drained = async {
-        drop(closing);
-        let ends = future::join(end, OptionFuture::from(aws_end));
-        RealEnv.timeout(Duration::from_secs(5), ends).await;
-    };
-    kms.stop(drained).await;
-    tracing::info!("the node has stopped");
-    outcome
+            _ => Failure::from_error(error),
+        })?;
+    Ok(node)
 }
 
 /// Makes writes beyond `RLIMIT_FSIZE` fail, as on a full disk. By default, SIGXFSZ would end the
@@ -520,22 +476,4 @@ fn fail_writes_beyond_size_limit() -> Result<(), Failure> {
     // The handler stays installed after the listener is dropped.
     let listening = signal(kind);
     listening.map(drop).map_err(|e| Failure::new(format!("cannot handle SIGXFSZ: {e}")))
-}
-
-/// Completes on SIGTERM or SIGINT. Signals count from this call on, so a node that is still
-/// starting stops once it is up.
-pub fn shutdown_signal() -> impl Future<Output = ()> + Send {
-    let terminate = signal(SignalKind::terminate());
-    let interrupt = signal(SignalKind::interrupt());
-    async {
-        match (terminate, interrupt) {
-            (Ok(mut terminate), Ok(mut interrupt)) => {
-                tokio::select! {
-                    _ = terminate.recv() => {}
-                    _ = interrupt.recv() => {}
-                }
-            }
-            _ => std::future::pending().await,
-        }
-    }
 }

@@ -18,7 +18,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use keyward_api::{decode_json, encode_json};
 use keyward_audit::{ConnectionInfo, Value};
-use keyward_connection::{ConnectionLimits, IdentityLimits, Reservation, Resource};
+use keyward_connection::{ConnectionLimits, IdentityLimits, Proxies, Reservation, Resource};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CALL_TIMEOUT_DEFAULT;
 use keyward_model::{ErrorCode, KmsError, Region};
@@ -31,6 +31,7 @@ use crate::action_names::aws_action;
 use crate::body::RequestBody;
 use crate::forwarding::forwarded_request;
 use crate::operations::{UNKNOWN, operation, recorded_name};
+use crate::proxied::Proxy;
 use crate::query;
 use crate::response::Protocol;
 use crate::retries::{invocation_id, mention_earlier_attempts};
@@ -53,6 +54,8 @@ pub(crate) struct Client {
     limits: Arc<IdentityLimits>,
     /// The Region that has forwarded the request.
     forwarded_by: Option<Region>,
+    /// Set if this is a proxy that passes on the requests of other clients.
+    proxy: Option<Proxy>,
     /// The signer of the latest request. Most connections have only one.
     signer: ArcSwapOption<Signer>,
     /// Notified when a valid signature has proved who the client is.
@@ -126,12 +129,25 @@ impl Client {
         limits: Arc<IdentityLimits>,
     ) -> Self {
         let signer = ArcSwapOption::empty();
-        Self { services, address, limits, forwarded_by: None, signer, identified: Notify::new() }
+        Self {
+            services,
+            address,
+            limits,
+            forwarded_by: None,
+            proxy: None,
+            signer,
+            identified: Notify::new(),
+        }
     }
 
     /// Marks the client as one whose request the Region `from` has forwarded.
     pub(crate) fn forwarded_by(self, from: Region) -> Self {
         Self { forwarded_by: Some(from), ..self }
+    }
+
+    /// Marks the client as one of these trusted proxies, if there are any.
+    pub(crate) fn one_of(self, proxies: Option<Arc<Proxies>>) -> Self {
+        Self { proxy: proxies.map(Proxy::new), ..self }
     }
 
     /// Completes once a valid signature has proved who the client is.
@@ -148,8 +164,21 @@ impl Client {
         let (head, body) = request.into_parts();
         let kms = &self.services.kms;
         let mut request_id = kms.audit().next_request_id();
-        let trace = Trace { client: Some(origin.client(user_agent(&head))), request_id };
-        let result = self.call(&head, RequestBody::Incoming(body), trace, &mut request_id).await;
+        let proxied = match &self.proxy {
+            Some(proxy) => proxy.client_of(&head, origin, &self.services),
+            None => Ok(None),
+        };
+        let (client, details) = match &proxied {
+            Ok(Some(proxied)) => (&proxied.client, Arc::clone(&proxied.details)),
+            _ => (self, origin.client(user_agent(&head))),
+        };
+        let trace = Trace { client: Some(details), request_id };
+        let result = match &proxied {
+            Ok(_) => client.call(&head, RequestBody::Incoming(body), trace, &mut request_id).await,
+            Err(error) => {
+                Err(self.reject(Event::of(&head.headers), None, &trace, error.clone()).await)
+            }
+        };
         let result = result.map_err(|error| {
             let event = Event::of(&head.headers);
             match event.changes || !matches!(event.source, EventSource::Kms) {
@@ -412,6 +441,7 @@ impl Client {
             return kms.count_rejection(&request, error);
         }
         if self.limits.is_blocked() {
+            kms.count_failed_authentication(caller, trace, &error);
             let error = throttled("too many requests from this address were rejected");
             return kms.count_rejection(&request, error);
         }

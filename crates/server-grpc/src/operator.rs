@@ -92,6 +92,7 @@ impl OperatorServiceHandler {
             ca_private_key: zeroize::Zeroizing::new(request.ca_private_key.clone()),
             outside_authorities: request.outside_authorities.clone(),
             version: RegionVersion::NEWEST,
+            recovery_key: None,
         })
     }
 }
@@ -140,6 +141,7 @@ fn principal_message(principal: &Principal, home: Option<&Region>) -> v1::Princi
         (kinds.operator, "operator"),
         (kinds.administrator, "administrator"),
         (kinds.user, "user"),
+        (kinds.backup, "backup"),
         (principal.arn.kind() == EntityKind::Service, "service"),
     ];
     v1::Principal {
@@ -231,6 +233,8 @@ impl OperatorService for OperatorServiceHandler {
                             lease_ms: status.lease_ms,
                             fence: status.fence,
                             root_ids: member.roots,
+                            outage: member.faults.outage,
+                            failing_root_ids: member.faults.failing_roots,
                             version: status.version,
                             clock_off_ms: member.clock_off_ms,
                             cpu_microseconds: status.cpu_us,

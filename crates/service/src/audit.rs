@@ -122,6 +122,12 @@ impl Audit {
         }
     }
 
+    /// Returns how many calls have only a count in a summary, since the node started.
+    #[must_use]
+    pub fn summarized_calls(&self) -> u64 {
+        self.trail.as_deref().map_or(0, Trail::summarized_calls)
+    }
+
     /// Writes and syncs all records, and frees the unused space of the trail's files. Calls that are
     /// not recorded yet are rejected from now on. A disk that hangs does not delay the caller for
     /// long: the next start recovers the records.

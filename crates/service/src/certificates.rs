@@ -8,7 +8,6 @@ pub(crate) mod node_certificate;
 pub(crate) mod outside;
 pub(crate) mod renewal;
 
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use keyward_env::Env;
@@ -22,8 +21,6 @@ pub struct Certificates<E: Env> {
     host: Arc<Host<E>>,
     /// This node's certificate.
     credentials: OnceLock<Arc<dyn NodeCredentials>>,
-    /// When certificates are next checked for expiry, in seconds of boot time.
-    next_expiry_check: AtomicU64,
     ca_file: Mutex<ca_file::CaFileCheck>,
 }
 
@@ -33,7 +30,6 @@ impl<E: Env> Certificates<E> {
             host: Arc::clone(host),
             credentials: OnceLock::new(),
             ca_file: Mutex::default(),
-            next_expiry_check: AtomicU64::new(0),
         })
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
+use keyward_hsm::RootHealth;
 use keyward_model::KmsError;
 
 use crate::kms::Kms;
@@ -54,6 +55,34 @@ impl<E: Env> Kms<E> {
             env.sleep(RSA_STOCK_DELAY).await;
             if let Some(keys) = keys.upgrade() {
                 keys.compute.stock_rsa_keys(&env);
+            }
+        });
+    }
+
+    /// Opens every domain key while a root responds. Without this, the first call that needs an
+    /// earlier domain key asks the root, and fails during an outage despite the grace period.
+    pub fn open_domain_keys_early(&self) {
+        let host = Arc::clone(&self.host);
+        self.host.env().spawn(async move {
+            let responds = || {
+                let roots = host.hsm.roots();
+                roots.iter().any(|root| !matches!(root.health, RootHealth::Failing { .. }))
+            };
+            let mut logged = 0;
+            while !host.node.is_stopped() {
+                let domain_keys = Arc::clone(&host.node.state().domain_keys);
+                for (id, key) in domain_keys.iter() {
+                    if !host.hsm.has_domain_key(*id) && responds() {
+                        // The next round tries again, and a call that needs the key reports the error.
+                        let _ = host.hsm.open_domain_key(&key.sealed).await;
+                    }
+                }
+                let count = domain_keys.len();
+                if count != logged && domain_keys.keys().all(|id| host.hsm.has_domain_key(*id)) {
+                    tracing::debug!(count, "all domain keys are open");
+                    logged = count;
+                }
+                host.env().sleep(ROUND_INTERVAL).await;
             }
         });
     }
@@ -116,7 +145,7 @@ impl<E: Env> Kms<E> {
         self.host.audit.close(self.host.env()).await;
     }
 
-    /// Returns whether [`Self::stop`] was called.
+    /// Returns whether [`Self::begin_drain`] or [`Self::stop`] was called.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
@@ -157,7 +186,6 @@ impl<E: Env> Kms<E> {
             self.certificates.renew_own_certificate(&state).await,
             self.report_uses_if_due().await,
         ];
-        self.certificates.check_expiry(&state);
         self.cluster.step_down_without_audit().await;
         if self.serve {
             results.push(self.cluster.request_promotion(&state).await);

@@ -13,7 +13,8 @@
 //! * The parts, each with its own state: `searches`, `quota`, `usage`, `trails`, `certificates`,
 //!   `identities`, `analysis`, `links`, `keys`, `cluster`.
 //! * [`Kms`] composes the parts. `pipeline` serves calls with them, `peer` the requests of other
-//!   nodes, and `housekeeping` does their periodic work. `multiplex` serves streams of calls.
+//!   nodes, and `housekeeping` does their periodic work. `multiplex` serves streams of calls,
+//!   and `readiness` health checks.
 
 mod access;
 mod analysis;
@@ -37,6 +38,7 @@ mod multiplex;
 mod peer;
 mod pipeline;
 mod quota;
+mod readiness;
 mod resolve;
 mod searches;
 mod trails;
@@ -48,12 +50,14 @@ pub use audit::{Audit, Trace, uuid};
 pub use buckets::bucket::BucketStats;
 pub use certificates::Certificates;
 pub use certificates::authority::open_authority;
-pub use certificates::expiry::operators_expire;
+pub use certificates::expiry::{Expiries, Expiry, operators_expire};
 pub use certificates::families::ListedFamily;
 pub use certificates::node_certificate::NodeCredentials;
 pub use certificates::outside::AuthorityInfo;
+pub use cluster::founding::{ClaimedCertificate, Founding};
 pub use cluster::joining::{InvitationBundle, JoinedNode};
 pub use cluster::roots::{RootStore, StoredRoot};
+pub use cluster::last_backup::StoredBackup;
 pub use cluster::snapshot::{SnapshotJob, snapshot_error};
 pub use cluster::status::{ClusterStatus, MemberStatus};
 pub use cluster::{Cluster, InitializationRequest};
@@ -61,6 +65,7 @@ pub use digest::sha256;
 pub use identities::Identities;
 pub use identities::access_keys::{AccessKeyScope, AccessKeyUse, SecretKey, SigningKey};
 pub use identities::approvals::PUBLIC_KEY_FIELD;
+pub use identities::development::FIXED_ACCESS_KEY;
 pub use identities::principals::QueuedOperator;
 pub use keyward_audit::{ClientDetails, EventSource};
 pub use keyward_regions::{ForwardedRequest, ForwardedResponse, SecretBody};
@@ -68,14 +73,17 @@ pub use kms::Kms;
 pub use links::forwarding::ForwardedHandler;
 pub use links::trust::{ExposedAccessKeys, parse_link_trust};
 pub use links::{Decision, LinkInfo, PeerBundle, RegionDelays, RegionLinks, RegionsStatus};
+pub use messages::NodeFaults;
 pub use messages::roots::{RootCommand, RootInfo, RootResponse, RootShare, ShareState};
 pub use multiplex::{Multiplex, STREAM_CALLS_MAX, StreamCall};
+pub use pipeline::failed_authentication::AUTHENTICATION_FAILURES;
 pub use pipeline::kms_call::{Pipeline, ResponseFuture};
 pub use pipeline::operator_call::{Credential, OperatorRequest};
 pub use pipeline::record::RejectedRequest;
 pub use quota::Quotas;
 pub use quota::budgets::BudgetList;
 pub use quota::operator::{BucketUsage, NodeBucketUsage, NodeLossImpact, QuotaUsage};
+pub use readiness::NotReady;
 pub use resolve::node_hosts;
 pub use trails::Trails;
 pub use usage::Usage;

@@ -46,13 +46,17 @@ pub(crate) enum AppRequest {
         #[serde(with = "keyward_state::codec::Requires::<5>")]
         account: Option<keyward_model::AccountId>,
     },
+    /// Asks what has failed on the receiver.
+    Faults(#[serde(with = "keyward_state::codec::Requires::<7>")] ()),
 }
 
 impl AppRequest {
     /// Returns the action that the sender must be authorized for.
     pub(crate) const fn action(&self) -> PeerAction {
         match self {
-            Self::Hello | Self::Admitted | Self::TrailEnd => PeerAction::ReadStatus,
+            Self::Hello | Self::Admitted | Self::TrailEnd | Self::Faults(()) => {
+                PeerAction::ReadStatus
+            }
             Self::Reseal { .. } => PeerAction::FetchDomainKeys,
             Self::FlushUsage
             | Self::Roots(_)
@@ -163,6 +167,16 @@ pub(crate) enum AppResponse {
     Record(Result<Option<String>, KmsError>),
     UsageFlushed(bool),
     Trail(Result<TrailResponse, KmsError>),
+    Faults(#[serde(with = "keyward_state::codec::Requires::<7>")] NodeFaults),
+}
+
+/// What has failed on a node, apart from consensus.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct NodeFaults {
+    /// Why the node serves no calls, even with a lease.
+    pub outage: Option<String>,
+    /// The ids of its roots that fail.
+    pub failing_roots: Vec<String>,
 }
 
 /// A request about a node's trail. Serialized by position.

@@ -33,6 +33,7 @@ impl<E: Env> Kms<E> {
             AppRequest::Reseal { request, domain_keys } => {
                 self.cluster.reseal(from, &request, &domain_keys).await.map(AppResponse::Resealed)
             }
+            AppRequest::Faults(()) => Ok(AppResponse::Faults(self.cluster.own_faults())),
             AppRequest::Admitted => Ok(AppResponse::Admitted(self.links.is_admitted())),
             AppRequest::TrailEnd => Ok(AppResponse::TrailEnd(self.host.audit.next_sequence())),
             AppRequest::FindRecord { request_id, timeout } => {

@@ -2,6 +2,7 @@
 //! steps, in order. A [`Kind`] of call says what a step means for it.
 
 pub(crate) mod action_call;
+pub(crate) mod failed_authentication;
 pub(crate) mod kms_call;
 pub(crate) mod load;
 pub(crate) mod metrics;
@@ -23,7 +24,7 @@ use keyward_model::limits::CALL_TIMEOUT_MAX;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 use keyward_state::{Receipt, State};
 
-use crate::access::authenticate::{Identity, authenticate, log_rejection};
+use crate::access::authenticate::{Identity, authenticate};
 use crate::access::authorize::Requester;
 use crate::access::call::{Caller, InvocationId};
 use crate::audit::Trace;
@@ -160,6 +161,10 @@ pub(crate) fn run<E: Env, K: Kind<E>>(
             Err(error) => Err(error),
         };
         // 1. Metrics, around all other steps.
+        if let Err(error) = &result {
+            let Properties { caller, trace, .. } = call.properties();
+            kms.count_failed_authentication(caller, trace, error);
+        }
         let error = result.as_ref().err().map(|error| error.code);
         let duration = kms.host.boot_now().saturating_sub(began);
         kms.metrics.record(call.properties().name, error, duration);
@@ -173,7 +178,7 @@ async fn under_lease<E: Env, K: Kind<E>>(
     progress: &Progress,
     mut began: Duration,
 ) -> Result<K::Response, KmsError> {
-    let Properties { changes, lease, caller, trace, timeout, .. } = call.properties();
+    let Properties { name, changes, lease, caller, trace, timeout, .. } = call.properties();
     let (host, deadline) = (&kms.host, began + timeout.min(CALL_TIMEOUT_MAX));
     // Whether another attempt of the client has made the change while this one was in progress.
     let mut is_overtaken = false;
@@ -192,10 +197,10 @@ async fn under_lease<E: Env, K: Kind<E>>(
         let (mut retriable, has_paid) = (None, is_overtaken);
         let result = async {
             // 6. Authentication.
-            let identity =
-                caller.map(|caller| identify(&state, caller, wall, began)).transpose()?;
+            let identity = caller.map(|caller| identify(&state, caller, wall)).transpose()?;
             caller.inspect(|caller| kms.identities.record_use(caller));
             progress.identify(identity.as_ref());
+            confine_backup(name, identity.as_ref())?;
             let date = Timestamp(wall.0 + state.clock_offset_ms);
             let is_holder_key = false;
             let attempt = &mut Attempt {
@@ -256,15 +261,27 @@ async fn under_lease<E: Env, K: Kind<E>>(
     }
 }
 
-/// Authenticates a caller, and logs a rejection.
+/// Denies a backup identity every call but the RPCs that are declared for it. No policy and no
+/// handler is asked, so none can allow more.
+fn confine_backup(name: CallName, identity: Option<&Identity<'_>>) -> Result<(), KmsError> {
+    match (identity.filter(|identity| identity.is_backup()), name) {
+        (None, _) => Ok(()),
+        (Some(_), CallName::Rpc(rpc)) if rpc.backup => Ok(()),
+        (Some(identity), _) => Err(KmsError::access_denied(format!(
+            "User: {} is a backup identity: it can only copy snapshots and audit trails",
+            identity.principal.arn
+        ))),
+    }
+}
+
+/// Authenticates a caller.
 fn identify<'a>(
     state: &'a State,
     caller: &Caller,
     wall: Timestamp,
-    now: Duration,
 ) -> Result<Identity<'a>, KmsError> {
     state.region.as_ref().ok_or_else(not_initialized)?;
-    authenticate(state, caller, wall).inspect_err(log_rejection(now))
+    authenticate(state, caller, wall)
 }
 
 /// Ends a call at its deadline. Most calls complete without waiting, and need no timer.
@@ -305,7 +322,6 @@ impl<E: Env> Kms<E> {
         if !node.still_serving() || node.lease_epoch() != epoch {
             return Ok(());
         }
-        log_rejection(now)(&error);
         Err(error)
     }
 }

@@ -72,6 +72,10 @@ pub(crate) const META_KEY_USES_SINCE: &[u8] = b"key_uses_since";
 pub(crate) const META_DELETION_SECRET: &[u8] = b"deletion_secret";
 /// Key of the row with the budgets.
 pub(crate) const META_BUDGETS: &[u8] = b"budgets";
+/// Key of the row with the last stored backup.
+pub(crate) const META_LAST_BACKUP: &[u8] = b"last_backup";
+/// Key of the row with the recovery key.
+pub(crate) const META_RECOVERY_KEY: &[u8] = b"recovery_key";
 /// Key of the row with the two-person rule.
 pub(crate) const META_APPROVAL_RULE: &[u8] = b"approval_rule";
 
@@ -100,6 +104,8 @@ pub struct State {
     pub history: Option<[u8; 16]>,
     /// The facts of the Region. `None` before the Region is initialized.
     pub region: Option<Arc<RegionFacts>>,
+    /// The public part of the recovery key.
+    pub recovery_key: Option<Arc<crate::RecoveryKey>>,
     /// The certificates that the nodes present.
     pub node_certificates: Arc<BTreeMap<NodeId, NodeCertificate>>,
     /// Replaced certificate authorities by the id of their Region, oldest first.
@@ -123,6 +129,8 @@ pub struct State {
     pub approvals: Arc<BTreeMap<String, Arc<Approval>>>,
     /// The break-glass identity of each account that has one.
     pub break_glass: Arc<BTreeMap<AccountId, BreakGlass>>,
+    /// The last backup that a job has stored.
+    pub last_backup: Option<Arc<crate::BackupRecord>>,
     /// The audit chains of members and former members.
     pub audit_chains: Arc<BTreeMap<NodeId, Arc<AuditChain>>>,
     pub(crate) principals: RedBlackTreeMapSync<PrincipalArn, Arc<Principal>>,
@@ -197,6 +205,7 @@ impl Default for State {
             region: None,
             node_certificates: Arc::default(),
             former_authorities: Arc::default(),
+            recovery_key: None,
             keys: empty_key_map(),
             account_keys: RedBlackTreeMapSync::new_sync(),
             key_counts: RedBlackTreeMapSync::new_sync(),
@@ -211,6 +220,7 @@ impl Default for State {
             approval_rule: None,
             approvals: Arc::default(),
             break_glass: Arc::default(),
+            last_backup: None,
             audit_chains: Arc::default(),
             principals: RedBlackTreeMapSync::new_sync(),
             certificate_families: RedBlackTreeMapSync::new_sync(),
@@ -288,6 +298,11 @@ impl State {
     #[must_use]
     pub fn principal(&self, arn: &PrincipalArn) -> Option<&Arc<Principal>> {
         self.principals.get(arn)
+    }
+
+    /// Returns the principals of this Region, including deleted ones.
+    pub fn principals(&self) -> impl Iterator<Item = &Arc<Principal>> {
+        self.principals.values()
     }
 
     /// Returns the operators of this Region.

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyward_env::Env;
@@ -50,6 +51,12 @@ impl Trail {
             self.0.later.notify_one();
         }
         Ok(AppendFuture { trail: None, sequence: 0, bytes: 0 })
+    }
+
+    /// Returns how many calls were counted in summaries since the trail was opened.
+    #[must_use]
+    pub fn summarized_calls(&self) -> u64 {
+        self.0.budgets.summarized.load(Ordering::Relaxed)
     }
 
     /// Appends the record of something that has happened, and that nobody waits for. If the ring is

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use keyward_authority::Issuer;
-use keyward_env::LogLimit;
 use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn, Timestamp};
 use keyward_state::{
     AccessKey, Entity, Fingerprint, HomeId, Principal, PrincipalRef, Session, SessionKind, State,
@@ -19,7 +18,7 @@ pub(crate) struct Identity<'a> {
     pub(crate) principal: &'a Principal,
     /// The Region that created the principal.
     pub(crate) home: HomeId,
-    /// The principal's permissions. `None` only for an operator.
+    /// The principal's permissions. `None` only for an operator or a backup identity.
     pub(crate) entity: Option<&'a Entity>,
     /// `None` if the caller has a certificate.
     pub(crate) access_key: Option<&'a AccessKey>,
@@ -35,6 +34,10 @@ impl<'a> Identity<'a> {
 
     pub(crate) fn is_operator(&self) -> bool {
         self.principal.kinds.operator
+    }
+
+    pub(crate) fn is_backup(&self) -> bool {
+        self.principal.kinds.backup
     }
 
     /// Returns the ARN of the role session, or else of the principal.
@@ -70,14 +73,15 @@ impl<'a> Identity<'a> {
     }
 
     /// Fails if the account that pays for the caller has spent its budget for audit records.
-    /// Operators and break-glass always pass, so that they can stop whoever has spent it.
+    /// Operators and break-glass always pass, so that they can stop whoever has spent it. So do
+    /// backup identities, so that a flood cannot keep its own records out of the copy.
     pub(crate) fn check_audit_budget(
         &self,
         audit: &Audit,
         caller: &Caller,
         now: Duration,
     ) -> Result<(), KmsError> {
-        if self.is_operator() || self.is_break_glass() {
+        if self.principal.kinds.is_local() || self.is_break_glass() {
             return Ok(());
         }
         audit.spending.check(caller.payer, now)
@@ -164,7 +168,7 @@ pub(super) fn enabled_identity<'a>(
     // The two rows of another Region's principal can arrive one after the other.
     let entity =
         state.entity(&home, arn.as_str()).filter(|entity| entity.created == principal.created);
-    if entity.is_none() && !principal.kinds.operator {
+    if entity.is_none() && !principal.kinds.is_local() {
         return Err(unknown());
     }
     let own = state.region_id();
@@ -175,6 +179,11 @@ pub(super) fn enabled_identity<'a>(
     if namesake.is_some_and(|here| here.kinds.operator || arn.kind() == EntityKind::Service) {
         return Err(reject(format!(
             "{arn} is an operator or a service here, so no other Region can use that name"
+        )));
+    }
+    if namesake.is_some_and(|here| here.kinds.backup) {
+        return Err(reject(format!(
+            "{arn} is a backup identity here, so no other Region can use that name"
         )));
     }
     // A principal disabled here stays disabled, even if another Region recreates its ARN.
@@ -233,17 +242,6 @@ fn home_by_outside_authority(
              authority list`)"
         ))
     })
-}
-
-/// Logs rejected callers, at most once a second, because a caller can cause rejections at will.
-/// Metrics and the audit trail contain every call.
-pub(crate) fn log_rejection(now: Duration) -> impl Fn(&KmsError) {
-    static LIMIT: LogLimit = LogLimit::new();
-    move |error| {
-        if let Some(suppressed) = LIMIT.allow(now) {
-            tracing::warn!(%error, suppressed, "a caller was rejected");
-        }
-    }
 }
 
 #[cfg(test)]

@@ -52,6 +52,7 @@ impl Spending {
         if self.has_budget(payer, now) {
             return Ok(());
         }
+        metrics::counter!("keyward_audit_throttled_calls_total").increment(1);
         if let Some(suppressed) = self.warnings.allow(now) {
             tracing::warn!(account = %payer, suppressed, "an account has used up its audit budget");
         }

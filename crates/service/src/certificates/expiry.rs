@@ -1,54 +1,105 @@
-//! Warnings before certificates expire.
+//! When certificates expire.
 
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use keyward_env::Env;
-use keyward_model::Timestamp;
-use keyward_state::{Principal, State};
+use keyward_model::{PrincipalArn, Timestamp};
+use keyward_state::{CertificateRecord, Principal, State};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::Certificates;
 
-/// How often certificates are checked for expiry.
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-/// The log warns this long before a certificate expires.
-const EXPIRY_WARNING_MS: i64 = 14 * Timestamp::DAY_MS;
+/// A certificate expires soon in this last part of its lifetime.
+const SOON_MS: i64 = 14 * Timestamp::DAY_MS;
+
+/// When a certificate expires.
+#[derive(Clone, Copy, Debug)]
+pub struct Expiry {
+    /// `None` if there is none that the Region knows of.
+    pub at: Option<Timestamp>,
+    /// Whether it should have been renewed by now.
+    pub is_soon: bool,
+}
+
+/// When the certificates expire that a node knows of.
+#[derive(Debug)]
+pub struct Expiries {
+    /// The time of the Region's clocks.
+    pub now: Timestamp,
+    /// The certificate that this node presents.
+    pub node: Expiry,
+    /// The last certificate of all operators.
+    pub operators: Expiry,
+    /// The next certificate of an enabled principal of this Region that was not renewed.
+    pub next_caller: Option<Timestamp>,
+    /// All such certificates that expire soon, the next one first.
+    pub expiring_callers: Vec<(Timestamp, PrincipalArn)>,
+    /// The number of principals that were read.
+    pub principals: usize,
+}
+
+/// Returns whether a certificate expires soon. One with a short lifetime does only in its last
+/// quarter, so that one that is renewed in time never does.
+fn is_soon(expires: Timestamp, lifetime_ms: Option<i64>, now: Timestamp) -> bool {
+    expires.0 - now.0 < lifetime_ms.map_or(SOON_MS, |ms| SOON_MS.min(ms / 4))
+}
 
 impl<E: Env> Certificates<E> {
-    /// Reports when certificates expire, as a metric, and as a warning in the log two weeks ahead.
-    pub(crate) fn check_expiry(&self, state: &State) {
-        let now = self.host.boot_now();
-        let next = Duration::from_secs(self.next_expiry_check.load(Ordering::Relaxed));
-        if now < next || state.region.is_none() {
-            return;
-        }
-        self.next_expiry_check.store((now + EXPIRY_CHECK_INTERVAL).as_secs(), Ordering::Relaxed);
-        let own = state.node_certificates.get(&self.host.node.id()).map(|own| own.not_after);
-        let certificates = [
-            (
-                own,
-                "node",
-                "this node's certificate expires soon and could not be renewed: see the errors \
-                 above",
-            ),
-            (
-                operators_expire(state),
-                "operator",
-                "all operators' certificates expire soon: renew them (`keyward certificate renew`)",
-            ),
-        ];
-        for (expires, holder, what) in certificates {
-            let Some(expires) = expires else { continue };
-            metrics::gauge!("keyward_certificate_expiry_timestamp_seconds", "holder" => holder)
-                .set(expires.0 as f64 / 1000.0);
-            let left_ms = expires.0 - self.host.now().0;
-            let lifetime = self.credentials.get().map_or(Duration::ZERO, |c| c.lifetime());
-            let renews_itself = holder == "node" && left_ms > lifetime.as_millis() as i64 / 4;
-            if left_ms < EXPIRY_WARNING_MS && !renews_itself {
-                tracing::warn!(hours_left = left_ms / 3_600_000, "{what}");
+    /// Returns when certificates expire. Reads all principals, so it may block.
+    #[must_use]
+    pub fn expiries(&self) -> Expiries {
+        let (state, now) = (self.host.node.state(), self.host.now());
+        let expiry = |at: Option<Timestamp>, lifetime_ms| Expiry {
+            at,
+            is_soon: at.is_some_and(|at| is_soon(at, lifetime_ms, now)),
+        };
+        let credentials = self.credentials.get();
+        let lifetime_ms = credentials.and_then(|own| own.lifetime().as_millis().try_into().ok());
+        let mut expiries = Expiries {
+            now,
+            node: expiry(credentials.and_then(|own| not_after(own.chain().first()?)), lifetime_ms),
+            operators: expiry(operators_expire(&state), None),
+            next_caller: None,
+            expiring_callers: Vec::new(),
+            principals: state.principals().count(),
+        };
+        let is_enabled = |principal: &Principal| {
+            !principal.is_disabled() && !state.is_deleted(&state.region_id(), &principal.arn)
+        };
+        for principal in state.principals().filter(|principal| is_enabled(principal)) {
+            for (serial, record) in newest_certificates(principal, now) {
+                let at = record.not_after;
+                let of_first = || Some(at.0 - state.family_of(principal, serial)?.issued.0);
+                let of_renewal = record.lifetime_seconds.map(|seconds| i64::from(seconds) * 1000);
+                if is_soon(at, of_renewal.or_else(of_first), now) {
+                    expiries.expiring_callers.push((at, principal.arn.clone()));
+                }
+                expiries.next_caller = Some(expiries.next_caller.map_or(at, |next| next.min(at)));
             }
         }
+        expiries.expiring_callers.sort();
+        expiries
     }
+}
+
+/// Returns the valid certificate of each family that expires last, and its serial number.
+fn newest_certificates(
+    principal: &Principal,
+    now: Timestamp,
+) -> impl Iterator<Item = (&[u8], &CertificateRecord)> {
+    let mut newest = BTreeMap::new();
+    for (serial, record) in principal.certificates.iter().filter(|(_, one)| one.is_valid(now)) {
+        let known = newest.entry(record.family_or(serial)).or_insert((&serial[..], record));
+        if record.not_after > known.1.not_after {
+            *known = (serial, record);
+        }
+    }
+    newest.into_values()
+}
+
+fn not_after(certificate: &[u8]) -> Option<Timestamp> {
+    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+    Some(Timestamp(certificate.validity().not_after.timestamp() * 1000))
 }
 
 /// Returns when the last certificate of the last operator expires. From then on nobody can operate

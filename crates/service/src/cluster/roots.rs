@@ -245,7 +245,9 @@ impl<E: Env> Cluster<E> {
         Ok(RootResponse::Added(id))
     }
 
-    fn list_roots(&self) -> Vec<RootInfo> {
+    /// Returns the roots of this node, including those that it could not open.
+    #[must_use]
+    pub fn list_roots(&self) -> Vec<RootInfo> {
         let state = self.host.node.state();
         let open = self.host.hsm.roots();
         self.roots

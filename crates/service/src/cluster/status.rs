@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_model::{KmsError, NodeId, Timestamp};
-use keyward_raft::NodeStatus;
+use keyward_raft::{Member, NodeStatus};
 use keyward_state::{Purpose, RegionVersion};
 
 use super::Cluster;
 use crate::access::call::OperatorCall;
 use crate::certificates::expiry::operators_expire;
 use crate::errors::not_initialized;
+use crate::messages::{AppRequest, AppResponse, NodeFaults};
 
 /// How long a node may take to report its status.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -53,6 +54,7 @@ pub struct MemberStatus {
     pub status: Option<NodeStatus>,
     /// The newest Region version that the node's binary can run.
     pub newest_version: Option<RegionVersion>,
+    pub faults: NodeFaults,
 }
 
 impl<E: Env> Cluster<E> {
@@ -65,9 +67,12 @@ impl<E: Env> Cluster<E> {
         let requests =
             members.iter().map(|member| self.host.node.status_of(member, STATUS_TIMEOUT));
         let statuses = futures_util::future::join_all(requests);
-        let (statuses, versions) =
-            futures_util::future::join(statuses, self.newest_versions(&members, STATUS_TIMEOUT))
-                .await;
+        let faults = members.iter().map(|member| self.faults_of(member, state.version()));
+        let (statuses, versions, faults) = futures_util::join!(
+            statuses,
+            self.newest_versions(&members, STATUS_TIMEOUT),
+            futures_util::future::join_all(faults)
+        );
         let clocks: Vec<(NodeId, i64)> = statuses
             .iter()
             .flatten()
@@ -76,8 +81,8 @@ impl<E: Env> Cluster<E> {
         let nodes = members
             .iter()
             .zip(statuses)
-            .zip(versions)
-            .map(|((member, status), newest_version)| MemberStatus {
+            .zip(versions.into_iter().zip(faults))
+            .map(|((member, status), (newest_version, faults))| MemberStatus {
                 node: member.node,
                 address: member.address.clone(),
                 voter: member.voter,
@@ -89,6 +94,7 @@ impl<E: Env> Cluster<E> {
                 certificate_expires: state.node_certificates.get(&member.node).map(|c| c.not_after),
                 status,
                 newest_version,
+                faults,
             })
             .collect();
         Ok(ClusterStatus {
@@ -106,5 +112,36 @@ impl<E: Env> Cluster<E> {
             operators_expire: operators_expire(&state),
             version: state.version(),
         })
+    }
+
+    /// Returns the faults of a member, or none if it cannot be asked.
+    async fn faults_of(&self, member: &Member, version: RegionVersion) -> NodeFaults {
+        if member.node == self.host.node.id() {
+            return self.own_faults();
+        }
+        if version < RegionVersion::RECOVERY_KEYS {
+            return NodeFaults::default();
+        }
+        let request = AppRequest::Faults(());
+        match self.host.call_peer(member.node, &member.address, &request, STATUS_TIMEOUT).await {
+            Ok(AppResponse::Faults(faults)) => faults,
+            _ => NodeFaults::default(),
+        }
+    }
+
+    /// Returns what has failed on this node.
+    #[must_use]
+    pub fn own_faults(&self) -> NodeFaults {
+        let (hsm, roots) = (&self.host.hsm, self.list_roots());
+        let failing = roots.iter().filter(|root| root.is_failing());
+        let failing_roots: Vec<_> = failing.map(|root| root.id.to_string()).collect();
+        let active = self.host.node.state().region.as_ref().map(|facts| facts.active_domain_key);
+        let is_sealed =
+            failing_roots.len() == roots.len() && active.is_some_and(|id| !hsm.has_domain_key(id));
+        let audit = self.host.audit.failing();
+        let outage = (audit.map(|why| format!("cannot write the audit trail: {why}")))
+            .or_else(|| hsm.check_available().err().map(|error| error.to_string()))
+            .or_else(|| is_sealed.then(|| "no root opens the domain key".to_owned()));
+        NodeFaults { outage, failing_roots }
     }
 }

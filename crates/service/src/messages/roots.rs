@@ -128,3 +128,11 @@ pub struct RootInfo {
     /// The number of all domain keys.
     pub domain_keys: u64,
 }
+
+impl RootInfo {
+    /// Returns whether the root has failed its last probe, or could not be opened.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        matches!(self.health.as_str(), "failing" | "absent")
+    }
+}

@@ -141,7 +141,7 @@ impl<E: Env> Kms<E> {
     /// pipeline checks again, because a client can delay its request.
     pub async fn authorize(
         &self,
-        rpc: &Rpc,
+        rpc: &'static Rpc,
         caller: &Caller,
         timeout: Duration,
     ) -> Result<(), KmsError> {
@@ -152,7 +152,7 @@ impl<E: Env> Kms<E> {
             Some(wait) => self.host.admit_within(wait.min(timeout)).await?,
             None => self.host.node.state(),
         };
-        let identity = super::identify(&state, caller, self.host.now(), self.host.boot_now())?;
+        let identity = super::identify(&state, caller, self.host.now())?;
         check_access(rpc, Some(&identity))
     }
 }
@@ -166,8 +166,10 @@ fn lease(rpc: &Rpc) -> Option<Duration> {
     }
 }
 
-fn check_access(rpc: &Rpc, identity: Option<&Identity<'_>>) -> Result<(), KmsError> {
+fn check_access(rpc: &'static Rpc, identity: Option<&Identity<'_>>) -> Result<(), KmsError> {
+    super::confine_backup(CallName::Rpc(rpc), identity)?;
     match (rpc.access, identity) {
+        (_, Some(identity)) if identity.is_backup() => Ok(()),
         (Access::Operator, Some(identity)) if !identity.is_operator() => {
             Err(KmsError::access_denied(format!(
                 "User: {} is not an operator: operator calls are open to operators only",
@@ -192,6 +194,7 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
             load: match rpc.access {
                 _ if rpc.without_lease => Load::Repair,
                 Access::AnyPrincipal => Load::Identities,
+                _ if rpc.backup => Load::Backups,
                 _ => Load::Operators,
             },
             lease: lease(rpc),
@@ -203,11 +206,11 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
     }
 
     async fn take_quota(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
-        match (self.request.rpc.access, self.caller) {
-            (Access::AnyPrincipal, Some(caller)) => {
-                attempt.kms.identities.check_action_rate(caller)
-            }
-            _ => Ok(()),
+        let is_limited = self.request.rpc.access == Access::AnyPrincipal
+            || attempt.identity.is_some_and(|identity| identity.is_backup());
+        match self.caller.filter(|_| is_limited) {
+            Some(caller) => attempt.kms.identities.check_action_rate(caller),
+            None => Ok(()),
         }
     }
 

@@ -232,6 +232,7 @@ impl<E: Env> Kms<E> {
         request: RejectedRequest<'_>,
         error: KmsError,
     ) -> KmsError {
+        self.count_failed_authentication(request.caller, request.trace, &error);
         let Some(trail) = &self.host.audit.trail else { return error };
         let record = self.rejection_record(&request, &error);
         let append = |trail: &Trail| trail.append_within_budget(&record);
