@@ -35,6 +35,12 @@ impl ConnectionInfo {
         self.ip
     }
 
+    /// Returns whether the connection uses TLS.
+    #[must_use]
+    pub fn is_secure(&self) -> bool {
+        self.tls_version.starts_with("TLS")
+    }
+
     /// Returns the client with its user agent. Calls with the same user agent as the connection's
     /// first call share one value.
     #[must_use]

@@ -1,6 +1,7 @@
 //! Calls to a Region over mutual TLS, with failover between its nodes and typed errors.
 
 mod changes;
+mod channel;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,6 +27,8 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use tonic::{Code, Request, Response, Status};
 use x509_parser::parse_x509_certificate;
 
+use self::channel::NodeChannel;
+
 /// After this time without a connection, the client tries the next node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the client tries all nodes before a call fails.
@@ -37,7 +40,8 @@ const ROUND_BACKOFF: Duration = Duration::from_millis(100);
 /// as it was saved: in UTF-16, with other line ends, or with its blocks in any order.
 #[derive(Clone)]
 pub struct ClientConfig {
-    /// `host:port` of the Region's nodes. The client uses the first one that responds.
+    /// `host:port` of the Region's nodes, or of a load balancer. The client uses the first one that
+    /// responds.
     pub endpoints: Vec<String>,
     /// The certificate of the Region's authority, PEM.
     pub authority: Vec<u8>,
@@ -140,9 +144,11 @@ impl From<Status> for CallError {
 }
 
 /// Returns the text of a connection error, with an explanation for the most common ones.
-fn explain(status: &Status) -> String {
-    // A status displays its causes as Rust's debug output. That is searched, but not shown.
-    let all = describe(status);
+pub(crate) fn explain(status: &Status) -> String {
+    // The libraries' own texts have Rust's debug output. They are searched, but not shown.
+    let first: &(dyn std::error::Error + 'static) = status;
+    let chain = std::iter::successors(Some(first), |&error| error.source());
+    let all: String = chain.map(ToString::to_string).collect();
     let message = Some(status.message()).filter(|message| !message.is_empty());
     let text = with_causes(message.unwrap_or(status.code().description()).to_owned(), status);
     let causes = [
@@ -161,6 +167,7 @@ fn explain(status: &Status) -> String {
             "the server rejected the certificate: it was not issued by this Region's authority",
         ),
         ("BadCertificate", "the server rejected the certificate"),
+        ("alert: CertificateUnknown", "the server rejected the certificate"),
         ("CertificateRequired", "the server requires a client certificate"),
         (
             "UnknownIssuer",
@@ -172,6 +179,13 @@ fn explain(status: &Status) -> String {
             "BadSignature",
             "the server's certificate was not issued by the given CA: is this the right Region?",
         ),
+        (
+            "not valid for name",
+            "the server's certificate lacks this name: use the node's own address, or add the name \
+             to its tls.names",
+        ),
+        ("InvalidContentType", "this port does not speak TLS: is it the node's gRPC port?"),
+        ("dns error", "the host name cannot be resolved"),
         ("Connection refused", "nothing listens there: is the node running?"),
     ];
     match causes.iter().find(|(pattern, _)| all.contains(pattern)) {
@@ -211,7 +225,7 @@ pub enum Retry {
 /// A client of one Region. Cheap to share.
 pub struct Client {
     endpoints: Vec<String>,
-    channels: Vec<Channel>,
+    channels: Vec<NodeChannel>,
     /// The index of the node that responded last.
     preferred: AtomicUsize,
     timeout: Duration,
@@ -251,10 +265,10 @@ impl Client {
                 .tcp_nodelay(true)
                 .tls_config(tls.clone())
                 .map_err(|e| match describe(&e) {
-                    why if why.contains("KeyMismatch") => ConfigError::KeyMismatch,
+                    why if why.contains("key mismatch") => ConfigError::KeyMismatch,
                     why => ConfigError::Tls(why),
                 })?;
-            Ok(prepared.connect_lazy())
+            Ok(NodeChannel::new(prepared))
         };
         let channels = config.endpoints.iter().map(channel).collect::<Result<_, _>>()?;
         Ok(Self {
@@ -400,7 +414,7 @@ impl Client {
     }
 
     pub(crate) fn channel(&self, node: usize) -> Channel {
-        self.channels[node].clone()
+        self.channels[node].get()
     }
 
     /// Makes one call to one node.
@@ -420,10 +434,14 @@ impl Client {
         // A server responds a little before the deadline that the request names. This longer
         // timeout is for servers that do not respond at all.
         let timeout = self.timeout + Duration::from_millis(250);
-        let result = RealEnv.timeout(timeout, call(self.channels[node].clone(), request)).await;
+        let result = RealEnv.timeout(timeout, call(self.channel(node), request)).await;
         match result.unwrap_or_else(|| Err(Status::deadline_exceeded("the call timed out"))) {
             Ok(response) => Ok(response.into_inner()),
-            Err(status) => Err(self.call_error(node, status)),
+            Err(status) => {
+                let error = self.call_error(node, status);
+                self.reconnect_after(&error);
+                Err(error)
+            }
         }
     }
 
@@ -526,6 +544,8 @@ fn may_retry(retry: Retry, error: &CallError) -> bool {
                 "tcp connect error",
                 "Connection refused",
                 "connect timed out",
+                // A load balancer accepts a connection before it knows whether a node does.
+                "tls handshake eof",
                 "invalid peer certificate",
             ];
             error.retryable && unsent.iter().any(|pattern| error.message.contains(pattern))

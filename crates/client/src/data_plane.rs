@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
-use keyward_model::describe;
 use keyward_proto::v1;
 use keyward_proto::v1::data_plane_client::DataPlaneClient;
 use keyward_proto::v1::stream_request::Call;
@@ -46,7 +45,8 @@ struct NodeStream {
 
 /// A stream of calls, which may have ended.
 struct CallStream {
-    requests: mpsc::Sender<v1::StreamRequest>,
+    /// `None` once the stream takes no more calls. It then ends after its last response.
+    requests: Mutex<Option<mpsc::Sender<v1::StreamRequest>>>,
     next_id: AtomicU64,
     /// The calls that wait for a response, by id. None once the stream has ended.
     pending: Mutex<Option<BTreeMap<u64, oneshot::Sender<Outcome>>>>,
@@ -70,7 +70,7 @@ impl CallStream {
                 Ok(None) => break Status::unavailable("the node closed the stream"),
                 // `unavailable` lets the client open another stream, whatever the error was.
                 Err(status) => {
-                    break Status::unavailable(format!("the stream broke: {}", describe(&status)));
+                    break Status::unavailable(format!("the stream broke: {}", crate::connection::explain(&status)));
                 }
             }
         };
@@ -85,6 +85,7 @@ impl CallStream {
 
     async fn call(&self, call: Call, timeout: Duration) -> Result<Outcome, Status> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let requests = self.requests.lock().clone().ok_or_else(|| self.end_status())?;
         let (caller, outcome) = oneshot::channel();
         match &mut *self.pending.lock() {
             Some(pending) => drop(pending.insert(id, caller)),
@@ -93,7 +94,8 @@ impl CallStream {
         let timeout_milliseconds = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let request = v1::StreamRequest { id, timeout_milliseconds, call: Some(call) };
         let response = async {
-            let sent = self.requests.send(request).await;
+            let sent = requests.send(request).await;
+            drop(requests);
             if sent.is_err() {
                 return Err(self.end_status());
             }
@@ -142,7 +144,7 @@ impl DataPlane {
             None => return Err(Status::deadline_exceeded("the call timed out")),
         };
         let stream = Arc::new(CallStream {
-            requests,
+            requests: Mutex::new(Some(requests)),
             next_id: AtomicU64::new(0),
             pending: Mutex::new(Some(BTreeMap::new())),
             end: Mutex::new(None),
@@ -169,11 +171,17 @@ impl DataPlane {
             Ok(stream) => stream.call(call, self.client.timeout()).await,
             Err(status) => Err(status),
         };
-        match result {
-            Ok(Outcome::Error(detail)) => Err(CallError::from_detail(detail)),
-            Ok(outcome) => Ok(outcome),
-            Err(status) => Err(self.client.call_error(node, status)),
+        let error = match result {
+            Ok(Outcome::Error(detail)) => CallError::from_detail(detail),
+            Ok(outcome) => return Ok(outcome),
+            Err(status) => self.client.call_error(node, status),
+        };
+        if self.client.reconnect_after(&error)
+            && let Some(stream) = self.nodes[node].last.lock().take()
+        {
+            drop(stream.requests.lock().take());
         }
+        Err(error)
     }
 
     async fn run(&self, call: Call) -> Result<Outcome, CallError> {

@@ -6,17 +6,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 use super::PeerInfo;
 use crate::limits::{IdentityLimits, PendingHandshake, Reservation};
+use crate::proxies::Proxies;
+use crate::socket::Socket;
 
 /// The bytes of a connection as clients of this crate see them: without TLS.
 pub(super) enum Stream {
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<Socket>>),
     /// The client uses no TLS.
-    Plain(TcpStream),
+    Plain(Socket),
 }
 
 impl AsyncRead for Stream {
@@ -67,8 +68,12 @@ pub struct Connection {
     pub(super) peer: PeerInfo,
     /// Counts the connection against the limit of its identity.
     pub(super) reservation: Reservation,
+    /// Counts the connection against the limit of the node.
+    pub(super) _place: Reservation,
     /// Set if the client presented no certificate.
     pub(super) unidentified: Option<PendingHandshake>,
+    /// Set if the other end is a trusted proxy that terminates HTTP.
+    pub(super) proxies: Option<Arc<Proxies>>,
 }
 
 impl Connection {
@@ -86,13 +91,19 @@ impl Connection {
         }
     }
 
-    /// Takes the handshake of a client without a certificate. None if the client presented one.
+    /// Takes the handshake of a client without a certificate. None if the client presented one,
+    /// or is a trusted proxy.
     ///
     /// Drop the handshake once a request proves who the client is. Until then, close the connection
     /// when [`PendingHandshake::evicted`] completes. Otherwise strangers could use up the node's
     /// file descriptors.
     pub fn take_unidentified(&mut self) -> Option<PendingHandshake> {
         self.unidentified.take()
+    }
+
+    /// Returns all trusted proxies, if the other end is one that names the client of each request.
+    pub fn terminating_proxies(&self) -> Option<Arc<Proxies>> {
+        self.proxies.clone()
     }
 
     /// Returns the limits of the other end's identity.

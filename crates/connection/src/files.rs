@@ -86,7 +86,10 @@ pub(super) fn tls_error(what: &'static str) -> impl Copy + Fn(&dyn std::fmt::Dis
     move |why| TlsError { what, why: why.to_string() }
 }
 
-fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(super) fn certificates(
+    pem: &[u8],
+    what: &'static str,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let list: Vec<_> = CertificateDer::pem_slice_iter(pem)
         .collect::<Result<_, _>>()
         .map_err(|e| tls_error(what)(&e))?;

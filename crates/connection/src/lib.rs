@@ -11,27 +11,39 @@
 //! **Invariant:** this crate knows no protocol above TLS.
 //!
 //! # Files
-//! * `terminator.rs` accepts connections, and `connector.rs` opens them to other nodes.
+//! * `terminator.rs` has a node's TLS. `accept.rs` accepts connections with it, and `connector.rs`
+//!   opens them to other nodes.
+//! * `proxies.rs` has the trusted proxies, and `socket.rs` reads their PROXY headers.
+//! * `server_certificate.rs` is a certificate of another authority, for the AWS port.
 //! * `trust.rs` has the trusted authorities, and `verifier.rs` checks certificates against them.
 //! * `identity.rs` reads the identity from a certificate.
-//! * `limits.rs` limits the connections and the memory of each client.
+//! * `limits.rs` limits the connections and the memory of each client, as `settings.rs` says.
 
+mod accept;
 mod connection;
 mod connector;
 mod files;
 mod identity;
 mod limits;
+mod proxies;
 mod rejections;
+mod server_certificate;
+mod settings;
+mod socket;
 mod terminator;
 mod trust;
 mod verifier;
 
+pub use accept::TlsMode;
 pub use connection::Connection;
 pub use connector::{connect, region_connector};
 pub use files::{PrivateKeyPem, TlsError, TlsFiles, is_renewal, node_of, validity_of};
 pub use identity::{CertifiedPrincipal, PeerIdentity, PeerInfo};
 pub use limits::{ConnectionLimits, IdentityLimits, PendingHandshake, Reservation, Resource};
+pub use proxies::{Networks, Proxies};
 pub use rejections::REJECTION_REASONS;
-pub use terminator::{Terminator, TlsMode};
+pub use server_certificate::ServerCertificate;
+pub use settings::{Limits, validate_shared_names};
+pub use terminator::Terminator;
 pub use trust::{RegionAuthorities, TrustedAuthorities, TrustedRegion};
 pub use verifier::HandshakeClock;

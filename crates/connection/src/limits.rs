@@ -14,22 +14,16 @@ use keyward_env::{Env, RealEnv};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// The most handshakes in progress at once. A client without a certificate counts until a request
-/// proves who it is. Connections from addresses of nodes have a separate limit of the same size,
-/// because a node that cannot reach its peers loses its lease.
-const HANDSHAKES_MAX: usize = 1024;
+use crate::settings::Limits;
+
 /// An honest client completes its handshake in this time, unless it is very far away. If too many
 /// handshakes are in progress, those that take longer are closed in favor of new connections.
 const HANDSHAKE_EXPECTED_MAX: Duration = Duration::from_millis(500);
 /// The most addresses of nodes that are remembered.
 const NODE_ADDRESSES_MAX: usize = 1000;
-/// The most calls of one identity that the server rejects with a response because of their caller.
-/// Further calls get no response. Each response needs an audit record, and a rejected caller must
-/// not fill the disk.
-const REJECTED_CALLS_MAX: u32 = 1000;
-/// At that limit, this many calls still get a response each second, so that the caller learns the
-/// reason.
-const REJECTED_CALLS_PER_SECOND: u32 = 10;
+/// At the limit on rejected calls, this many still get a response each second, so that the caller
+/// learns the reason.
+const REJECTED_CALLS_PER_SECOND: usize = 10;
 /// Unused identities are removed from memory only if there are at least this many identities.
 const IDENTITIES_KEPT_MIN: usize = 1000;
 
@@ -48,22 +42,34 @@ pub enum Resource {
 }
 
 impl Resource {
-    const fn max(self) -> usize {
+    const fn max(self, limits: &Limits) -> usize {
         match self {
-            Self::Connections => 1000,
-            Self::Requests => 1024,
-            Self::RequestBytes => 32 * 1024 * 1024,
+            Self::Connections => limits.connections_per_client,
+            Self::Requests => limits.requests_per_client,
+            Self::RequestBytes => limits.request_bytes_per_client,
         }
     }
 }
 
 /// The connections that this node has accepted, counted by network and identity.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct ConnectionLimits(Arc<Mutex<Shared>>);
+
+impl Default for ConnectionLimits {
+    fn default() -> Self {
+        let limits = Self(Arc::default());
+        limits.configure(Limits::DEFAULT);
+        limits
+    }
+}
 
 #[derive(Default)]
 struct Shared {
-    /// The handshakes from addresses of nodes.
+    settings: Limits,
+    /// The connections of all clients, counted like those of one identity.
+    in_all: Arc<IdentityLimits>,
+    /// The handshakes from addresses of nodes. They have a limit of their own, because a node that
+    /// cannot reach its peers loses its lease.
     node_handshakes: Handshakes,
     /// All other handshakes.
     handshakes: Handshakes,
@@ -75,13 +81,31 @@ struct Shared {
 }
 
 impl ConnectionLimits {
+    /// Sets the limits, before the first connection.
+    pub(crate) fn configure(&self, settings: Limits) {
+        let in_all = Limits { connections_per_client: settings.connections, ..settings };
+        let mut shared = self.0.lock();
+        shared.settings = settings;
+        shared.in_all = IdentityLimits::new(in_all);
+    }
+
+    pub(crate) fn settings(&self) -> Limits {
+        self.0.lock().settings
+    }
+
+    /// Counts connections against the limit of the whole node. Returns None if it is reached.
+    pub(crate) fn reserve_in_all(&self, count: usize) -> Option<Reservation> {
+        self.0.lock().in_all.reserve(Resource::Connections, count)
+    }
+
     /// Begins the handshake of a connection that was accepted. Returns None if the connection must
     /// be closed, because too many others are in their handshake.
     pub fn begin_handshake(&self, source: IpAddr, now: Duration) -> Option<PendingHandshake> {
         let mut shared = self.0.lock();
         let is_node = shared.nodes.contains(&source);
         let network = if is_node { source } else { network_of(source) };
-        let (number, evicted) = shared.handshakes_of(is_node).begin(network, now)?;
+        let max = if is_node { shared.settings.for_nodes() } else { shared.settings }.handshakes;
+        let (number, evicted) = shared.handshakes_of(is_node).begin(network, now, max)?;
         Some(PendingHandshake { limits: self.clone(), is_node, number, evicted })
     }
 
@@ -101,13 +125,28 @@ impl ConnectionLimits {
 
     /// Returns the limits of an identity.
     pub fn of(&self, identity: String) -> Arc<IdentityLimits> {
+        self.find(identity, |settings| settings)
+    }
+
+    /// Returns the limits of the clients without a certificate at an address.
+    pub fn of_address(&self, address: IpAddr) -> Arc<IdentityLimits> {
+        self.of(format!("clients at {}", network_of(address)))
+    }
+
+    /// Returns the limits of a node, or of a linked Region.
+    pub(crate) fn of_node(&self, identity: String) -> Arc<IdentityLimits> {
+        self.find(identity, Limits::for_nodes)
+    }
+
+    fn find(&self, identity: String, adjust: fn(Limits) -> Limits) -> Arc<IdentityLimits> {
         let mut shared = self.0.lock();
         if shared.identities.len() >= shared.clean_up_at {
             let now = RealEnv.boot_now();
             shared.identities.retain(|_, limits| limits.is_in_use(now));
             shared.clean_up_at = IDENTITIES_KEPT_MIN.max(2 * shared.identities.len());
         }
-        Arc::clone(shared.identities.entry(identity).or_default())
+        let max = adjust(shared.settings);
+        Arc::clone(shared.identities.entry(identity).or_insert_with(|| IdentityLimits::new(max)))
     }
 }
 
@@ -119,7 +158,7 @@ impl Shared {
 
 /// Returns the network that counts as one source. One customer of a provider has at least 2^64 IPv6
 /// addresses (RFC 6177).
-pub(crate) fn network_of(address: IpAddr) -> IpAddr {
+fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,
@@ -146,8 +185,13 @@ impl Handshakes {
     /// Adds a handshake. At the limit, evicts another one, or returns None if none may be evicted.
     /// Returns the new handshake's number, and a channel that closes when this handshake is
     /// evicted.
-    fn begin(&mut self, network: IpAddr, now: Duration) -> Option<(u64, oneshot::Receiver<()>)> {
-        if self.in_progress.len() >= HANDSHAKES_MAX {
+    fn begin(
+        &mut self,
+        network: IpAddr,
+        now: Duration,
+        max: usize,
+    ) -> Option<(u64, oneshot::Receiver<()>)> {
+        if self.in_progress.len() >= max {
             let evicted = self.replaceable(network, now)?;
             self.end(evicted);
         }
@@ -208,6 +252,7 @@ impl Drop for PendingHandshake {
 /// What one identity uses, on all of its connections.
 #[derive(Default)]
 pub struct IdentityLimits {
+    max: Limits,
     /// The amount in use of each [`Resource`].
     used: [AtomicUsize; 3],
     rejections: Mutex<RejectionCount>,
@@ -218,14 +263,15 @@ pub struct IdentityLimits {
 /// The number of calls that were rejected lately. It decreases by [`REJECTED_CALLS_PER_SECOND`].
 #[derive(Default)]
 struct RejectionCount {
-    count: u32,
+    count: usize,
     /// When it decreased last, in seconds of boot time.
     updated: u64,
 }
 
 impl RejectionCount {
-    fn update(&mut self, now: Duration) -> u32 {
-        let seconds = u32::try_from(now.as_secs().saturating_sub(self.updated)).unwrap_or(u32::MAX);
+    fn update(&mut self, now: Duration) -> usize {
+        let seconds =
+            usize::try_from(now.as_secs().saturating_sub(self.updated)).unwrap_or(usize::MAX);
         self.count = self.count.saturating_sub(seconds.saturating_mul(REJECTED_CALLS_PER_SECOND));
         self.updated = now.as_secs();
         self.count
@@ -233,6 +279,10 @@ impl RejectionCount {
 }
 
 impl IdentityLimits {
+    fn new(max: Limits) -> Arc<Self> {
+        Arc::new(Self { max, ..Self::default() })
+    }
+
     /// Reserves an amount until it is dropped. Returns None if the limit is reached.
     pub fn reserve(self: &Arc<Self>, resource: Resource, amount: usize) -> Option<Reservation> {
         let mut reservation = Reservation { limits: Arc::clone(self), resource, amount: 0 };
@@ -242,8 +292,8 @@ impl IdentityLimits {
     /// Counts a call that was rejected because of its caller.
     pub fn record_rejection(&self, now: Duration) {
         let mut rejections = self.rejections.lock();
-        rejections.count = (rejections.update(now) + 1).min(REJECTED_CALLS_MAX);
-        let is_blocked = rejections.count == REJECTED_CALLS_MAX;
+        rejections.count = (rejections.update(now) + 1).min(self.max.rejected_calls_per_client);
+        let is_blocked = rejections.count == self.max.rejected_calls_per_client;
         self.is_blocked.store(is_blocked, Ordering::Relaxed);
     }
 
@@ -254,7 +304,7 @@ impl IdentityLimits {
 
     fn is_blocked_at(&self, now: Duration) -> bool {
         let mut rejections = self.rejections.lock();
-        let is_blocked = rejections.update(now) == REJECTED_CALLS_MAX;
+        let is_blocked = rejections.update(now) == self.max.rejected_calls_per_client;
         self.is_blocked.store(is_blocked, Ordering::Relaxed);
         is_blocked
     }
@@ -282,7 +332,8 @@ impl Reservation {
     pub fn grow_to(&mut self, amount: usize) -> bool {
         let more = amount.saturating_sub(self.amount);
         let used = &self.limits.used[self.resource as usize];
-        if used.fetch_add(more, Ordering::Relaxed) + more > self.resource.max() {
+        let max = self.resource.max(&self.limits.max);
+        if more > 0 && used.fetch_add(more, Ordering::Relaxed) + more > max {
             used.fetch_sub(more, Ordering::Relaxed);
             return false;
         }
@@ -303,6 +354,8 @@ mod tests {
 
     use super::*;
 
+    const HANDSHAKES_MAX: usize = Limits::DEFAULT.handshakes;
+    const REJECTED_CALLS_MAX: usize = Limits::DEFAULT.rejected_calls_per_client;
     const NOW: Duration = Duration::from_secs(1000);
 
     fn ipv4(number: u32) -> IpAddr {
@@ -383,11 +436,11 @@ mod tests {
     fn each_identity_has_its_own_limits() {
         let limits = ConnectionLimits::default();
         let open: Vec<_> = (0..2000).map_while(|_| limits.open("a".to_owned())).collect();
-        assert_eq!(open.len(), Resource::Connections.max());
+        assert_eq!(open.len(), Resource::Connections.max(&Limits::DEFAULT));
         let other = limits.open("b".to_owned()).expect("another identity");
         let mut bytes = other.limits().reserve(Resource::RequestBytes, 1000).expect("room");
-        assert!(!bytes.grow_to(Resource::RequestBytes.max() + 1));
-        assert!(bytes.grow_to(Resource::RequestBytes.max()));
+        assert!(!bytes.grow_to(Resource::RequestBytes.max(&Limits::DEFAULT) + 1));
+        assert!(bytes.grow_to(Resource::RequestBytes.max(&Limits::DEFAULT)));
         assert!(open[0].limits().reserve(Resource::RequestBytes, 1000).is_some());
         assert!(other.limits().reserve(Resource::RequestBytes, 1).is_none());
         drop((open, bytes));
@@ -414,6 +467,36 @@ mod tests {
         assert!(!reject(REJECTED_CALLS_PER_SECOND - 1, later), "some more each second");
         assert!(reject(1, later));
         assert!(!limits.open("b".to_owned()).expect("a connection").limits().is_blocked());
+    }
+
+    #[test]
+    fn settings_lower_the_limits_of_clients_but_not_those_of_nodes() {
+        let limits = ConnectionLimits::default();
+        limits.configure(Limits {
+            connections: 3,
+            connections_per_client: 2,
+            handshakes: 4,
+            requests_per_client: 5,
+            request_bytes_per_client: 6,
+            rejected_calls_per_client: 1,
+            ..Limits::DEFAULT
+        });
+        let (client, node) = (limits.of_address(ipv4(1)), limits.of_node("node 1".to_owned()));
+        for (resource, max) in
+            [(Resource::Connections, 2), (Resource::Requests, 5), (Resource::RequestBytes, 6)]
+        {
+            assert!(client.reserve(resource, max).is_some());
+            assert!(client.reserve(resource, max + 1).is_none());
+            assert!(node.reserve(resource, 1000).is_some());
+        }
+        client.record_rejection(NOW);
+        assert!(client.is_blocked_at(NOW));
+        let all = limits.reserve_in_all(3);
+        assert!(all.is_some() && limits.reserve_in_all(1).is_none());
+        assert!(limits.reserve_in_all(0).is_some());
+        limits.add_node_address(ipv4(99));
+        assert_eq!(hold(&limits, (0..9).map(ipv4)).len(), 4);
+        assert_eq!(hold(&limits, (0..9).map(|_| ipv4(99))).len(), 9);
     }
 
     #[test]

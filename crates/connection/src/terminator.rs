@@ -1,15 +1,10 @@
-//! TLS termination: handshakes with clients, and authenticated connections to other nodes.
+//! A node's TLS: its certificates, whom it trusts, and authenticated connections to other nodes.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use arc_swap::ArcSwap;
-use keyward_audit::ConnectionInfo;
-use keyward_env::{Env, RealEnv};
-use keyward_listener::{Listener, StopSignal};
+use arc_swap::{ArcSwap, ArcSwapOption};
 use keyward_model::NodeId;
 use keyward_state::State;
 use parking_lot::Mutex;
@@ -17,37 +12,19 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::time_provider::TimeProvider;
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::CertificateDer;
-use tokio::io::BufWriter;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::connection::Stream;
+use super::PeerIdentity;
 use super::connector::{connect, connector};
 use super::files::{TlsError, TlsFiles, tls_error};
-use super::rejections::{record_failed_handshake, record_rejection};
 use super::trust::{OutsideVerifier, RegionAuthorities, TrustedAuthorities};
 use super::verifier::{CertificateVerifier, HandshakeClock};
-use super::{Connection, PeerIdentity, PeerInfo};
-use crate::limits::{ConnectionLimits, PendingHandshake, network_of};
-
-/// A handshake takes two round trips. A client that takes longer than this is disconnected, so that
-/// it does not occupy one of the limited handshakes.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a server that stops waits for handshakes in progress. A client can send a request as
-/// soon as its side of the handshake is done.
-const LAST_HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// How the clients of a listener use TLS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TlsMode {
-    /// Clients present a certificate, which identifies them.
-    Mutual,
-    /// Clients present no certificate.
-    ServerOnly,
-    /// Clients use no TLS. Only for clients on the same machine.
-    Off,
-}
+use crate::limits::ConnectionLimits;
+use crate::proxies::Proxies;
+use crate::server_certificate::{ServerCertificate, server_only_acceptor};
+use crate::settings::Limits;
 
 /// A node's TLS, for connections in both directions.
 #[derive(Clone)]
@@ -56,6 +33,9 @@ pub struct Terminator {
     files: Arc<Mutex<TlsFiles>>,
     pub(super) clock: Arc<HandshakeClock>,
     pub(super) context: Arc<ArcSwap<TlsContext>>,
+    /// Replaces the node's certificate for clients that present none.
+    pub(super) server_certificate: Arc<ArcSwapOption<ServerCertificate>>,
+    pub(super) proxies: Arc<ArcSwap<Proxies>>,
     /// What clients use on all listeners together.
     limits: ConnectionLimits,
     /// How often the files were replaced.
@@ -66,9 +46,9 @@ pub struct Terminator {
 /// and when authorities or the node's files change.
 pub(super) struct TlsContext {
     /// Accepts connections of callers and nodes, which present a certificate.
-    acceptor: TlsAcceptor,
+    pub(super) acceptor: TlsAcceptor,
     /// Accepts connections of clients without a certificate.
-    server_only_acceptor: TlsAcceptor,
+    pub(super) server_only_acceptor: TlsAcceptor,
     /// Opens connections to other nodes of the Region.
     connector: TlsConnector,
     /// The Region's own authorities.
@@ -121,17 +101,13 @@ impl TlsContext {
             .map_err(|e| tls_error("the default TLS versions")(&e))?;
         let wrong = tls_error("the node's certificate and key");
         let mut config = builder
-            .clone()
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(|e| wrong(&e))?;
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let mut server_only =
-            builder.with_no_client_auth().with_single_cert(chain, key).map_err(|e| wrong(&e))?;
-        server_only.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Self {
             acceptor: TlsAcceptor::from(Arc::new(config)),
-            server_only_acceptor: TlsAcceptor::from(Arc::new(server_only)),
+            server_only_acceptor: server_only_acceptor(chain, key).map_err(|e| wrong(&e))?,
             connector,
             own,
             trusted,
@@ -141,7 +117,7 @@ impl TlsContext {
 
     /// Returns the latest authority of a node's Region. Returns nothing for other identities, whose
     /// certificates are checked by serial number.
-    fn authority_of(&self, identity: &PeerIdentity) -> Vec<u8> {
+    pub(super) fn authority_of(&self, identity: &PeerIdentity) -> Vec<u8> {
         match identity {
             PeerIdentity::Node(_) | PeerIdentity::JoiningNode(_) => self.own.latest.clone(),
             PeerIdentity::Region(region, _) => {
@@ -166,9 +142,29 @@ impl Terminator {
             files: Arc::new(Mutex::new(files.clone())),
             clock,
             context: Arc::new(ArcSwap::from_pointee(context)),
+            server_certificate: Arc::default(),
+            proxies: Arc::default(),
             limits: ConnectionLimits::default(),
             replacements: Arc::default(),
         })
+    }
+
+    /// Sets the limits of clients and the trusted proxies. Call it before [`Self::serve`].
+    pub fn configure(&self, limits: Limits, proxies: Proxies) {
+        self.limits.configure(limits);
+        self.proxies.store(Arc::new(proxies));
+    }
+
+    /// Presents this certificate from now on to clients that present none. With `None`, they get the
+    /// node's own. Open connections stay open.
+    pub fn set_server_certificate(&self, certificate: Option<ServerCertificate>) {
+        self.server_certificate.store(certificate.map(Arc::new));
+    }
+
+    /// Returns the certificate of [`Self::set_server_certificate`].
+    #[must_use]
+    pub fn server_certificate(&self) -> Option<Arc<ServerCertificate>> {
+        self.server_certificate.load_full()
     }
 
     /// Uses these files for each handshake from now on. Open connections stay open.
@@ -243,7 +239,8 @@ impl Terminator {
         })
     }
 
-    /// Connects to a node of the Region, whose certificate must name `node`.
+    /// Connects to a node of the Region, whose certificate must name `node`. The host name is not
+    /// enough, since nodes share names.
     pub async fn connect(
         &self,
         node: NodeId,
@@ -273,122 +270,5 @@ impl Terminator {
     /// Returns what clients use, on all listeners of the node.
     pub const fn limits(&self) -> &ConnectionLimits {
         &self.limits
-    }
-
-    /// Passes each connection to `serve` once its handshake is done, until `stop` completes. Then
-    /// waits for the connections. Rejected connections are logged and counted.
-    pub async fn serve<F: Future<Output = ()> + Send + 'static>(
-        self,
-        listener: Listener,
-        mode: TlsMode,
-        stop: impl Future<Output = ()>,
-        serve: impl Fn(Connection, StopSignal) -> F + Send + Sync + 'static,
-    ) {
-        let serve = Arc::new(serve);
-        let admit = |socket, peer: SocketAddr, mut stop: StopSignal| {
-            let Some(pending) = self.limits.begin_handshake(peer.ip(), RealEnv.boot_now()) else {
-                let why = "too many handshakes are in progress";
-                record_rejection("too_many_handshakes", &why, peer);
-                return None;
-            };
-            let (this, serve) = (self.clone(), Arc::clone(&serve));
-            Some(async move {
-                let too_late = async {
-                    stop.wait().await;
-                    RealEnv.sleep(LAST_HANDSHAKES_TIMEOUT).await;
-                };
-                let opened = tokio::select! {
-                    opened = this.open(mode, socket, peer, pending) => opened,
-                    () = too_late => None,
-                };
-                if let Some(connection) = opened {
-                    serve(connection, stop).await;
-                }
-            })
-        };
-        listener.accept(stop, admit).await.closed().await;
-    }
-
-    /// Does the handshake, and counts the connection against the limit of its client.
-    async fn open(
-        &self,
-        mode: TlsMode,
-        socket: TcpStream,
-        peer: SocketAddr,
-        mut pending: PendingHandshake,
-    ) -> Option<Connection> {
-        let timed_out = || Err(io::Error::from(io::ErrorKind::TimedOut));
-        let handshake = async {
-            tokio::select! {
-                result = self.handshake(mode, socket) => result,
-                () = pending.evicted() => timed_out(),
-            }
-        };
-        let result = RealEnv.timeout(HANDSHAKE_TIMEOUT, handshake).await;
-        let unidentified = (mode != TlsMode::Mutual).then_some(pending);
-        let (stream, info) = match result.unwrap_or_else(timed_out) {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                record_failed_handshake(&error, peer);
-                return None;
-            }
-        };
-        if let PeerIdentity::Node(_) = info.identity {
-            self.limits.add_node_address(peer.ip());
-        }
-        let name = match mode {
-            TlsMode::Mutual => info.identity.name_in_limits(peer.ip()),
-            TlsMode::ServerOnly | TlsMode::Off => {
-                format!("clients at {}", network_of(peer.ip()))
-            }
-        };
-        let Some(reservation) = self.limits.open(name) else {
-            let why = "its certificate or its address has too many connections open";
-            record_rejection("too_many_connections", &why, peer);
-            return None;
-        };
-        Some(Connection { stream, peer: info, reservation, unidentified })
-    }
-
-    async fn handshake(
-        &self,
-        mode: TlsMode,
-        socket: TcpStream,
-    ) -> io::Result<(BufWriter<Stream>, PeerInfo)> {
-        let no_certificate =
-            || PeerIdentity::Unrecognized("the client presented no certificate".to_owned());
-        let acceptor = match mode {
-            TlsMode::Mutual => self.context.load().acceptor.clone(),
-            TlsMode::ServerOnly => self.context.load().server_only_acceptor.clone(),
-            TlsMode::Off => {
-                let ip = socket.peer_addr()?.ip();
-                let info = PeerInfo {
-                    identity: no_certificate(),
-                    origin: Arc::new(ConnectionInfo::new(ip, "none", "none".to_owned())),
-                    authority: Arc::default(),
-                };
-                return Ok((BufWriter::new(Stream::Plain(socket)), info));
-            }
-        };
-        let stream = acceptor.accept(socket).await?;
-        let (socket, session) = stream.get_ref();
-        let tls_version = match session.protocol_version() {
-            Some(rustls::ProtocolVersion::TLSv1_2) => "TLSv1.2",
-            _ => "TLSv1.3",
-        };
-        let cipher_suite = session
-            .negotiated_cipher_suite()
-            .and_then(|suite| suite.suite().as_str())
-            .map(|name| name.replace("TLS13_", "TLS_"))
-            .unwrap_or_default();
-        let origin =
-            Arc::new(ConnectionInfo::new(socket.peer_addr()?.ip(), tls_version, cipher_suite));
-        let identity = match session.peer_certificates().and_then(<[_]>::split_first) {
-            Some((leaf, intermediates)) => self.identify(leaf, intermediates),
-            None => no_certificate(),
-        };
-        let authority = Arc::new(self.context.load().authority_of(&identity));
-        let stream = Stream::Tls(Box::new(stream));
-        Ok((BufWriter::new(stream), PeerInfo { identity, origin, authority }))
     }
 }

@@ -1,4 +1,4 @@
-//! A development Region on this machine: its files, its configuration, and its creation.
+//! A development Region on this machine: its files, its configuration, and waits for it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use keyward_authority::{Authority, signing_request};
 use keyward_client::{Client, ClientConfig, Retry};
+use keyward_console::output::errln;
 use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
-use keyward_model::{AccountId, Region, Timestamp};
+use keyward_model::{AccountId, ErrorCode, Region, Timestamp};
 use keyward_node::{
+    CALLER_CERTIFICATE_DAYS, CallerFiles, Development,
     AuditSection, AwsSection, Config, ConfigSource, FileOptions, HsmSection, NodeSection,
     ObserveSection, RegionsSection, RootSpec, TimerProfile, TlsSection, certificate_seconds,
 };
@@ -17,8 +19,10 @@ use keyward_proto::v1;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{AWS_OFFSET, OBSERVE_OFFSET, POLL_INTERVAL, READY_TIMEOUT};
+use super::{AWS_OFFSET, OBSERVE_OFFSET, POLL_INTERVAL, READY_TIMEOUT, directory, retry};
 
+/// The name of the file that marks an excluded node, in its directory.
+pub(super) const EXCLUDED_FILE: &str = "excluded";
 /// The timeout of a request for health or metrics.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -64,13 +68,13 @@ pub struct DevRegionConfig {
 impl DevRegionConfig {
     /// Fails if a port is in use, most likely by another Region. Called before anything is created.
     pub fn check_ports(&self) -> Result<(), Failure> {
-        for node in 1..=self.nodes {
-            let port = self.port_base + node;
-            for port in [port, port + OBSERVE_OFFSET, port + AWS_OFFSET] {
-                check_port(port)?;
-            }
-        }
-        Ok(())
+        self.ports().try_for_each(check_port)
+    }
+
+    /// Returns the ports of all nodes.
+    pub(super) fn ports(&self) -> impl Iterator<Item = u16> {
+        let ports = self.port_base + 1..=self.port_base + self.nodes;
+        ports.flat_map(|port| [port, port + OBSERVE_OFFSET, port + AWS_OFFSET])
     }
 }
 
@@ -82,22 +86,12 @@ pub(super) fn check_port(port: u16) -> Result<(), Failure> {
     })
 }
 
-/// Attaches a built-in policy to the user `dev`.
-pub(super) async fn attach_to_dev_user(operator: &Client, policy: &str) -> Result<(), Failure> {
-    let parameters = [
-        ("UserName".to_owned(), "dev".to_owned()),
-        ("PolicyArn".to_owned(), format!("arn:aws:iam::aws:policy/{policy}")),
-    ];
-    operator.call_action("AttachUserPolicy", parameters.into()).await?;
-    Ok(())
-}
-
 /// An access key, as saved in `pki/dev.access-key.json`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct SavedAccessKey {
-    access_key_id: String,
-    secret_access_key: String,
+pub(super) struct SavedAccessKey {
+    pub access_key_id: String,
+    pub secret_access_key: String,
 }
 
 /// Serializes identifiers as strings, because people read the file.
@@ -139,6 +133,12 @@ pub(super) fn io_failure(what: &str, path: &Path) -> impl FnOnce(std::io::Error)
 impl DevRegion {
     /// Opens the directory of a complete Region.
     pub fn open(directory: &Path) -> Result<Self, Failure> {
+        let region = Self::read(directory)?;
+        if region.config.ready { Ok(region) } else { Err(directory::incomplete(&region.directory)) }
+    }
+
+    /// Opens the directory of a Region, whose first start may not have completed.
+    pub(super) fn read(directory: &Path) -> Result<Self, Failure> {
         let path = directory.join("dev.json");
         let text = fs::read_to_string(&path).map_err(|_| {
             Failure::new(format!("{} holds no development Region", directory.display()))
@@ -147,14 +147,13 @@ impl DevRegion {
         let config: DevRegionConfig = serde_json::from_str(&text)
             .map_err(|e| Failure::new(format!("{}: {e}", path.display())))?;
         let directory = directory.canonicalize().map_err(io_failure("find", directory))?;
-        if !config.ready {
-            return Err(Failure::new(format!(
-                "{} is incomplete: its setup was interrupted",
-                directory.display()
-            ))
-            .next(format!("rm -r {} and start again", directory.display())));
-        }
         Ok(Self { directory, config })
+    }
+
+    /// Removes the files of a Region whose first start was interrupted.
+    pub(super) fn discard(&self) -> Result<(), Failure> {
+        let nodes = (1..=self.config.nodes).map(|node| self.node_directory(node));
+        nodes.chain([self.directory.join("pki")]).try_for_each(|path| directory::discard(&path))
     }
 
     /// Creates the files of a new Region: authority, certificates of the nodes, configurations, and
@@ -168,10 +167,10 @@ impl DevRegion {
         let authority = Authority::generate(dev_region.config.region.as_str(), &*entropy, now)
             .map_err(Failure::from_error)?;
         pem::write(&dev_region.pki("ca.pem"), "CERTIFICATE", authority.certificate(), 0o644)?;
-        let operator = dev_region.operator_arn().parse().map_err(Failure::from_error)?;
+        let operator = dev_region.arn("operator").parse().map_err(Failure::from_error)?;
         let (key, request) = signing_request().map_err(Failure::from_error)?;
         let issued = authority
-            .issue(&request, &operator, 90, &*entropy, now)
+            .issue(&request, &operator, CALLER_CERTIFICATE_DAYS, &*entropy, now)
             .map_err(Failure::from_error)?;
         pem::write(&dev_region.pki("operator.pem"), "CERTIFICATE", &issued.certificate, 0o644)?;
         pem::write(&dev_region.pki("operator.key"), "PRIVATE KEY", &key, 0o600)?;
@@ -198,11 +197,11 @@ impl DevRegion {
         Ok((dev_region, authority))
     }
 
-    fn save(&self) -> Result<(), Failure> {
+    pub(super) fn save(&self) -> Result<(), Failure> {
         let path = self.directory.join("dev.json");
         let text =
             serde_json::to_string_pretty(&self.config).map_err(|e| Failure::new(e.to_string()))?;
-        fs::write(&path, text).map_err(io_failure("write", &path))
+        keyward_console::replace_file(&path, text.as_bytes()).map_err(io_failure("write", &path))
     }
 
     fn node_config(&self, node: u16) -> Config {
@@ -215,6 +214,7 @@ impl DevRegion {
                 region: self.config.region.clone(),
                 listen: local(port),
                 advertise: None,
+                drain_seconds: None,
                 data: "data".into(),
             },
             tls: TlsSection {
@@ -222,6 +222,7 @@ impl DevRegion {
                 private_key: "node.key".into(),
                 authority: "../pki/ca.pem".into(),
                 certificate_seconds: certificate_seconds(),
+                names: Vec::new(),
             },
             root: RootSpec::File(FileOptions { path: "root.key".into() }),
             // Many laptops do not allow enough memory to be locked. The node then logs a warning
@@ -230,7 +231,13 @@ impl DevRegion {
             // Small, because the space of a segment is allocated at once.
             audit: AuditSection { segment_bytes: 8 * 1024 * 1024, ..AuditSection::default() },
             // Without TLS, so that SDKs need not trust the Region's authority.
-            aws: AwsSection { listen: Some(local(port + AWS_OFFSET)), tls: false },
+            aws: AwsSection {
+                listen: Some(local(port + AWS_OFFSET)),
+                tls: false,
+                ..AwsSection::default()
+            },
+            proxy: Default::default(),
+            limits: Default::default(),
             observe: ObserveSection {
                 listen: Some(local(port + OBSERVE_OFFSET)),
                 ..ObserveSection::default()
@@ -258,8 +265,42 @@ impl DevRegion {
         }
     }
 
-    fn operator_arn(&self) -> String {
-        format!("arn:aws:iam::{}:user/operator", self.config.account)
+    /// Returns the ARN of the user `operator` or `dev`.
+    pub(super) fn arn(&self, user: &str) -> String {
+        format!("arn:aws:iam::{}:user/{user}", self.config.account)
+    }
+
+    /// Returns what the nodes do beyond those of `keyward server`.
+    pub(super) fn development(&self, fixed_credentials: bool) -> Result<Development, Failure> {
+        let caller = |user: &str| -> Result<_, Failure> {
+            Ok(CallerFiles {
+                arn: self.arn(user).parse().map_err(Failure::from_error)?,
+                certificate: self.pki(&format!("{user}.pem")),
+                private_key: self.pki(&format!("{user}.key")),
+            })
+        };
+        let (user, operator) = (caller("dev")?, caller("operator")?);
+        Ok(Development {
+            wrap_transport: None,
+            fixed_access_key: fixed_credentials.then(|| user.arn.clone()),
+            // The operator is last: `wait_certificates` tests its certificate.
+            callers: vec![user, operator],
+        })
+    }
+
+    /// Returns the file that a node creates when its Region has excluded it.
+    pub(super) fn excluded_file(&self, node: u16) -> PathBuf {
+        self.node_directory(node).join(EXCLUDED_FILE)
+    }
+
+    /// Returns whether the Region has excluded a node, usually because an operator removed it.
+    pub(super) fn is_excluded(&self, node: u16) -> bool {
+        self.excluded_file(node).exists()
+    }
+
+    /// Returns the first node that is not excluded.
+    pub(super) fn first_member(&self) -> u16 {
+        (1..=self.config.nodes).find(|node| !self.is_excluded(*node)).unwrap_or(1)
     }
 
     pub(super) fn pki(&self, name: &str) -> PathBuf {
@@ -346,7 +387,8 @@ impl DevRegion {
     }
 
     pub(super) fn endpoints(&self) -> Vec<String> {
-        (1..=self.config.nodes).map(|node| self.endpoint(node)).collect()
+        let members = (1..=self.config.nodes).filter(|node| !self.is_excluded(*node));
+        members.map(|node| self.endpoint(node)).collect()
     }
 
     /// Returns a client with the certificate `pki/<name>.pem`, for these nodes, or for all nodes if
@@ -370,7 +412,7 @@ impl DevRegion {
         Ok(Client::new(&config)?)
     }
 
-    fn access_key_file(&self) -> PathBuf {
+    pub(super) fn access_key_file(&self) -> PathBuf {
         self.pki("dev.access-key.json")
     }
 
@@ -390,9 +432,9 @@ impl DevRegion {
             ("AWS_SECRET_ACCESS_KEY", key.secret_access_key),
             ("AWS_REGION", region.clone()),
             ("AWS_DEFAULT_REGION", region),
-            ("AWS_ENDPOINT_URL_KMS", self.aws_endpoint(1)),
-            ("AWS_ENDPOINT_URL_STS", self.aws_endpoint(1)),
-            ("AWS_ENDPOINT_URL_IAM", self.aws_endpoint(1)),
+            ("AWS_ENDPOINT_URL_KMS", self.aws_endpoint(self.first_member())),
+            ("AWS_ENDPOINT_URL_STS", self.aws_endpoint(self.first_member())),
+            ("AWS_ENDPOINT_URL_IAM", self.aws_endpoint(self.first_member())),
         ])
     }
 
@@ -421,77 +463,8 @@ impl DevRegion {
         Ok(exports.chain(unset).collect())
     }
 
-    /// Creates the Region, adds the other nodes, and creates a principal that can use it.
-    pub async fn bootstrap(&mut self, authority: &Authority) -> Result<(), Failure> {
-        self.wait_started(1).await?;
-        let operator = self.client("operator", &[1], Duration::from_secs(20))?;
-        let request = v1::InitializeRegionRequest {
-            operator_arn: self.operator_arn(),
-            ca_certificate: authority.certificate().to_vec(),
-            ca_private_key: authority.private_key().to_vec(),
-            outside_authorities: Vec::new(),
-            purpose: Some("dev".to_owned()),
-        };
-        operator
-            .operator(
-                Retry::IfUnsent,
-                request,
-                |mut c, r| async move { c.initialize_region(r).await },
-            )
-            .await?;
-        for node in 2..=self.config.nodes {
-            let request = v1::AddNodeRequest {
-                node_id: u64::from(node),
-                address: self.endpoint(node),
-                learner: false,
-            };
-            // Many processes that start at once may need longer than the two seconds that a member
-            // waits for a new node.
-            self.wait_started(node).await?;
-            operator
-                .operator(Retry::IfUnsent, request, |mut c, r| async move { c.add_node(r).await })
-                .await?;
-        }
-        let (key, csr) = signing_request().map_err(Failure::from_error)?;
-        let arn = format!("arn:aws:iam::{}:user/dev", self.config.account);
-        let request = v1::CreatePrincipalRequest {
-            arn: arn.clone(),
-            kinds: vec!["administrator".to_owned(), "user".to_owned()],
-            certificate_signing_request: Some(csr),
-            validity_in_days: Some(90),
-        };
-        let created =
-            operator
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.create_principal(r).await
-                })
-                .await?;
-        pem::write(&self.pki("dev.key"), "PRIVATE KEY", &key, 0o600)?;
-        let certificate = created.certificate.unwrap_or_default();
-        pem::write(&self.pki("dev.pem"), "CERTIFICATE", &certificate, 0o644)?;
-        for policy in ["IAMFullAccess", "KeywardAccessAuditor"] {
-            attach_to_dev_user(&operator, policy).await?;
-        }
-        let request = v1::CreateAccessKeyRequest { arn, local: false };
-        let created =
-            operator
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.create_access_key(r).await
-                })
-                .await?;
-        let access_key = SavedAccessKey {
-            access_key_id: created.access_key_id,
-            secret_access_key: created.secret_access_key,
-        };
-        let text =
-            serde_json::to_string_pretty(&access_key).map_err(|e| Failure::new(e.to_string()))?;
-        pem::write_text(&self.access_key_file(), &text, 0o600)?;
-        self.config.ready = true;
-        self.save()
-    }
-
     /// Waits until a node responds to other nodes. Its port is open earlier.
-    async fn wait_started(&self, node: u16) -> Result<(), Failure> {
+    pub(super) async fn wait_started(&self, node: u16) -> Result<(), Failure> {
         let end = RealEnv.boot_now() + READY_TIMEOUT;
         while http_get(&self.observe_endpoint(node), "/livez").await.is_err() {
             if RealEnv.boot_now() >= end {
@@ -502,12 +475,18 @@ impl DevRegion {
         Ok(())
     }
 
-    /// Waits until every node reports that it is ready. Needs no certificate, since that of the
-    /// operator may have expired.
+    /// Waits until every member reports that it is ready, and asks at least once. Needs no
+    /// certificate, since that of the operator may have expired.
     pub(super) async fn wait_serving(&self, end: Duration) -> Result<(), Failure> {
         for node in 1..=self.config.nodes {
             let mut response = "no response".to_owned();
-            while !response.starts_with("HTTP/1.1 200") {
+            while !self.is_excluded(node) {
+                if let Ok(latest) = http_get(&self.observe_endpoint(node), "/readyz?once").await {
+                    response = latest;
+                }
+                if response.starts_with("HTTP/1.1 200") {
+                    break;
+                }
                 if RealEnv.boot_now() >= end {
                     return Err(self.not_ready(&format!(
                         "node {node} did not become ready in time: {}",
@@ -515,12 +494,28 @@ impl DevRegion {
                     )));
                 }
                 RealEnv.sleep(POLL_INTERVAL).await;
-                if let Ok(latest) = http_get(&self.observe_endpoint(node), "/readyz").await {
-                    response = latest;
-                }
             }
         }
         Ok(())
+    }
+
+    /// Waits until the leader has replaced the callers' certificates, if they have expired. Only
+    /// warns if it does not: access keys still work.
+    pub(super) async fn wait_certificates(&self) {
+        let end = RealEnv.boot_now() + READY_TIMEOUT;
+        loop {
+            let Err(failure) = self.status(READY_TIMEOUT).await else { return };
+            // A disabled or revoked operator is rejected with the same code.
+            let has_expired = retry::has_code(&failure, ErrorCode::UnrecognizedClientException)
+                && failure.to_string().contains("has expired");
+            if !has_expired && !retry::is_transient(&failure) {
+                return;
+            }
+            if RealEnv.boot_now() >= end {
+                return errln!("warning: the operator's certificate does not work: {failure}");
+            }
+            RealEnv.sleep(POLL_INTERVAL * 4).await;
+        }
     }
 
     /// Waits until every node has `count` access keys, including those of linked Regions. With
@@ -531,7 +526,7 @@ impl DevRegion {
         count: usize,
     ) -> Result<(), Failure> {
         let end = RealEnv.boot_now() + READY_TIMEOUT;
-        for node in 1..=self.config.nodes {
+        for node in (1..=self.config.nodes).filter(|node| !self.is_excluded(*node)) {
             let operator = self.client("operator", &[node], HTTP_TIMEOUT)?;
             let list = || {
                 let request =

@@ -1,34 +1,24 @@
 //! The configuration of a node: a TOML file, overridden by environment variables, overridden by
 //! flags.
 
-use std::fmt;
+mod load;
+mod variables;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Args;
 use keyward_audit::{BUDGET_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SyncMode};
+use keyward_connection::{Limits, Proxies};
 use keyward_hsm::RootWatchConfig;
-use keyward_input::{Input, Kind};
 use keyward_model::{NodeId, Region};
 use keyward_state::Timers;
 use keyward_usage::Grouping;
 use serde::{Deserialize, Serialize};
 
+pub use self::load::{ConfigError, ConfigFile, ConfigSource, Overrides};
+pub use self::variables::node_variables;
 use crate::roots::RootSpec;
-
-/// The option that names a node's configuration file.
-#[derive(Args, Clone, Debug)]
-pub struct ConfigFile {
-    /// The node's configuration file
-    #[arg(
-        long,
-        env = "KEYWARD_CONFIG",
-        default_value = "/etc/keyward/keyward.toml",
-        value_name = "FILE"
-    )]
-    pub config: PathBuf,
-}
 
 /// The configuration of a node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -49,6 +39,12 @@ pub struct Config {
     /// AWS's protocols.
     #[serde(default)]
     pub aws: AwsSection,
+    /// The proxies that may name the clients behind them.
+    #[serde(default, skip_serializing_if = "Proxies::is_empty")]
+    pub proxy: Proxies,
+    /// What clients may use.
+    #[serde(default, skip_serializing_if = "Limits::is_default")]
+    pub limits: Limits,
     /// Logs, metrics and health checks.
     #[serde(default)]
     pub observe: ObserveSection,
@@ -61,13 +57,6 @@ pub struct Config {
     /// Where this configuration was loaded from.
     #[serde(skip)]
     pub source: ConfigSource,
-}
-
-/// The file and the overrides that a configuration was loaded from.
-#[derive(Clone, Debug, Default)]
-pub struct ConfigSource {
-    path: PathBuf,
-    overrides: Overrides,
 }
 
 /// Replication from other Regions.
@@ -142,6 +131,9 @@ pub struct NodeSection {
     pub advertise: Option<String>,
     /// The data directory.
     pub data: PathBuf,
+    /// How long a stopping node is unready and still serves, in seconds. By default, 10 if something
+    /// keeps checking its readiness, and otherwise 0.
+    pub drain_seconds: Option<u32>,
 }
 
 mod region_text {
@@ -171,6 +163,9 @@ pub struct TlsSection {
     /// certificate when a third of its lifetime is left.
     #[serde(default = "certificate_seconds")]
     pub certificate_seconds: u32,
+    /// Further names and addresses in the node's certificate, such as those of a load balancer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
 }
 
 /// Returns the default lifetime of a node's certificate in seconds: 30 days.
@@ -275,11 +270,15 @@ pub struct AwsSection {
     pub listen: Option<SocketAddr>,
     /// Whether clients connect with TLS. Without TLS, the address must be a loopback address.
     pub tls: bool,
+    /// A certificate chain of any authority, which clients get instead of the node's.
+    pub certificate: Option<PathBuf>,
+    /// The private key of that certificate.
+    pub private_key: Option<PathBuf>,
 }
 
 impl Default for AwsSection {
     fn default() -> Self {
-        Self { listen: None, tls: true }
+        Self { listen: None, tls: true, certificate: None, private_key: None }
     }
 }
 
@@ -340,69 +339,7 @@ impl TimerProfile {
     }
 }
 
-/// An invalid or unreadable configuration file.
-#[derive(Debug)]
-pub struct ConfigError {
-    path: PathBuf,
-    why: String,
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path.display(), self.why)
-    }
-}
-
-impl std::error::Error for ConfigError {}
-
-/// Flags and environment variables that override the configuration file.
-#[derive(Clone, Debug, Default, clap::Args)]
-pub struct Overrides {
-    /// Address on which the gRPC server listens; overrides node.listen
-    #[arg(long, env = "KEYWARD_LISTEN", value_name = "ADDRESS:PORT")]
-    pub listen: Option<SocketAddr>,
-    /// Address at which other nodes reach this node; overrides node.advertise
-    #[arg(long, env = "KEYWARD_ADVERTISE", value_name = "HOST:PORT")]
-    pub advertise: Option<String>,
-    /// Data directory; overrides node.data
-    #[arg(long, env = "KEYWARD_DATA", value_name = "DIR")]
-    pub data: Option<PathBuf>,
-    /// Address that serves /livez, /readyz and /metrics; overrides observe.listen
-    #[arg(long, env = "KEYWARD_OBSERVE", value_name = "ADDRESS:PORT")]
-    pub observe: Option<SocketAddr>,
-    /// Log filter, such as `info` or `warn,keyward_raft=debug`; overrides observe.log
-    #[arg(long, env = "KEYWARD_LOG", value_name = "FILTER")]
-    pub log: Option<String>,
-    /// Format of log lines; overrides observe.log_format
-    #[arg(long, env = "KEYWARD_LOG_FORMAT", value_enum)]
-    pub log_format: Option<LogFormat>,
-}
-
 impl Config {
-    /// Reads a file and applies the overrides. Relative paths in the file are relative to its
-    /// directory.
-    pub fn load(path: &Path, overrides: &Overrides) -> Result<Self, ConfigError> {
-        let wrong = |why: String| ConfigError { path: path.to_owned(), why };
-        // The stored path must stay valid if the working directory changes.
-        let path = &std::path::absolute(path).map_err(|e| wrong(e.to_string()))?;
-        let text = Input::file(path, Kind::CONFIGURATION)
-            .and_then(|file| file.text())
-            .map_err(|e| wrong(e.detail()))?;
-        let mut config: Self = toml::from_str(&text)
-            .map_err(|e| wrong(text.toml_error(e.span(), e.message()).detail()))?;
-        let directory = path.parent().unwrap_or(Path::new("."));
-        config.resolve_paths(directory);
-        config.apply(overrides);
-        config.validate().map_err(wrong)?;
-        config.source = ConfigSource { path: path.to_owned(), overrides: overrides.clone() };
-        Ok(config)
-    }
-
-    /// Loads the same file again, with the same overrides.
-    pub fn reload(&self) -> Result<Self, ConfigError> {
-        Self::load(&self.source.path, &self.source.overrides)
-    }
-
     fn resolve_paths(&mut self, directory: &Path) {
         let resolve = |path: &mut PathBuf| {
             if path.is_relative() {
@@ -413,28 +350,11 @@ impl Config {
         resolve(&mut self.tls.certificate);
         resolve(&mut self.tls.private_key);
         resolve(&mut self.tls.authority);
+        self.aws.certificate.iter_mut().chain(&mut self.aws.private_key).for_each(resolve);
         if let Some(path) = &mut self.audit.directory {
             resolve(path);
         }
         self.root.paths().into_iter().for_each(resolve);
-    }
-
-    fn apply(&mut self, overrides: &Overrides) {
-        let Overrides { listen, advertise, data, observe, log, log_format } = overrides.clone();
-        if let Some(listen) = listen {
-            self.node.listen = listen;
-        }
-        if let Some(data) = data {
-            self.node.data = data;
-        }
-        if let Some(log) = log {
-            self.observe.log = log;
-        }
-        if let Some(format) = log_format {
-            self.observe.log_format = format;
-        }
-        self.node.advertise = advertise.or(self.node.advertise.take());
-        self.observe.listen = observe.or(self.observe.listen);
     }
 
     fn validate(&self) -> Result<(), String> {
@@ -452,6 +372,18 @@ impl Config {
             && keyward_client::host_and_port(address).is_none()
         {
             return Err(format!("node.advertise is '{address}': expected HOST:PORT"));
+        }
+        let drain_max = crate::stop::DRAIN_SECONDS_MAX;
+        if let Some(seconds) = self.node.drain_seconds.filter(|seconds| *seconds > drain_max) {
+            return Err(format!("node.drain_seconds is {seconds}: use 0 to {drain_max}"));
+        }
+        keyward_connection::validate_shared_names(&self.tls.names)?;
+        self.limits.validate()?;
+        if self.aws.certificate.is_some() != self.aws.private_key.is_some() {
+            return Err("set both aws.certificate and aws.private_key, or neither".to_owned());
+        }
+        if self.aws.certificate.is_some() && !self.aws.tls {
+            return Err("aws.certificate is set, but aws.tls is false: remove one".to_owned());
         }
         if self.tls.certificate_seconds < 10 {
             return Err("tls.certificate_seconds must be 10 or more".to_owned());
@@ -509,6 +441,7 @@ impl Config {
         let lost_and_found = data.join("lost+found");
         let tls = &self.tls;
         own.extend([&tls.certificate, &tls.private_key, &tls.authority, &lost_and_found]);
+        own.extend(self.aws.certificate.iter().chain(&self.aws.private_key));
         let mut entries = Vec::new();
         for entry in std::fs::read_dir(data)? {
             let entry = entry?;
@@ -556,7 +489,7 @@ path = "root.key"
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config.toml");
         std::fs::write(&path, text).unwrap();
-        Config::load(&path, overrides)
+        Config::load_file(&path, overrides)
     }
 
     #[test]
@@ -567,12 +500,6 @@ path = "root.key"
         let listen = "127.0.0.1:9".parse().unwrap();
         let overrides = Overrides { listen: Some(listen), ..Overrides::default() };
         assert_eq!(load(VALID, &overrides).unwrap().node.listen, listen);
-    }
-
-    #[test]
-    fn the_source_path_is_absolute() {
-        let config = Config::load(Path::new("../../deploy/keyward.toml"), &Overrides::default());
-        assert!(config.unwrap().source.path.is_absolute());
     }
 
     #[test]

@@ -13,6 +13,7 @@ use keyward_authority::signing_request_for;
 use keyward_connection::{Terminator, TlsFiles, is_renewal};
 use keyward_console::{Failure, pem, replace_file};
 use keyward_service::{NodeCredentials, QueuedOperator};
+use tokio::sync::watch;
 
 use crate::config::Config;
 
@@ -38,13 +39,16 @@ pub struct Credentials {
     data: PathBuf,
     ca_file: PathBuf,
     lifetime: Duration,
+    /// The configuration, as it was last reloaded.
+    reloaded: watch::Receiver<Config>,
 }
 
 impl Credentials {
-    pub fn new(tls: Terminator, config: &Config) -> Self {
+    pub fn new(tls: Terminator, reloaded: watch::Receiver<Config>) -> Self {
+        let config = reloaded.borrow().clone();
         let lifetime = Duration::from_secs(config.tls.certificate_seconds.into());
         let (data, ca_file) = (config.node.data.clone(), config.tls.authority.clone());
-        Self { tls, data, ca_file, lifetime }
+        Self { tls, data, ca_file, lifetime, reloaded }
     }
 }
 
@@ -87,6 +91,10 @@ impl NodeCredentials for Credentials {
 
     fn lifetime(&self) -> Duration {
         self.lifetime
+    }
+
+    fn shared_names(&self) -> Vec<String> {
+        self.reloaded.borrow().tls.names.clone()
     }
 }
 

@@ -57,7 +57,7 @@ pub struct NodeArgs {
         default_value = "/etc/keyward/keyward.toml",
         value_name = "FILE"
     )]
-    config: PathBuf,
+    pub(crate) config: PathBuf,
     /// Address at which other nodes and clients reach this node; its host goes into the certificate
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
@@ -137,7 +137,12 @@ fn wildcard(host: &str, port: u16) -> SocketAddr {
 }
 
 /// Creates the configuration file from the options.
-fn write_config(args: &NodeArgs, path: &Path, region: &Region) -> Result<(), Failure> {
+fn write_config(
+    args: &NodeArgs,
+    path: &Path,
+    region: &Region,
+    timers: TimerProfile,
+) -> Result<(), Failure> {
     let address = args.address.clone().ok_or_else(|| {
         Failure::usage(format!("{} does not exist, and --address is missing", path.display()))
             .next("pass --address HOST:PORT, at which other nodes will reach this one")
@@ -151,6 +156,7 @@ fn write_config(args: &NodeArgs, path: &Path, region: &Region) -> Result<(), Fai
             region: region.clone(),
             listen,
             advertise: Some(address),
+            drain_seconds: None,
             data: absolute(args.data.as_deref().unwrap_or(Path::new("/var/lib/keyward")))?,
         },
         tls: TlsSection {
@@ -158,14 +164,17 @@ fn write_config(args: &NodeArgs, path: &Path, region: &Region) -> Result<(), Fai
             private_key: "node.key".into(),
             authority: "ca.pem".into(),
             certificate_seconds: certificate_seconds(),
+            names: Vec::new(),
         },
         root: RootSpec::File(FileOptions { path: "root.key".into() }),
         hsm: HsmSection::default(),
         audit: AuditSection::default(),
         aws: AwsSection::default(),
+        proxy: Default::default(),
+        limits: Default::default(),
         observe: ObserveSection { listen: args.observe, ..ObserveSection::default() },
         regions: RegionsSection::default(),
-        timers: TimerProfile::Default,
+        timers,
         source: ConfigSource::default(),
     };
     let mut text = toml::to_string_pretty(&config).map_err(|e| Failure::new(e.to_string()))?;
@@ -194,15 +203,16 @@ fn check_option<T: PartialEq + Display>(
         .next(format!("change the file, or omit {flag}")))
 }
 
-/// Loads the configuration file, or creates it. Fails if the data directory is not empty.
-fn prepare(
+/// Loads the configuration, or creates its file with these `timers`.
+pub(crate) fn configure(
     args: &NodeArgs,
     region: &Region,
+    timers: TimerProfile,
     rollback: &mut FileRollback,
 ) -> Result<Config, Failure> {
     let path = &absolute(&args.config)?;
-    if !path.exists() {
-        write_config(args, path, region)?;
+    if !Config::exists(path) {
+        write_config(args, path, region, timers)?;
         rollback.created(path);
     }
     let config = Config::load(path, &Overrides::default()).map_err(Failure::from_error)?;
@@ -223,6 +233,18 @@ fn prepare(
             node.region
         )));
     }
+    Ok(config)
+}
+
+/// Loads the configuration, or creates its file. Fails if the data directory is not empty.
+fn prepare(
+    args: &NodeArgs,
+    region: &Region,
+    rollback: &mut FileRollback,
+) -> Result<Config, Failure> {
+    let config = configure(args, region, TimerProfile::Default, rollback)?;
+    let (node, observe) = (&config.node, config.observe.listen);
+    let set = node.data.display();
     let holds = match config.data_entries() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
         found => found.map_err(|e| Failure::new(format!("cannot read {set}: {e}")))?,
@@ -276,7 +298,7 @@ async fn with_running_node<T>(
     let stopped = Arc::clone(&stop);
     let node = server::run(config.clone(), server::RunMode::Setup, async move {
         tokio::select! {
-            () = server::shutdown_signal() => {}
+            () = crate::shutdown_signal() => {}
             () = stopped.notified() => {}
         }
     });
@@ -568,6 +590,7 @@ pub async fn join(args: JoinArgs, format: Format) -> Result<(), Failure> {
         certificate_signing_request: request,
         address: config.address(),
         newest_region_version: keyward_state::RegionVersion::NEWEST.number().into(),
+        ..v1::JoinRequest::default()
     };
     // The Region replaces its authority when a node is removed. The other nodes then need a moment
     // until they present certificates of the new authority, which the invitation contains.

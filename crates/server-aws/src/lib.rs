@@ -9,13 +9,17 @@
 //!
 //! # Files
 //! * `server.rs` accepts connections, and `request.rs` shows every step of a request.
-//! * `sigv4.rs` verifies its signature.
+//! * `health.rs` serves health checks, and `closing.rs` ends connections when the node stops.
+//! * `proxied.rs` finds a request's client behind a proxy, and `sigv4.rs` verifies its signature.
 //! * `query.rs` is the Query protocol. `response.rs` encodes responses and errors.
 
 mod action_names;
 mod body;
+mod closing;
 mod forwarding;
+mod health;
 mod operations;
+mod proxied;
 mod query;
 mod request;
 mod response;

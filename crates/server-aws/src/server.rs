@@ -4,7 +4,8 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use http::{Request, Version};
+use http::header::CONNECTION;
+use http::{HeaderValue, Method, Request, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -16,6 +17,8 @@ use keyward_listener::{BindError, Listener, StopSignal};
 use keyward_model::Region;
 use keyward_service::{Kms, Pipeline};
 
+use crate::closing::Closing;
+use crate::health::HealthCheck;
 use crate::request::{Client, Services};
 use crate::response::REQUEST_ID_SPELLING;
 
@@ -106,16 +109,35 @@ async fn serve_connection(
     let origin = Arc::clone(&connection.peer().origin);
     let limits = Arc::clone(connection.limits());
     let unidentified = connection.take_unidentified();
-    let client = Arc::new(Client::new(services, address, limits));
+    let closing = Arc::new(Closing::new(Arc::clone(&services.kms)));
+    let client = Client::new(services, address, limits).one_of(connection.terminating_proxies());
+    let client = Arc::new(client);
     let service = {
-        let client = Arc::clone(&client);
+        let (client, closing) = (Arc::clone(&client), Arc::clone(&closing));
         service_fn(move |request: Request<Incoming>| {
             let (client, origin) = (Arc::clone(&client), Arc::clone(&origin));
+            let closing = Arc::clone(&closing);
             let spelling = (request.version() < Version::HTTP_2).then(|| Arc::clone(&spelling));
             async move {
-                let mut response = client.serve(&origin, request).await;
+                let (kms, check) = (&*closing.kms, HealthCheck::of(&request));
+                let is_head = request.method() == Method::HEAD;
+                let mut response = match check {
+                    Some(check) => Box::pin(check.respond(kms, is_head)).await,
+                    None => client.serve(&origin, request).await,
+                };
+                closing.note_response();
+                // A balancer that passes TLS through chooses a node only for a new connection.
+                let has_failed = check.is_none() && response.status().is_server_error();
+                let must_leave = kms.is_stopping() || (has_failed && !kms.is_ready_now());
                 if let Some(spelling) = spelling {
+                    // A checker never signs, so its connection could be evicted during a later check.
+                    if must_leave || check.is_some() {
+                        let close = HeaderValue::from_static("close");
+                        response.headers_mut().insert(CONNECTION, close);
+                    }
                     spelling.apply(&mut response);
+                } else if must_leave {
+                    closing.go_away();
                 }
                 Ok::<_, Infallible>(response)
             }
@@ -123,7 +145,7 @@ async fn serve_connection(
     };
     let served = http.serve_connection(TokioIo::new(connection), service).into_owned();
     tokio::select! {
-        _ = serve(served, address, stop.wait(), |it| it.graceful_shutdown()) => {}
+        _ = serve(served, address, closing.wait(&mut stop), |it| it.graceful_shutdown()) => {}
         () = evicted(unidentified, &client) => {}
     }
 }

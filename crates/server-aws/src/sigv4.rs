@@ -4,7 +4,7 @@
 //! Errors have AWS's names and messages. If a request has several errors, the client gets the one
 //! that AWS would return.
 
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
 use keyward_api::AwsService;
@@ -13,6 +13,8 @@ use keyward_sigv4::{
     Authorization, Credential, ParseError, SigningKey, TERMINATOR, basic_date, canonical_request,
     find_parameters, sha256_digits, string_to_sign,
 };
+
+use crate::proxied::looks_proxied;
 
 /// The header that names the operation of a KMS request.
 pub(crate) const X_AMZ_TARGET: HeaderName = HeaderName::from_static("x-amz-target");
@@ -176,10 +178,29 @@ impl<'a> SignedRequest<'a> {
         if is_valid {
             return Ok(());
         }
-        Err(mismatch(
-            "The request signature we calculated does not match the signature you provided. Check \
-             your AWS Secret Access Key and signing method. Consult the service documentation for \
-             details.",
+        Err(self.wrong_signature())
+    }
+
+    /// Returns AWS's error, and the other common cause. A signature does not show which of its
+    /// inputs differs.
+    fn wrong_signature(&self) -> KmsError {
+        let host = self.head.headers.get(HOST).and_then(|host| host.to_str().ok());
+        let host = host.or_else(|| self.head.uri.authority().map(|it| it.as_str()));
+        let host = host.unwrap_or_default();
+        let cause = match looks_proxied(self.head) {
+            true => format!(
+                "The request came through a proxy, and its Host header arrived as '{host:.100}'. \
+                 If the client called another host or port, the proxy has changed Host, and must \
+                 pass it on unchanged. Otherwise check your AWS Secret Access Key."
+            ),
+            false => format!(
+                "Check your AWS Secret Access Key and signing method. Consult the service \
+                 documentation for details. A proxy that changes the Host header causes this too: \
+                 it arrived as '{host:.100}'."
+            ),
+        };
+        mismatch(format!(
+            "The request signature we calculated does not match the signature you provided. {cause}"
         ))
     }
 

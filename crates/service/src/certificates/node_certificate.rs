@@ -42,6 +42,11 @@ pub trait NodeCredentials: Send + Sync + 'static {
 
     /// Returns the lifetime of the next certificate.
     fn lifetime(&self) -> Duration;
+
+    /// Returns the names and addresses that this node shares with others, such as a load balancer's.
+    fn shared_names(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// The properties of a node's certificate that decide about its renewal.
@@ -110,8 +115,10 @@ fn hosts_of(certificate: &X509Certificate<'_>) -> Vec<String> {
 
 /// Returns whether a certificate for `hosts` is valid for `host`.
 fn is_valid_at(hosts: &[String], host: &str) -> bool {
-    let host = host.parse::<IpAddr>().map_or_else(|_| host.to_owned(), |ip| ip.to_string());
-    hosts.iter().any(|known| known.eq_ignore_ascii_case(&host))
+    hosts.iter().any(|known| match (known.parse::<IpAddr>(), host.parse::<IpAddr>()) {
+        (Ok(known), Ok(host)) => known == host,
+        _ => known.eq_ignore_ascii_case(host),
+    })
 }
 
 impl<E: Env> Certificates<E> {
@@ -131,7 +138,12 @@ impl<E: Env> Certificates<E> {
         }
         // The certificate must be valid for the node's current address, even if the membership
         // still has the old one: otherwise other nodes could not connect to it.
-        let hosts = node_hosts(self.host.node.address())?;
+        let mut hosts = node_hosts(self.host.node.address())?;
+        for name in credentials.shared_names() {
+            if !is_valid_at(&hosts, &name) {
+                hosts.push(name);
+            }
+        }
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let inspect = |chain: &[Vec<u8>]| {
             let info =
@@ -142,8 +154,9 @@ impl<E: Env> Certificates<E> {
         };
         let (mut certificate, now) = (inspect(&credentials.chain())?, self.host.now());
         let lifetime_ms = i64::try_from(credentials.lifetime().as_millis()).unwrap_or(i64::MAX);
-        let moved = !hosts.iter().all(|host| is_valid_at(&certificate.hosts, host));
-        if moved || certificate.is_due(now, lifetime_ms) {
+        let has_other_hosts = !hosts.iter().all(|host| is_valid_at(&certificate.hosts, host))
+            || !certificate.hosts.iter().all(|host| is_valid_at(&hosts, host));
+        if has_other_hosts || certificate.is_due(now, lifetime_ms) {
             let authority = self.authority(state).await?;
             let failed = |why: &dyn std::fmt::Display| {
                 internal_error("failed to issue a certificate for this node", why)
