@@ -13,6 +13,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-input", 1),
     ("keyward-api", 2),
     ("keyward-authority", 2),
+    ("keyward-founding", 2),
     ("keyward-sealed", 2),
     ("keyward-crypto", 2),
     ("keyward-policy", 2),
@@ -38,6 +39,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-s3", 9),
     ("vault-of-files", 9),
     ("keyward-node", 10),
+    ("keyward-object-store", 10),
     ("keyward-commands", 11),
     ("keyward-dev", 12),
     ("keyward-drill", 13),
@@ -49,6 +51,7 @@ const LAYERS: &[(&str, u32)] = &[
 /// Dependencies on lower layers that are forbidden all the same.
 const FORBIDDEN: &[(&str, &str, &str)] = &[
     ("keyward-model", "tokio", "the model does no I/O"),
+    ("keyward-founding", "tokio", "the simulator delivers its messages"),
     ("keyward-state", "tokio", "apply is a pure function"),
     ("keyward-state", "keyward-env", "the state reads no clock"),
     ("keyward-state", "keyward-hsm", "the state holds only sealed keys"),
@@ -150,7 +153,7 @@ const SERVICE_MODULES: &[&[&str]] = &[
     &["analysis", "links"],
     &["keys", "cluster"],
     // These only compose the parts, and are one unit: `Kms` holds the pipeline's counters.
-    &["kms", "pipeline", "peer", "housekeeping", "multiplex", "formats", "lib"],
+    &["kms", "pipeline", "peer", "housekeeping", "multiplex", "readiness", "formats", "lib"],
 ];
 
 #[test]

@@ -72,16 +72,13 @@ async fn a_slow_faulty_or_removed_token_does_not_delay_calls_with_unsealed_keys(
     for fault in ["wrong", "removed"] {
         set_fault(fault);
         let began = RealEnv.boot_now();
-        wait_until("the node is not ready", Duration::from_secs(10), async || {
-            let (is_ready, response) = ready(&region, 2);
-            !is_ready && response.contains("no root responds")
-        })
-        .await;
         let served = measure_root_grace(&client, &key, began).await;
         assert!(
             served > Duration::from_secs(2),
             "{fault}: unsealed keys were served for only {served:?}"
         );
+        let (is_ready, response) = ready(&region, 2);
+        assert!(!is_ready && response.contains("no root responds"), "{fault}: {response}");
         let error = encrypt(&client, &key).await.expect_err("an error");
         assert!(error.retryable && error.message.contains("root"), "{fault}: {error}");
         assert_eq!(code(decrypt(&region.client(&[1]), &blob).await), "ok", "the others serve");

@@ -9,8 +9,9 @@ def entries(root: pathlib.Path) -> Iterator[str]:
     def find(file: str, pattern: str) -> list[tuple[str, ...]]:
         return re.findall(pattern, (root / "crates" / file).read_text())
 
-    for path, method in find("node/src/observe.rs", r'\.route\(\s*"(.*?)",\s*(\w+)'):
-        yield f"keyward {method.upper()} {path}"
+    for file in ["node/src/observe.rs", "node/src/health.rs"]:
+        for path, method in find(file, r'\.route\(\s*"(.*?)",\s*(\w+)'):
+            yield f"keyward {method.upper()} {path}"
     for name, required, optional in find("api/src/actions.rs", r'action\("(.*?)",[^"]*"([^"]*)",\s*"([^"]*)"'):
         yield f"keyward {name} needs [{' '.join(required.split())}]"
         yield from (f"keyward {name} {parameter}" for parameter in re.findall(r"\w+", f"{required} {optional}"))

@@ -199,6 +199,7 @@ impl Terminator {
             peer: info,
             reservation,
             _place: place,
+            is_passed_through: matches!(header, Header::Client(_)),
             unidentified: (mode != TlsMode::Mutual && !is_terminating_proxy).then_some(pending),
             proxies: is_terminating_proxy.then_some(proxies),
         })

@@ -70,6 +70,7 @@ pub struct Connection {
     pub(super) reservation: Reservation,
     /// Counts the connection against the limit of the node.
     pub(super) _place: Reservation,
+    pub(super) is_passed_through: bool,
     /// Set if the client presented no certificate.
     pub(super) unidentified: Option<PendingHandshake>,
     /// Set if the other end is a trusted proxy that terminates HTTP.
@@ -104,6 +105,11 @@ impl Connection {
     /// Returns all trusted proxies, if the other end is one that names the client of each request.
     pub fn terminating_proxies(&self) -> Option<Arc<Proxies>> {
         self.proxies.clone()
+    }
+
+    /// Returns whether a proxy has named the client in a PROXY header.
+    pub const fn is_passed_through(&self) -> bool {
+        self.is_passed_through
     }
 
     /// Returns the limits of the other end's identity.

@@ -20,6 +20,9 @@ pub(super) fn this_program() -> Result<PathBuf, Failure> {
 pub(super) fn supervised_command(program: &Path, log: &Path) -> Result<Command, Failure> {
     let file = fs::OpenOptions::new().create(true).append(true).open(log);
     let mut command = Command::new(program);
+    for name in keyward_node::node_variables() {
+        command.env_remove(name);
+    }
     command
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -61,6 +64,8 @@ pub struct Fleet {
     children: Vec<Option<Child>>,
     /// The chosen binary with which each node was last started, if it had one.
     binaries: Vec<Option<PathBuf>>,
+    /// Whether the nodes accept the fixed access key.
+    pub fixed_credentials: bool,
 }
 
 impl Fleet {
@@ -69,11 +74,13 @@ impl Fleet {
         let program = this_program()?;
         let children = (0..region.config.nodes).map(|_| None).collect();
         let binaries = vec![None; usize::from(region.config.nodes)];
-        Ok(Self { region: region.clone(), program, children, binaries })
+        Ok(Self { region: region.clone(), program, children, binaries, fixed_credentials: false })
     }
 
     /// Starts a node. Its log goes to `node.log` in its directory.
     pub fn start(&mut self, node: u16) -> Result<(), Failure> {
+        // The node may have joined again. If not, it creates the file again.
+        drop(fs::remove_file(self.region.excluded_file(node)));
         let binary = self.region.chosen_binary(node);
         let program = binary.as_ref().unwrap_or(&self.program);
         let child = supervised_command(program, &self.log_file(node))?
@@ -83,6 +90,7 @@ impl Fleet {
             .arg(self.region.skew_file(node))
             .arg("--isolated-nodes")
             .arg(self.region.isolated_file())
+            .args(self.fixed_credentials.then_some("--fixed-credentials"))
             .spawn()
             .map_err(|e| Failure::new(format!("cannot start node {node}: {e}")))?;
         if let (Some(_), Some(pid)) = (&binary, child.id()) {
@@ -115,9 +123,10 @@ impl Fleet {
     pub async fn wait_until_listening(&mut self, node: u16, end: Duration) -> Result<(), Failure> {
         let endpoint = self.region.endpoint(node);
         while tokio::net::TcpStream::connect(&endpoint).await.is_err() {
-            if let Some(child) = &mut self.children[usize::from(node) - 1]
-                && let Ok(Some(status)) = child.try_wait()
-            {
+            if let Some(status) = self.exit_status(node) {
+                if self.region.is_excluded(node) {
+                    return Ok(());
+                }
                 return Err(exit_failure(&format!("node {node}"), status, &self.log_file(node)));
             }
             if RealEnv.boot_now() >= end {
@@ -181,11 +190,33 @@ impl Fleet {
         child.and_then(|child| child.try_wait().ok().flatten())
     }
 
+    /// Returns the exit status of a node that has exited, unless its Region has excluded it. That
+    /// is reported once, and the node stays stopped.
+    pub fn status_before_restart(&mut self, node: u16) -> Option<ExitStatus> {
+        let status = self.exit_status(node)?;
+        if !self.region.is_excluded(node) {
+            return Some(status);
+        }
+        self.children[usize::from(node) - 1] = None;
+        print_status(&format!(
+            "node {node} of {} is no longer a member, and stays stopped: see {}",
+            self.region.config.region,
+            self.log_file(node).display()
+        ));
+        None
+    }
+
     /// Stops every node gracefully. Kills those that still run after 8 s.
     pub async fn stop_all(&mut self) {
         self.signal_all(rustix::process::Signal::TERM);
         for child in self.children.iter_mut().filter_map(Option::take) {
-            wait_or_kill(child).await;
+            // A further signal ends a drain: no node is left to take over the calls.
+            let pid = child.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()));
+            let mut ended = std::pin::pin!(wait_or_kill(child));
+            while RealEnv.timeout(POLL_INTERVAL, &mut ended).await.is_none() {
+                let _ = pid
+                    .map(|pid| rustix::process::kill_process(pid, rustix::process::Signal::TERM));
+            }
         }
     }
 
@@ -193,10 +224,7 @@ impl Fleet {
     pub(super) async fn supervise(&mut self) -> Failure {
         loop {
             for node in 1..=self.region.config.nodes {
-                let ended = self.children[usize::from(node) - 1]
-                    .as_mut()
-                    .and_then(|child| child.try_wait().ok().flatten());
-                if let Some(status) = ended {
+                if let Some(status) = self.status_before_restart(node) {
                     print_status(&format!("node {node} exited ({status}); starting it again"));
                     RealEnv.sleep(RESTART_DELAY).await;
                     if let Err(failure) = self.start(node) {

@@ -11,9 +11,9 @@ use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, ErrorCode, Region, Timestamp};
 use keyward_node::{
-    CALLER_CERTIFICATE_DAYS, CallerFiles, Development,
-    AuditSection, AwsSection, Config, ConfigSource, FileOptions, HsmSection, NodeSection,
-    ObserveSection, RegionsSection, RootSpec, TimerProfile, TlsSection, certificate_seconds,
+    AuditSection, AwsSection, CALLER_CERTIFICATE_DAYS, CallerFiles, Config, ConfigSource,
+    Development, FileOptions, HsmSection, NodeSection, ObserveSection, RegionsSection, RootSpec,
+    TimerProfile, TlsSection, certificate_seconds,
 };
 use keyward_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -248,6 +248,7 @@ impl DevRegion {
                 RegionsSection::default()
             },
             timers: TimerProfile::Default,
+            bootstrap: None,
             source: ConfigSource::default(),
         }
     }

@@ -51,6 +51,9 @@ pub struct Config {
     /// Replication from other Regions.
     #[serde(default)]
     pub regions: RegionsSection,
+    /// How the node founds or joins its Region, if it has no data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bootstrap: Option<crate::BootstrapSection>,
     /// Raft and lease timers.
     #[serde(default)]
     pub timers: TimerProfile,
@@ -355,6 +358,7 @@ impl Config {
             resolve(path);
         }
         self.root.paths().into_iter().for_each(resolve);
+        self.bootstrap.iter_mut().flat_map(crate::BootstrapSection::paths).for_each(resolve);
     }
 
     fn validate(&self) -> Result<(), String> {
@@ -378,6 +382,7 @@ impl Config {
             return Err(format!("node.drain_seconds is {seconds}: use 0 to {drain_max}"));
         }
         keyward_connection::validate_shared_names(&self.tls.names)?;
+        self.bootstrap.iter().try_for_each(crate::BootstrapSection::validate)?;
         self.limits.validate()?;
         if self.aws.certificate.is_some() != self.aws.private_key.is_some() {
             return Err("set both aws.certificate and aws.private_key, or neither".to_owned());
@@ -441,6 +446,8 @@ impl Config {
         let lost_and_found = data.join("lost+found");
         let tls = &self.tls;
         own.extend([&tls.certificate, &tls.private_key, &tls.authority, &lost_and_found]);
+        let mut bootstrap = self.bootstrap.clone();
+        own.extend(bootstrap.iter_mut().flat_map(crate::BootstrapSection::paths).map(|it| &*it));
         own.extend(self.aws.certificate.iter().chain(&self.aws.private_key));
         let mut entries = Vec::new();
         for entry in std::fs::read_dir(data)? {

@@ -11,7 +11,8 @@
 //! # Files
 //! * `server.rs` starts a node, and `stop.rs` stops it. `observe.rs` serves its metrics, and
 //!   `health.rs` its health checks. `watch/` updates its gauges, and logs its faults.
-//! * `setup.rs` creates a Region or joins one.
+//! * `setup.rs` has the commands that create a Region or join one. With `bootstrap.rs`, a node does
+//!   that by itself.
 //! * `roots/spec.rs` has the options of each root provider. `prompt.rs` reads secrets at a terminal.
 //! * `snapshot/` saves, verifies and restores backups. `recovery_key/` has the key that opens them.
 //! * `stopped.rs` opens the disks of a stopped node, for the commands that repair it.
@@ -19,6 +20,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod aws_certificate;
+mod bootstrap;
 mod config;
 mod credentials;
 mod data_version;
@@ -45,6 +47,7 @@ mod stopped;
 mod usage_metrics;
 mod watch;
 
+pub use bootstrap::{BootstrapSection, ClaimArgs, PrepareArgs, claim, prepare};
 pub use config::{
     AuditSection, AwsSection, Config, ConfigError, ConfigFile, ConfigSource, HsmSection, LogFormat,
     NodeSection, ObserveSection, Overrides, RegionsSection, TimerProfile, TlsSection,

@@ -3,11 +3,17 @@
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 
 /// The gRPC server accepts requests.
 pub const READY: &str = "READY=1";
 /// The node is shutting down.
 pub const STOPPING: &str = "STOPPING=1";
+
+/// Returns the state that gives the node at least this long from now, whatever `TimeoutStopSec` is.
+pub fn extend_timeout(time: Duration) -> String {
+    format!("EXTEND_TIMEOUT_USEC={}", time.as_micros())
+}
 
 /// Sends a state to systemd.
 pub fn send(state: &str) {

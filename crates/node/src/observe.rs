@@ -241,6 +241,11 @@ pub async fn serve(
         .route("/metrics", get(metrics_page))
         .route("/metrics/usage", get(UsageMetrics::serve).with_state(usage))
         .with_state(metrics);
+    serve_routes(listener, router).await;
+}
+
+/// Serves these routes until the future is dropped.
+pub async fn serve_routes(listener: Listener, router: Router) {
     let connections = listener.accept(std::future::pending(), |socket, peer, mut stop| {
         let router = router.clone();
         let service = service_fn(move |request| router.clone().oneshot(request));

@@ -21,6 +21,7 @@ use keyward_state::{State, Table};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::aws_certificate;
+use crate::bootstrap;
 use crate::config::Config;
 use crate::development::Development;
 use crate::credentials::{self, Credentials};
@@ -66,6 +67,9 @@ pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
     }
     reject_development_settings(config)?;
     aws_certificate::load(config)?;
+    if bootstrap::check(config)? {
+        return Ok(());
+    }
     let files = tls_files(config)?;
     node_id(config, &files)?;
     let tls = Terminator::new(&files).map_err(Failure::from_error)?;
@@ -177,7 +181,7 @@ async fn run_node(
     config: Config,
     mode: RunMode,
     mut development: Option<Development>,
-    stop: BoxFuture<'_, ()>,
+    mut stop: BoxFuture<'_, ()>,
 ) -> Result<(), Failure> {
     keyward_hsm::harden_process().map_err(Failure::from_error)?;
     fail_writes_beyond_size_limit()?;
@@ -190,6 +194,13 @@ async fn run_node(
         RunMode::Setup => None,
     };
     crate::data_version::check(&config.node.data).await?;
+    let start = match mode {
+        RunMode::Serve => match bootstrap::wait(&config, &mut stop).await? {
+            None => return Ok(()),
+            start => start,
+        },
+        RunMode::Setup => None,
+    };
     let tls = tls_files(&config)?;
     let id = node_id(&config, &tls)?;
     let timers = config.timers.timers();
@@ -314,6 +325,9 @@ async fn run_node(
             config.observe.usage_by.clone(),
         ));
         RealEnv.spawn(observe::update_process_metrics(Arc::clone(&kms), config.clone()));
+    }
+    if let Some(start) = start {
+        start.finish(&config, &kms, &grpc_server.terminator()).await?;
     }
     tracing::info!(node = id, region = %config.node.region, listen = %config.node.listen,
         "the node is up");

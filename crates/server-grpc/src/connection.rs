@@ -17,6 +17,7 @@ use keyward_listener::StopSignal;
 use keyward_model::limits::REJECTED_CALLS_PER_CONNECTION_MAX;
 use keyward_model::{ErrorCode, KmsError};
 use keyward_raft::Node;
+use keyward_service::Kms;
 use tokio::sync::Notify;
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -122,12 +123,18 @@ pub(crate) struct ConnectionContext {
     close: Notify,
     /// Closes the connection once the calls in flight have their responses.
     finish: Notify,
+    /// The service, if a balancer has chosen this node for the connection.
+    behind_balancer: Option<Arc<Kms<RealEnv>>>,
 }
 
 impl ConnectionContext {
     /// Counts a failed call if it was rejected because of its caller. After many such calls, the
-    /// connection is closed.
+    /// connection is closed. So is one to a node that cannot serve, if a balancer would choose another.
     pub(crate) fn record_error(&self, rpc: &Rpc, code: ErrorCode) {
+        let is_unready = |kms: &Arc<Kms<RealEnv>>| !kms.is_ready_now();
+        if code.http_status() >= 500 && self.behind_balancer.as_ref().is_some_and(is_unready) {
+            self.finish.notify_one();
+        }
         let is_rejection = match rpc.access {
             // These services write no audit records.
             Access::Nobody | Access::Node | Access::LinkedRegion => false,
@@ -160,6 +167,9 @@ pub(crate) async fn serve(connection: Connection, services: Arc<Services>, stop:
         rejected: AtomicU32::new(0),
         close: Notify::new(),
         finish: Notify::new(),
+        behind_balancer: connection
+            .is_passed_through()
+            .then(|| Arc::clone(&services.key_service.kms)),
     });
     let mut http = keyward_listener::http::http2();
     // gRPC does not use the Date header.
@@ -172,7 +182,8 @@ pub(crate) async fn serve(connection: Connection, services: Arc<Services>, stop:
         (None, Some(stop.clone()))
     };
     let (address, began) = (connection.peer().origin.ip(), RealEnv.boot_now());
-    let router = RequestRouter { connection: Arc::clone(&context), services };
+    let leaves_at_drain = node.is_none() && !services.key_service.kms.is_draining();
+    let router = RequestRouter { connection: Arc::clone(&context), services, leaves_at_drain };
     let served = http.serve_connection(TokioIo::new(connection), router);
     let finish = async {
         tokio::select! {
@@ -201,6 +212,9 @@ async fn wait_for_stop(mut stop: StopSignal, began: Duration, node: Option<Arc<N
 struct RequestRouter {
     connection: Arc<ConnectionContext>,
     services: Arc<Services>,
+    /// Whether the first request after the node has begun to drain causes a GOAWAY. A client that
+    /// came during the drain would only come again.
+    leaves_at_drain: bool,
 }
 
 impl hyper::service::Service<Request<Incoming>> for RequestRouter {
@@ -209,6 +223,9 @@ impl hyper::service::Service<Request<Incoming>> for RequestRouter {
     type Future = ResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> ResponseFuture {
+        if self.leaves_at_drain && self.services.key_service.kms.is_draining() {
+            self.connection.finish.notify_one();
+        }
         match operation_at(request.uri().path()) {
             Some(Ok(operation)) if self.is_blocked(operation.rpc()) => self.close(),
             Some(Ok(operation)) => ResponseFuture::Call(CallFuture::new(

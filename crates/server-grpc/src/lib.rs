@@ -14,7 +14,7 @@
 //! * `operator.rs`, `quota.rs`, `region.rs`, `audit.rs` and `snapshot.rs` serve operators.
 //! * `peer.rs` and `link.rs` carry the messages between nodes and between Regions. `join.rs` serves
 //!   machines that join.
-//! * `errors.rs` maps each error to a gRPC status.
+//! * `errors.rs` maps each error to a gRPC status. `health.rs` serves health checks.
 //!
 //! [`DataPlane`]: keyward_proto::v1::data_plane_server::DataPlane
 //! [`KeyService`]: keyward_proto::v1::key_service_server::KeyService
@@ -28,6 +28,7 @@ mod common;
 mod connection;
 mod data_plane;
 mod errors;
+mod health;
 mod join;
 mod key_service;
 mod link;

@@ -24,12 +24,13 @@ use keyward_service::{Kms, Pipeline};
 use keyward_state::Timers;
 use tokio::sync::watch;
 use tonic::service::Routes;
-use tonic_health::ServingStatus;
+use tonic_health::pb::health_server::HealthServer;
 
 use crate::access::AccessServiceHandler;
 use crate::audit::AuditServiceHandler;
 use crate::connection::{self, Services};
 use crate::data_plane::DataPlaneHandler;
+use crate::health::HealthHandler;
 use crate::join::JoinServiceHandler;
 use crate::key_service::KeyService;
 use crate::link::{LINK_REQUEST_BYTES_MAX, LinkServiceHandler};
@@ -42,8 +43,6 @@ use keyward_connection::{Terminator, TlsFiles, TlsMode, TrustedAuthorities};
 
 /// The most bytes of a request to gRPC's own services, which every connection may call.
 const PUBLIC_REQUEST_BYTES_MAX: usize = 4 * 1024;
-/// The interval at which the node's health is updated, for `grpc.health.v1`.
-const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval at which the trusted authorities are read from the state.
 const TRUST_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -124,7 +123,7 @@ impl GrpcServer {
         let data_plane = DataPlaneServer::new(DataPlaneHandler {
             pipeline: pipeline.clone(),
             kms: Arc::clone(&kms),
-            stopping,
+            stopping: stopping.clone(),
         })
         .max_decoding_message_size(REQUEST_BYTES_MAX);
         let key_service = Arc::new(KeyService { pipeline, kms: Arc::clone(&kms) });
@@ -168,8 +167,7 @@ impl GrpcServer {
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .build_v1()?
             .max_decoding_message_size(PUBLIC_REQUEST_BYTES_MAX);
-        let (reporter, health) = tonic_health::server::health_reporter();
-        RealEnv.spawn(report_health(reporter, kms));
+        let health = HealthServer::new(HealthHandler { kms, stopping });
 
         let routes = Routes::new(health.max_decoding_message_size(PUBLIC_REQUEST_BYTES_MAX))
             .add_service(reflection)
@@ -196,31 +194,5 @@ async fn update_trust(terminator: Terminator, kms: Arc<Kms<RealEnv>>) {
     while !kms.node().is_stopped() {
         terminator.set_trusted(TrustedAuthorities::of(&kms.node().state()));
         RealEnv.sleep(TRUST_INTERVAL).await;
-    }
-}
-
-/// Reports `SERVING` in `grpc.health.v1` while the node holds a lease, is in a Region, and can
-/// write audit records. The empty service name stands for the whole process.
-async fn report_health(reporter: tonic_health::server::HealthReporter, kms: Arc<Kms<RealEnv>>) {
-    let services = [
-        "",
-        "keyward.v1.KeyService",
-        "keyward.v1.DataPlane",
-        "keyward.v1.OperatorService",
-        "keyward.v1.QuotaService",
-        "keyward.v1.RegionService",
-        "keyward.v1.SnapshotService",
-        "keyward.v1.AuditService",
-    ];
-    while !kms.node().is_stopped() {
-        let serves = kms.node().admit_now().is_ok()
-            && !kms.is_stopping()
-            && kms.node().state().region.is_some()
-            && kms.audit().failing().is_none();
-        let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
-        for service in services {
-            reporter.set_service_status(service, status).await;
-        }
-        RealEnv.sleep(HEALTH_INTERVAL).await;
     }
 }

@@ -19,6 +19,7 @@ use crate::links::RegionLinks;
 use crate::pipeline::load::InFlight;
 use crate::pipeline::metrics::CallMetrics;
 use crate::quota::Quotas;
+use crate::readiness::PassedChecks;
 use crate::searches::Searches;
 use crate::trails::Trails;
 use crate::usage::Usage;
@@ -42,6 +43,9 @@ pub struct Kms<E: Env> {
     pub(crate) serve: bool,
     /// Whether the node has begun to stop.
     pub(crate) stopping: AtomicBool,
+    /// Whether the node is about to stop, and still accepts connections.
+    pub(crate) draining: AtomicBool,
+    pub(crate) passed_checks: PassedChecks,
 }
 
 impl<E: Env> Kms<E> {
@@ -78,6 +82,8 @@ impl<E: Env> Kms<E> {
                 metrics: CallMetrics::default(),
                 serve,
                 stopping: AtomicBool::new(false),
+                draining: AtomicBool::new(false),
+                passed_checks: PassedChecks::default(),
             }
         })
     }

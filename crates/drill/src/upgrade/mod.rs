@@ -256,7 +256,8 @@ impl Upgrade {
         let Binaries { old, new } = &self.binaries;
         let binary = if region.chosen_binary(node)? == self.link(new) { new } else { old };
         let endpoint = region.observe_endpoint(node);
-        let is_ready = http_get(&endpoint, "/readyz").await.ok()?.starts_with("HTTP/1.1 200");
+        let readiness = http_get(&endpoint, "/readyz?once").await.ok()?;
+        let is_ready = readiness.starts_with("HTTP/1.1 200");
         let metrics = http_get(&endpoint, "/metrics").await.ok()?;
         let version = |name: &str| match binary.can_finalize {
             true => gauge(&metrics, name),
