@@ -30,9 +30,23 @@ pub fn read_chain(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(encode_chain(&Input::file(path, Kind::PEM)?.chain()?).into_bytes())
 }
 
-/// Returns a private key as clean PEM.
+/// Returns a client's private key as clean PEM. Warns if others have access to it.
 pub fn read_private_key(path: &Path) -> Result<keyward_input::Bytes, Failure> {
-    Ok(Input::file(path, Kind::PEM)?.private_key()?.to_pem())
+    let key = Input::file(path, Kind::PEM)?.private_key()?.to_pem();
+    warn_if_exposed(path);
+    Ok(key)
+}
+
+/// Returns a server's private key as clean PEM. Fails if others have access to it.
+pub fn read_guarded_key(path: &Path) -> Result<keyward_input::Bytes, Failure> {
+    Ok(Input::private_file(path, Kind::PEM)?.private_key()?.to_pem())
+}
+
+/// Prints a warning if others have access to a file with a secret.
+pub fn warn_if_exposed(path: &Path) {
+    if let Some(exposure) = keyward_input::exposure(path) {
+        crate::errln!("warning: {exposure}");
+    }
 }
 
 /// Returns whether a file has a private key or another block that is no certificate. Replacing the

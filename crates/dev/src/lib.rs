@@ -2,21 +2,28 @@
 //! processes of their own, under a supervisor. The data is kept for the next start.
 //!
 //! # Files
-//! * `region.rs` creates the files of a Region, and `fleet.rs` supervises its processes. `node.rs`
-//!   is one such process. `node_binary.rs` chooses another binary for it.
+//! * `directory.rs` guards the directory. `region.rs` creates the files of a Region, and
+//!   `bootstrap.rs` the Region itself, with `retry.rs`.
+//! * `fleet.rs` supervises its processes. `node.rs` is one such process. `node_binary.rs` chooses
+//!   another binary for it.
+//! * `publish.rs` serves clients beyond this machine.
 //! * `regions.rs` links several Regions through `proxy.rs`. `s3.rs` adds S3 servers.
 //! * `fault.rs` injects faults.
 //! * `demo.rs` and `demo_regions.rs` are the demos.
 
+mod bootstrap;
 mod demo;
 mod demo_regions;
+mod directory;
 mod fault;
 mod fleet;
 mod node;
 mod node_binary;
 mod proxy;
+mod publish;
 mod region;
 mod regions;
+mod retry;
 mod s3;
 
 use std::path::{Path, PathBuf};
@@ -30,11 +37,13 @@ use keyward_console::output::{self, print_done, print_line};
 use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, LocalBoxFuture, RealEnv};
 use keyward_model::{AccountId, Region};
-use keyward_node::{Config, Overrides, RunMode, shutdown_signal};
+use keyward_node::{Config, Overrides, shutdown_signal};
 use keyward_proto::v1;
 use tokio::signal::unix::{SignalKind, signal};
 
+use directory::Claim;
 use fleet::Fleet;
+use publish::{PublishArgs, Published};
 use region::io_failure;
 use s3::S3Servers;
 
@@ -45,8 +54,8 @@ pub use regions::{DevRegions, REGIONS_MAX};
 
 /// The maximum number of nodes of a development Region.
 const NODES_MAX: u16 = 9;
-/// How long a Region may take until it serves.
-const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a Region may take for a step of its start, even on a busy machine.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval between checks of a node that is starting.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The delay before a node that has exited is started again.
@@ -66,6 +75,8 @@ pub enum DevCommand {
   keyward dev up --s3                 with an S3 server that encrypts with Keyward
   keyward dev up --regions us-east-1,eu-west-1,ap-southeast-2 --nodes 3
                                       three linked Regions of three nodes each
+  keyward dev up --listen 127.0.0.1:4599 --fixed-credentials
+                                      for SDKs with the access key test and the secret test
   eval \"$(keyward dev env)\"           in another terminal: connects the other commands")]
     Up {
         /// Number of nodes [default: 1, or as in an existing directory]
@@ -78,7 +89,7 @@ pub enum DevCommand {
         #[arg(long, value_parser = clap::value_parser!(u16).range(1024..=65000))]
         port_base: Option<u16>,
         /// Name of the Region
-        #[arg(long, default_value = "eu-west-1")]
+        #[arg(long, env = "KEYWARD_DEV_REGION", default_value = "eu-west-1")]
         region: Region,
         /// Names of several Regions, which are linked with each other
         #[arg(
@@ -101,13 +112,27 @@ pub enum DevCommand {
         #[arg(long, requires = "regions", value_parser = clap::value_parser!(u64).range(1..=86_400))]
         root_grace: Option<u64>,
         /// Account id of the principals that are created
-        #[arg(long, default_value = "111122223333")]
+        #[arg(long, env = "KEYWARD_DEV_ACCOUNT", default_value = "111122223333")]
         account: AccountId,
         /// The options for S3
         #[command(flatten)]
         s3: s3::S3Args,
+        /// The options for clients that cannot use `dev env`
+        #[command(flatten)]
+        publish: PublishArgs,
     },
-    /// Print the environment variables that connect other commands to a Region of `dev up`
+    /// Exit with status 0 if the Regions of `dev up` serve calls: a health check for containers
+    #[command(after_help = "Example:\n  keyward dev up &\n  keyward dev ready --wait 60")]
+    Ready {
+        /// Directory of `dev up`
+        #[arg(long, default_value = "keyward-dev", value_name = "DIR")]
+        data: PathBuf,
+        /// How long to wait for that
+        #[arg(long, default_value_t = 0, value_name = "SECONDS")]
+        wait: u16,
+    },
+    /// Print the environment variables that connect other commands to a Region of `dev up`.
+    /// Waits while that is starting
     Env {
         /// Directory of `dev up`
         #[arg(long, default_value = "keyward-dev", value_name = "DIR")]
@@ -170,6 +195,10 @@ pub enum ClockCommand {
         /// Period, such as 90s, 30m, 12h or 8d
         #[arg(value_parser = parse_period)]
         by: i64,
+        /// Directory of `dev up`, with a single Region [default: the Region of the connection
+        /// options]
+        #[arg(long, value_name = "DIR")]
+        data: Option<PathBuf>,
     },
 }
 
@@ -193,11 +222,14 @@ pub fn run(command: DevCommand, connect: &ConnectArgs) -> LocalBoxFuture<'_, Res
 
 async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Failure> {
     match command {
-        DevCommand::Clock(ClockCommand::Advance { by }) => {
+        DevCommand::Clock(ClockCommand::Advance { by, data }) => {
+            let operator = match data {
+                Some(data) => DevRegion::open(&data)?.client("operator", &[], READY_TIMEOUT)?,
+                None => connect.operator()?,
+            };
             let request = v1::AdvanceClockRequest { milliseconds: by };
             let moved =
-                connect
-                    .operator()?
+                operator
                     .operator(Retry::IfUnsent, request, |mut c, r| async move {
                         c.advance_clock(r).await
                     })
@@ -220,10 +252,16 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             trust_keys,
             root_grace,
             s3,
+            publish,
         } if !regions.is_empty() || regions::DevRegions::is_in(&data) => {
+            directory::reject_production(&data)?;
+            if publish.is_used() {
+                let message = "--listen and --fixed-credentials are for a single Region";
+                return Err(Failure::usage(message).next("choose another directory with --data"));
+            }
             let (nodes, port_base) = node_count_and_ports(&data, nodes, port_base)?;
             let dev_regions = if regions.is_empty() {
-                regions::DevRegions::open(&data)?
+                regions::DevRegions { nodes, port_base, ..regions::DevRegions::open(&data)? }
             } else {
                 regions::DevRegions {
                     aws_like_delays,
@@ -245,7 +283,9 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             trust_keys: _,
             root_grace: _,
             s3,
+            publish,
         } => {
+            directory::reject_production(&data)?;
             let (nodes, port_base) = node_count_and_ports(&data, nodes, port_base)?;
             let config = DevRegionConfig {
                 region,
@@ -256,10 +296,22 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
                 root_grace_seconds: None,
                 ready: false,
             };
-            up(config, &data, S3Servers::new(&s3, &data)?).await
+            up(config, &data, S3Servers::new(&s3, &data)?, &publish).await
+        }
+        DevCommand::Ready { data, wait } => {
+            let end = RealEnv.boot_now() + Duration::from_secs(wait.into());
+            while let Err(failure) = check_ready(&data).await {
+                if RealEnv.boot_now() >= end {
+                    return Err(failure);
+                }
+                RealEnv.sleep(POLL_INTERVAL).await;
+            }
+            print_done(connect.output, "ready");
+            Ok(())
         }
         DevCommand::Fault { data, command } => fault::run(&data, command, connect.output),
         DevCommand::Env { data, region } => {
+            directory::wait_for_start(&data).await;
             let dev_region = if regions::DevRegions::is_in(&data) {
                 let dev_regions = regions::DevRegions::open(&data)?;
                 let region = region.as_ref().unwrap_or(&dev_regions.regions[0]);
@@ -278,6 +330,25 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
     }
 }
 
+/// Fails unless a `dev up` runs in the directory, and all its Regions serve.
+async fn check_ready(data: &Path) -> Result<(), Failure> {
+    if !directory::is_running(data) {
+        return Err(Failure::new(format!("no `keyward dev up` runs in {}", data.display()))
+            .next(format!("keyward dev up --data {}", data.display())));
+    }
+    if directory::is_starting(data) {
+        return Err(directory::incomplete(data));
+    }
+    if !DevRegions::is_in(data) {
+        return DevRegion::open(data)?.wait_serving(Duration::ZERO).await;
+    }
+    let regions = DevRegions::open(data)?;
+    for name in &regions.regions {
+        regions.region(data, name)?.wait_serving(Duration::ZERO).await?;
+    }
+    Ok(())
+}
+
 /// Returns the number of nodes and the first port: those of an existing Region in the directory, or
 /// the requested ones. Fails if an option contradicts the existing Region.
 fn node_count_and_ports(
@@ -285,15 +356,18 @@ fn node_count_and_ports(
     nodes: Option<u16>,
     port_base: Option<u16>,
 ) -> Result<(u16, u16), Failure> {
-    let (kept_nodes, kept_ports) = if regions::DevRegions::is_in(directory) {
+    let (kept_nodes, kept_ports, is_complete) = if regions::DevRegions::is_in(directory) {
         let dev_regions = regions::DevRegions::open(directory)?;
-        (dev_regions.nodes, dev_regions.port_base)
+        (dev_regions.nodes, dev_regions.port_base, dev_regions.ready)
     } else if directory.join("dev.json").exists() {
-        let config = DevRegion::open(directory)?.config;
-        (config.nodes, config.port_base)
+        let config = DevRegion::read(directory)?.config;
+        (config.nodes, config.port_base, config.ready)
     } else {
         return Ok((nodes.unwrap_or(1), port_base.unwrap_or(7100)));
     };
+    if !is_complete {
+        return Ok((nodes.unwrap_or(kept_nodes), port_base.unwrap_or(kept_ports)));
+    }
     for (flag, requested, kept) in
         [("--nodes", nodes, kept_nodes), ("--port-base", port_base, kept_ports)]
     {
@@ -308,51 +382,72 @@ fn node_count_and_ports(
     Ok((kept_nodes, kept_ports))
 }
 
-async fn up(config: DevRegionConfig, directory: &Path, mut s3: S3Servers) -> Result<(), Failure> {
+async fn up(
+    config: DevRegionConfig,
+    directory: &Path,
+    mut s3: S3Servers,
+    publish: &PublishArgs,
+) -> Result<(), Failure> {
     let began = RealEnv.boot_now();
-    let (mut dev_region, authority) = if directory.join("dev.json").exists() {
-        let dev_region = DevRegion::open(directory)?;
-        dev_region.config.check_ports()?;
-        s3.check_port(&dev_region.config)?;
-        (dev_region, None)
-    } else {
-        config.check_ports()?;
-        s3.check_port(&config)?;
-        let (dev_region, authority) = DevRegion::create(directory, config)?;
-        (dev_region, Some(authority))
+    // As process 1 of a container, this process would miss a signal that it does not handle yet.
+    let shutdown = shutdown_signal();
+    config.check_ports()?;
+    s3.check_port(&config)?;
+    let published = publish.bind(&config).await?;
+    let claim = Claim::take(directory).await?;
+    let existing = directory.join("dev.json").exists().then(|| DevRegion::read(directory));
+    let (mut dev_region, authority) = match existing.transpose()? {
+        Some(dev_region) if dev_region.config.ready => (dev_region, None),
+        interrupted => {
+            interrupted.iter().try_for_each(DevRegion::discard)?;
+            let (dev_region, authority) = DevRegion::create(directory, config)?;
+            (dev_region, Some(authority))
+        }
     };
+    let start = Start { began, claim, authority, published };
     if dev_region.config.nodes == 1 {
-        up_one(&mut dev_region, authority, &mut s3, began).await
+        up_one(&mut dev_region, start, &mut s3, shutdown).await
     } else {
-        up_many(&mut dev_region, authority, &mut s3, began).await
+        up_many(&mut dev_region, start, &mut s3, shutdown).await
     }
+}
+
+/// A start of a single Region.
+struct Start {
+    began: Duration,
+    claim: Claim,
+    /// The authority of a Region that has yet to be created.
+    authority: Option<Authority>,
+    published: Published,
 }
 
 /// Creates the Region if it is new, waits until all nodes serve, and prints how to use it.
 async fn bring_up(
     dev_region: &mut DevRegion,
-    authority: Option<Authority>,
+    start: &mut Start,
     s3: &mut S3Servers,
-    began: Duration,
 ) -> Result<(), Failure> {
-    if let Some(authority) = authority {
+    if let Some(authority) = start.authority.take() {
         dev_region.bootstrap(&authority).await?;
     }
     dev_region.wait_serving(RealEnv.boot_now() + READY_TIMEOUT).await?;
+    dev_region.wait_certificates().await;
     s3.start(std::slice::from_ref(dev_region)).await?;
-    let took = RealEnv.boot_now() - began;
+    start.published.open(dev_region);
+    start.claim.set_started();
+    let (took, node) = (RealEnv.boot_now() - start.began, dev_region.first_member());
     print_status(&format!(
         "Region {} is up: {} node(s), ready in {:.1} s\n  gRPC    {}\n  AWS     {}{}\n  health  \
-         http://127.0.0.1:{}/readyz\n\nIn another terminal:\n  eval \"$(keyward dev env --data \
-         {})\"\n  keyward key create --alias alias/demo\n  aws kms list-aliases\n\nCtrl-C stops \
-         it; the data is kept.",
+         http://{}/readyz\n\nIn another terminal:\n  eval \"$(keyward dev env --data {})\"\n  \
+         keyward key create --alias alias/demo\n  aws kms list-aliases\n\nCtrl-C stops it; the \
+         data is kept.",
         dev_region.config.region,
-        dev_region.config.nodes,
+        dev_region.endpoints().len(),
         took.as_secs_f64(),
         dev_region.endpoints().join(" "),
-        dev_region.aws_endpoint(1),
+        dev_region.aws_endpoint(node),
         s3.url(&dev_region.config).map(|url| format!("\n  S3      {url}")).unwrap_or_default(),
-        dev_region.config.port_base + 1 + OBSERVE_OFFSET,
+        dev_region.observe_endpoint(node),
         dev_region.directory.display(),
     ));
     Ok(())
@@ -360,29 +455,30 @@ async fn bring_up(
 
 async fn up_one(
     dev_region: &mut DevRegion,
-    authority: Option<Authority>,
+    mut start: Start,
     s3: &mut S3Servers,
-    began: Duration,
+    shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), Failure> {
     let overrides =
         Overrides { log: Some("warn,openraft=error".to_owned()), ..Overrides::default() };
     let config =
-        Config::load(&dev_region.config_path(1), &overrides).map_err(Failure::from_error)?;
+        Config::load_file(&dev_region.config_path(1), &overrides).map_err(Failure::from_error)?;
     keyward_node::start_log(&config.observe);
     let stop = Arc::new(tokio::sync::Notify::new());
     let stopped = Arc::clone(&stop);
     // SIGHUP reloads a service. This node ends with its terminal instead.
     let mut hangup = signal(SignalKind::hangup()).map_err(|e| Failure::new(e.to_string()))?;
-    let node = keyward_node::run(config, RunMode::Serve, async move {
+    let development = dev_region.development(start.published.fixed_credentials)?;
+    let stopping = Box::pin(async move {
         tokio::select! {
-            () = shutdown_signal() => {}
+            () = shutdown => {}
             _ = hangup.recv() => {}
             () = stopped.notified() => {}
         }
     });
-    tokio::pin!(node);
+    let mut node = keyward_node::run_for_development(config, development, stopping);
     let supervisor = async {
-        bring_up(dev_region, authority, s3, began).await?;
+        bring_up(dev_region, &mut start, s3).await?;
         Err::<(), _>(s3.supervise().await)
     };
     let result = tokio::select! {
@@ -399,16 +495,17 @@ async fn up_one(
 
 async fn up_many(
     dev_region: &mut DevRegion,
-    authority: Option<Authority>,
+    mut start: Start,
     s3: &mut S3Servers,
-    began: Duration,
+    shutdown: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
     let mut fleet = Fleet::new(dev_region)?;
+    fleet.fixed_credentials = start.published.fixed_credentials;
     let result = tokio::select! {
-        () = shutdown_signal() => Ok(()),
+        () = shutdown => Ok(()),
         result = async {
             fleet.start_all().await?;
-            bring_up(dev_region, authority, s3, began).await?;
+            bring_up(dev_region, &mut start, s3).await?;
             tokio::select! {
                 failure = fleet.supervise() => Err(failure),
                 failure = s3.supervise() => Err(failure),

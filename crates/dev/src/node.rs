@@ -11,13 +11,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use keyward_console::Failure;
 use keyward_console::output::errln;
+use keyward_console::{Exit, Failure};
 use keyward_env::{Env, RealEnv, skew_wall_clock};
 use keyward_model::NodeId;
-use keyward_node::{Config, Overrides, RunMode};
+use keyward_node::{Config, Development, Overrides};
 use keyward_raft::{BasicNode, BoxFuture, Transport, TransportError};
 use parking_lot::RwLock;
+
+use crate::region::EXCLUDED_FILE;
+use crate::{DevRegion, io_failure};
 
 /// How often the node reads the files with its faults.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,6 +42,9 @@ pub struct NodeArgs {
     /// File with the ids of the nodes that are cut off from the rest of the Region
     #[arg(long, value_name = "FILE")]
     isolated_nodes: PathBuf,
+    /// Accept the fixed access key
+    #[arg(long)]
+    fixed_credentials: bool,
     #[command(flatten)]
     overrides: Overrides,
 }
@@ -46,12 +52,23 @@ pub struct NodeArgs {
 /// Runs a node until shutdown, or until the parent process ends.
 pub(super) async fn run(args: NodeArgs) -> Result<(), Failure> {
     exit_with_parent();
-    let config = Config::load(&args.config, &args.overrides).map_err(Failure::from_error)?;
+    let stop = keyward_node::shutdown_signal();
+    let directory = args.config.parent().unwrap_or(Path::new("."));
+    let region = DevRegion::read(&directory.join(".."))?;
+    let config = Config::load_file(&args.config, &args.overrides).map_err(Failure::from_error)?;
     keyward_node::start_log(&config.observe);
     follow_clock_offset(args.clock_offset);
     let wrap = |node, transport| isolating_transport(node, transport, args.isolated_nodes);
-    let stop = keyward_node::shutdown_signal();
-    keyward_node::run_with_transport(config, RunMode::Serve, Box::new(wrap), Box::pin(stop)).await
+    let development = Development {
+        wrap_transport: Some(Box::new(wrap)),
+        ..region.development(args.fixed_credentials)?
+    };
+    let ended = keyward_node::run_for_development(config, development, Box::pin(stop)).await;
+    if ended.as_ref().is_err_and(|failure| failure.exit() == Exit::Rejected) {
+        let path = directory.join(EXCLUDED_FILE);
+        fs::write(&path, "").map_err(io_failure("write", &path))?;
+    }
+    ended
 }
 
 /// Ends this process when its parent process ends.

@@ -255,6 +255,12 @@ impl Deployment {
     /// Runs a command with the endpoints and credentials of a Region.
     pub async fn execute(&self, region: &str, mut command: Command) -> std::io::Result<Output> {
         let region = self.region(region).map_err(|e| std::io::Error::other(e.to_string()))?;
+        if self.dev.is_some() {
+            // These variables are meant for another node than those that the drill has started.
+            for name in keyward_node::node_variables() {
+                command.env_remove(name);
+            }
+        }
         let output =
             command.envs(region.environment(None)).stdin(Stdio::null()).kill_on_drop(true).output();
         let timed_out = || std::io::Error::from(std::io::ErrorKind::TimedOut);

@@ -79,6 +79,12 @@ pub enum HsmError {
     /// A resealed domain key does not open.
     #[error("the resealed domain key does not open: it was altered, or sealed for another request")]
     ResealDecryptionFailed,
+    /// The public part of a recovery key is not a point on the curve.
+    #[error("the recovery key is invalid: an uncompressed P-256 point is expected")]
+    RecoveryPublicKey,
+    /// Domain keys that were sealed to a recovery key do not open.
+    #[error("the domain keys do not open: they were altered, or sealed to another recovery key")]
+    RecoveryDecryptionFailed,
     /// A public key from another Region is not a point on the curve, or a private transfer key is
     /// invalid.
     #[error("{0} is invalid: an uncompressed P-256 point and its private key are expected")]
@@ -305,9 +311,9 @@ pub enum RootError {
         /// The file.
         path: PathBuf,
     },
-    /// The file mode lets other users read or change the file.
+    /// The file's mode has bits for programs or directories.
     #[error(
-        "{} has mode {mode:04o}, which lets other users access the root key: run `chmod 600 {}`",
+        "{} has mode {mode:04o}, which is not that of a key: run `chmod 600 {}`",
         path.display(), path.display()
     )]
     PermissionsTooOpen {
@@ -315,19 +321,6 @@ pub enum RootError {
         path: PathBuf,
         /// Its permission bits.
         mode: u32,
-    },
-    /// The file belongs to another user.
-    #[error(
-        "{} belongs to user {owner}, and this process runs as {user}: run `chown {user} {}`",
-        path.display(), path.display()
-    )]
-    WrongOwner {
-        /// The file.
-        path: PathBuf,
-        /// The user id of the owner.
-        owner: u32,
-        /// The process's effective user id.
-        user: u32,
     },
     /// The path is not a regular file, or the file has the wrong length.
     #[error(
@@ -391,7 +384,7 @@ pub enum RootError {
         /// The system's error.
         source: std::io::Error,
     },
-    /// A file with a PIN or with parameters cannot be used.
+    /// A file with a root key, a PIN or parameters cannot be used.
     #[error(transparent)]
     Input(#[from] keyward_input::InputError),
     /// The text is not a root id.

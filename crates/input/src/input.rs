@@ -22,6 +22,15 @@ impl Input {
         Self::read(name, file, kind)
     }
 
+    /// Like [`Self::file`], for a secret. Fails if [`crate::check_private`] does.
+    pub fn private_file(path: impl AsRef<Path>, kind: Kind) -> Result<Self, InputError> {
+        let path = path.as_ref();
+        let name = path.display().to_string();
+        let file = File::open(path).map_err(|error| InputError::new(&name, Cause::Io(error)))?;
+        crate::check_private(path, &file)?;
+        Self::read(name, file, kind)
+    }
+
     /// Reads a file, or without one standard input.
     pub fn file_or_stdin(path: Option<impl AsRef<Path>>, kind: Kind) -> Result<Self, InputError> {
         match path {

@@ -4,12 +4,14 @@
 //!
 //! # Files
 //! * `input.rs`: reads a file or standard input, up to the limit of its kind (`kind.rs`).
+//! * `access.rs`: who may have access to a file with a secret.
 //! * `text.rs`: encodings, line ends and positions. `error.rs` has the errors.
 //! * `unwrapped.rs`: text without what mail programs add. The following formats are read from it.
 //! * `pem.rs` and `certificates.rs`: PEM blocks in any order, and DER.
 //! * `digits.rs`: base64 and hex. `token.rs`: invitations, peer bundles and shares.
 //! * `secret.rs`: passphrases and PINs. `material.rs`: imported key material.
 
+mod access;
 mod certificates;
 mod digits;
 mod error;
@@ -24,6 +26,7 @@ mod text;
 mod token;
 mod unwrapped;
 
+pub use access::{check_private, exposure};
 pub use error::InputError;
 pub use input::Input;
 pub use kind::Kind;

@@ -339,9 +339,10 @@ fn no_change_of_a_file_causes_a_panic() {
 }
 
 /// The files of the programs that read something else than a person's text, and what they read.
-const OTHER_READERS: [(&str, &str); 15] = [
+const OTHER_READERS: [(&str, &str); 16] = [
     ("commands/src/access/break_glass.rs", "its own pending file"),
     ("commands/src/audit/verify_export.rs", "compressed exports"),
+    ("commands/src/backup/", "snapshots"),
     ("commands/src/bench/render.rs", "/proc"),
     ("commands/src/file.rs", "files of any size, exactly"),
     ("commands/src/pending.rs", "its own pending file"),

@@ -1,14 +1,12 @@
 //! The command line: the commands of the crates `commands`, `dev` and `drill`, and those that only
 //! this binary has.
 
-use std::path::PathBuf;
-
 use clap::{Parser, Subcommand};
 use keyward_console::ConnectArgs;
 use keyward_console::output::Format;
 use keyward_dev::DevCommand;
 use keyward_drill::DrillCommand;
-use keyward_node::Overrides;
+use keyward_node::{ConfigFile, Overrides};
 
 /// Keyward: self-hosted, AWS-KMS-compatible key management
 #[derive(Parser)]
@@ -39,9 +37,8 @@ pub enum Command {
     /// Run a node
     #[command(after_help = "Example:\n  keyward server --config /etc/keyward/keyward.toml")]
     Server {
-        /// The node's configuration file
-        #[arg(long, env = "KEYWARD_CONFIG", value_name = "FILE")]
-        config: PathBuf,
+        #[command(flatten)]
+        file: ConfigFile,
         #[command(flatten)]
         overrides: Overrides,
     },
@@ -66,6 +63,13 @@ pub enum Command {
         /// The shell
         shell: clap_complete::Shell,
     },
+    /// Write a manual page for each command
+    #[command(after_help = "Example:\n  keyward manual ~/.local/share/man/man1")]
+    Manual {
+        /// The directory for the pages
+        #[arg(value_name = "DIR")]
+        directory: std::path::PathBuf,
+    },
 }
 
 #[derive(Subcommand)]
@@ -73,9 +77,8 @@ pub enum ConfigCommand {
     /// Check a configuration file and print the effective configuration
     #[command(after_help = "Example:\n  keyward config check --config /etc/keyward/keyward.toml")]
     Check {
-        /// The node's configuration file
-        #[arg(long, env = "KEYWARD_CONFIG", value_name = "FILE")]
-        config: PathBuf,
+        #[command(flatten)]
+        file: ConfigFile,
         #[command(flatten)]
         overrides: Overrides,
     },

@@ -10,6 +10,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod cli;
+mod manual;
 #[cfg(test)]
 #[path = "../../../tests/surface/command_line.rs"]
 mod surface;
@@ -86,16 +87,16 @@ fn start(cli: Cli) -> ExitCode {
 async fn run(cli: Cli) -> Result<(), Failure> {
     let format = cli.format();
     match cli.command {
-        Command::Server { config, overrides } => {
-            let config = Config::load(&config, &overrides).map_err(|e| {
+        Command::Server { file, overrides } => {
+            let config = Config::load(&file.config, &overrides).map_err(|e| {
                 Failure::from_error(e)
                     .next("`keyward config check` shows the effective configuration")
             })?;
             keyward_node::start_log(&config.observe);
             keyward_node::run(config, RunMode::Serve, keyward_node::shutdown_signal()).await
         }
-        Command::Config(ConfigCommand::Check { config, overrides }) => {
-            let config = Config::load(&config, &overrides).map_err(Failure::from_error)?;
+        Command::Config(ConfigCommand::Check { file, overrides }) => {
+            let config = Config::load(&file.config, &overrides).map_err(Failure::from_error)?;
             keyward_node::check(&config, format)
         }
         Command::Dev(command) => keyward_dev::run(command, &cli.connect).await,
@@ -109,6 +110,11 @@ async fn run(cli: Cli) -> Result<(), Failure> {
                 }
                 Format::Json => output::print_fields(format, &[("Markdown", page.into())]),
             }
+            Ok(())
+        }
+        Command::Manual { directory } => {
+            let pages = manual::write(Cli::command(), &directory)?;
+            output::print_done(format, &format!("wrote {pages} pages to {}", directory.display()));
             Ok(())
         }
         Command::Completions { shell } => {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use http::uri::{Authority, Scheme, Uri};
@@ -36,6 +35,13 @@ pub fn read<T>(
 ) -> Result<T, StartError> {
     let parsed = Input::file(path, kind).and_then(|file| parse(&file));
     parsed.map_err(|error| unusable(path, error.detail()))
+}
+
+/// Logs a warning if others have access to a file with a secret.
+pub fn warn_if_exposed(path: &Path) {
+    if let Some(exposure) = keyward_input::exposure(path) {
+        tracing::warn!("{exposure}");
+    }
 }
 
 pub fn unusable(path: &Path, problem: impl Display) -> StartError {
@@ -134,9 +140,7 @@ impl From<String> for Secret {
 
 impl Secret {
     pub fn read(path: &Path) -> Result<Self, StartError> {
-        if path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0) {
-            tracing::warn!("all users can read {}: run `chmod 600` on it", path.display());
-        }
+        warn_if_exposed(path);
         read(path, Kind::SECRET, Input::text).map(|text| text.to_owned().into())
     }
 }

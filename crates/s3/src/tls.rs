@@ -12,7 +12,7 @@ use rustls::crypto::ring::default_provider;
 use rustls_pki_types::PrivateKeyDer;
 use tokio_rustls::TlsAcceptor;
 
-use crate::config::{StartError, TlsConfig, read, unusable};
+use crate::config::{StartError, TlsConfig, read, unusable, warn_if_exposed};
 use crate::listener::HEADER_TIMEOUT;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,6 +22,7 @@ pub type Client = legacy::Client<HttpsConnector<HttpConnector>, s3s::Body>;
 pub fn acceptor(files: &TlsConfig) -> Result<TlsAcceptor, StartError> {
     let chain = read(&files.certificate, Kind::PEM, Input::chain)?;
     let chain = chain.into_iter().map(Into::into).collect();
+    warn_if_exposed(&files.key);
     let key = read(&files.key, Kind::PEM, Input::private_key)?.der.to_vec();
     let key = PrivateKeyDer::try_from(key).map_err(|error| unusable(&files.key, error))?;
     let config = rustls::ServerConfig::builder_with_provider(default_provider().into())

@@ -53,6 +53,7 @@ fn parse(sharing: &Sharing, text: &[u8]) -> Option<Share> {
 pub(super) fn combine(files: &[PathBuf]) -> Result<Zeroizing<String>, Failure> {
     let (sharing, mut shares) = (Sharing::new().map_err(Failure::from_error)?, Vec::<Share>::new());
     for file in files {
+        keyward_console::pem::warn_if_exposed(file);
         let input = Input::file(file, Kind::TOKEN)?;
         let text =
             input.share(&[SHARE_CHARS, OLD_SHARE_CHARS], &|text| parse(&sharing, text).is_some());

@@ -117,7 +117,7 @@ pub async fn query(connect: &ConnectArgs, args: QueryArgs) -> Result<(), Failure
 fn local_directory() -> Result<Option<PathBuf>, Failure> {
     let config = std::env::var_os("KEYWARD_CONFIG");
     let config = PathBuf::from(config.unwrap_or_else(|| "/etc/keyward/keyward.toml".into()));
-    if !config.exists() {
+    if !keyward_node::Config::exists(&config) {
         return Ok(None);
     }
     let directory = configured_directory(&config)?;

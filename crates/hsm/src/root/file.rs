@@ -1,4 +1,4 @@
-//! A root key in a file that only its owner can read.
+//! A root key in a file that other users cannot read.
 
 use std::fs::{DirBuilder, File, Metadata, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -16,6 +16,8 @@ use crate::error::RootError;
 const ROOT_KEY_BYTES: usize = 32;
 /// File mode: the owner reads and writes, others have no access.
 const OWNER_ONLY: u32 = 0o600;
+/// The bits of a file mode that are about reading and writing.
+const READ_AND_WRITE: u32 = 0o666;
 
 /// A root key of 32 random bytes in a file of mode 0600. This is the default root. It is as safe as
 /// the disk and the user account that hold it. Back it up separately from the data that it
@@ -46,7 +48,7 @@ impl FileRoot {
     /// Reads the root key from a file that [`FileRoot::create`] made.
     ///
     /// # Errors
-    /// [`RootError::Missing`], [`RootError::PermissionsTooOpen`], [`RootError::WrongOwner`] and
+    /// [`RootError::Missing`], [`RootError::Input`], [`RootError::PermissionsTooOpen`] and
     /// [`RootError::WrongLength`], which name the file and the fix.
     pub fn open(
         path: &Path,
@@ -143,22 +145,18 @@ fn sync_dir(dir: &Path) -> std::io::Result<()> {
 fn read_key(path: &Path, arena: &Arc<Arena>) -> Result<Secret, RootError> {
     let mut file = File::open(path).map_err(file_error("open", path))?;
     let metadata = file.metadata().map_err(file_error("read the metadata of", path))?;
-    check_metadata(path, &metadata, rustix::process::geteuid().as_raw())?;
+    keyward_input::check_private(path, &file)?;
+    check_metadata(path, &metadata)?;
     let mut root_key = arena.zeroed(ROOT_KEY_BYTES)?;
     file.read_exact(root_key.expose_mut()).map_err(file_error("read", path))?;
     Ok(root_key)
 }
 
-fn check_metadata(path: &Path, metadata: &Metadata, user: u32) -> Result<(), RootError> {
+fn check_metadata(path: &Path, metadata: &Metadata) -> Result<(), RootError> {
     let path = || path.to_owned();
     let (mode, expected) = (metadata.mode() & 0o7777, ROOT_KEY_BYTES as u64);
-    if mode & !OWNER_ONLY != 0 && metadata.is_file() {
+    if mode & !READ_AND_WRITE != 0 && metadata.is_file() {
         return Err(RootError::PermissionsTooOpen { path: path(), mode });
-    }
-    // The superuser may read every file, for example to verify a backup with the roots of a running
-    // node.
-    if metadata.uid() != user && user != 0 {
-        return Err(RootError::WrongOwner { path: path(), owner: metadata.uid(), user });
     }
     if !metadata.is_file() || metadata.len() != expected {
         return Err(RootError::WrongLength { path: path(), bytes: metadata.len(), expected });
@@ -221,33 +219,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("root.key");
         create(&path).unwrap();
-        for bit in [0o001, 0o002, 0o004, 0o010, 0o020, 0o040, 0o100, 0o1000, 0o2000, 0o4000] {
+        for bit in [0o001, 0o002, 0o004, 0o010, 0o100, 0o1000, 0o2000, 0o4000] {
             chmod(&path, 0o600 | bit);
             let Err(error) = open(&path) else { panic!("mode {bit:o} was accepted") };
-            assert!(
-                matches!(error, RootError::PermissionsTooOpen { mode, .. } if mode == 0o600 | bit)
-            );
+            assert!(error.to_string().contains(&format!("mode {:04o}", 0o600 | bit)), "{error}");
             let fix = format!("chmod 600 {}", path.display());
             assert!(error.to_string().contains(&fix), "{error}");
         }
-        for tighter in [0o600, 0o400] {
-            chmod(&path, tighter);
-            assert!(open(&path).is_ok(), "{tighter:o}");
+        for private in [0o600, 0o400, 0o440, 0o660] {
+            chmod(&path, private);
+            assert!(open(&path).is_ok(), "{private:o}");
         }
-    }
-
-    #[test]
-    fn another_owner_is_rejected_with_the_command_that_fixes_it() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("root.key");
-        create(&path).unwrap();
-        let metadata = fs::metadata(&path).unwrap();
-        let other = metadata.uid() + 1;
-        assert!(check_metadata(&path, &metadata, 0).is_ok(), "the superuser may read every file");
-        let Err(error) = check_metadata(&path, &metadata, other) else { panic!("accepted") };
-        assert!(matches!(error, RootError::WrongOwner { owner, user, .. }
-            if owner == metadata.uid() && user == other));
-        assert!(error.to_string().contains(&format!("chown {other} ")), "{error}");
     }
 
     #[test]
@@ -274,7 +256,7 @@ mod tests {
         let root = create(&path).unwrap();
         block_on(root.health()).unwrap();
         chmod(&path, 0o644);
-        assert!(matches!(block_on(root.health()), Err(RootError::PermissionsTooOpen { .. })));
+        assert!(block_on(root.health()).is_err_and(|e| e.to_string().contains("mode 0644")));
         chmod(&path, 0o600);
         fs::write(&path, [9; 32]).unwrap();
         assert!(matches!(block_on(root.health()), Err(RootError::Changed { .. })));

@@ -128,11 +128,23 @@ fn read_root_sections(path: &Path) -> Result<Vec<RootSpec>, Failure> {
     };
     let table: toml::Table = read_toml(path).map_err(wrong)?;
     if table.contains_key("node") {
-        let config = Config::load(path, &Overrides::default()).map_err(Failure::from_error)?;
+        let config = Config::load_file(path, &Overrides::default()).map_err(Failure::from_error)?;
         return Ok(vec![config.root]);
     }
     let record: RootsFile = read_toml(path).map_err(wrong)?;
     Ok(record.root.into_iter().map(|entry| entry.spec).collect())
+}
+
+/// Opens the root that the configuration names. Creates it if the node has never started. Blocks.
+pub fn open_first_root(config: &Config) -> Result<Arc<dyn RootProvider>, Failure> {
+    if matches!(config.root, RootSpec::Shamir(_)) {
+        return Err(Failure::new(
+            "a node cannot start with a Shamir root: nobody could take the shares",
+        )
+        .next("start with another root, then run `keyward root add NODE shamir`"));
+    }
+    let first_start = !config.node.data.join("state").exists();
+    Ok(config.root.open(first_start, config.hsm.allow_unlocked)?.provider)
 }
 
 /// Returns the record of a node's roots, a table with the entry `root`. It is empty before the
@@ -149,6 +161,7 @@ pub fn recorded_roots(config: &Config) -> Result<toml::Table, Failure> {
 fn unlock_with_shares(root: &ShamirRoot, files: &[PathBuf]) -> Result<(), Failure> {
     let sharing = Sharing::new().map_err(Failure::from_error)?;
     for file in files {
+        keyward_console::pem::warn_if_exposed(file);
         let share = sharing.find(&Input::file(file, Kind::TOKEN)?).map_err(|error| {
             Failure::new(format!(
                 "the share in {} is not accepted: {}",
@@ -275,19 +288,12 @@ impl Roots {
         let mut open_roots = Vec::new();
         match recorded {
             None => {
-                if matches!(config.root, RootSpec::Shamir(_)) {
-                    return Err(Failure::new(
-                        "a node cannot start with a Shamir root: nobody could take the shares",
-                    )
-                    .next("start with another root, then run `keyward root add NODE shamir`"));
-                }
-                let first_start = !config.node.data.join("state").exists();
-                let opened = config.root.open(first_start, allow_unlocked)?;
-                let id = opened.provider.identity().clone();
+                let provider = open_first_root(config)?;
+                let id = provider.identity().clone();
                 roots
                     .save(vec![RecordedRoot { id, spec: config.root.clone(), shares: Vec::new() }])
                     .map_err(Failure::new)?;
-                open_roots.push(opened.provider);
+                open_roots.push(provider);
             }
             Some(entries) => {
                 let mut reasons = Vec::new();

@@ -173,6 +173,7 @@ impl PassphraseOptions {
             if self.params.exists() && path.try_exists().is_ok_and(|exists| !exists) {
                 return Err(Failure::from_error(RootError::Missing { path: path.clone() }));
             }
+            warn_if_exposed(path);
             return Ok(Input::file(path, Kind::SECRET)?);
         }
         let text = rpassword::prompt_password("Passphrase of the root: ").map_err(|e| {
@@ -201,6 +202,12 @@ impl PassphraseOptions {
             }
             opened => opened,
         }
+    }
+}
+
+fn warn_if_exposed(path: &Path) {
+    if let Some(exposure) = keyward_input::exposure(path) {
+        tracing::warn!("{exposure}");
     }
 }
 
@@ -298,6 +305,7 @@ impl Pkcs11Options {
 
 impl RootOptions for Pkcs11Options {
     fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure> {
+        warn_if_exposed(&self.pin_file);
         let (entropy, clock) = (RealEnv.entropy(), EnvClock::shared(RealEnv));
         let opened = Pkcs11Root::open(
             self.config()?,
