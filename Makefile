@@ -5,7 +5,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build
+.PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build package test-package
 .PHONY: test test-binaries test-surface surface test-rust test-crates test-region test-loom test-sim
 .PHONY: test-clients test-parity test-other-clients test-stored-data test-integrations parity
 .PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 chaos fuzz sim clean
@@ -54,6 +54,21 @@ $(BOTO3_VENV)/ready: tests/clients/requirements.txt | setup
 
 build: setup-release ## Build the binaries for use: target/release/keyward and keyward-s3
 	$(BUILD) --release --bin keyward --bin keyward-s3
+
+# `BINARIES=DIR` packages or tests other binaries, and builds none.
+BINARIES ?= target/release
+BINARIES_BUILT = $(if $(filter file,$(origin BINARIES)),build)
+
+package: $(BINARIES_BUILT) ## Build the Debian package and the image, in target/package
+	@deploy/setup.sh package
+	rm -rf target/package
+	deploy/package/deb.sh $(BINARIES) target/package
+	deploy/package/image.py $(BINARIES) target/package
+
+test-package: $(BINARIES_BUILT) $(VENV)/ready target/programs/ready ## Test the package under systemd, and the image under runc; needs root
+	@deploy/setup.sh containers
+	$(PYTHON) -m pytest tests/clients/test_deploy_package.py tests/clients/test_deploy_image.py -m integration \
+		--keyward=$(BINARIES)/keyward
 
 # Tests of crates and Regions check deadlines and rates, so nothing else runs beside them. The client tests mostly wait,
 # and the simulator only computes, so these run side by side.
@@ -119,6 +134,7 @@ target/programs/ready: tests/clients/programs.txt
 test-integrations: setup-tests $(VENV)/integrations-ready target/programs/ready ## Test with third parties' programs, AWS's SDK for Rust, and version 0.1.0
 	$(BUILD) --profile test --bin keyward --bin keyward-s3
 	cargo build --locked --manifest-path tests/clients/rust/Cargo.toml --target-dir target/clients/rust
+	@deploy/setup.sh containers
 	$(PYTHON) -m pytest tests/clients -m integration
 	$(PYTHON) -m pytest tests/upgrade -m integration
 

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installs missing Debian packages. `setup.sh build` installs those that a build needs, `setup.sh test` also those that
 # the tests need. `setup.sh s3` adds only the clients of the S3 demo and benchmark, `setup.sh lint` the linters.
+# `setup.sh package` adds the tools that build the package and the image, `setup.sh containers` also those that run them.
 set -eu
 
 missing=""
@@ -22,6 +23,19 @@ if [ "${1:-build}" != build ]; then
     # Clients in Python.
     need python3-venv python3 -c 'import venv, ensurepip'
     need curl curl --version
+fi
+if [ "${1:-build}" = package ] || [ "${1:-build}" = containers ]; then
+    need binutils strip --version
+    need dpkg-dev dpkg-shlibdeps --version
+    need ca-certificates test -d /usr/share/ca-certificates/mozilla
+fi
+if [ "${1:-build}" = containers ]; then
+    for tool in buildah lintian mmdebstrap runc skopeo umoci; do
+        need $tool command -v $tool
+    done
+    need systemd-container command -v systemd-nspawn
+    need iproute2 command -v ip
+    need procps command -v pgrep
 fi
 if [ "${1:-build}" = lint ]; then
     need git git --version

@@ -59,6 +59,7 @@ def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
         found = metrics.entries(root, tomllib.loads(config.read_text())["observe"]["listen"])
         k("parity")
         k("cluster status --check")
+        k("diagnose", status=1)
         approvals(k, key)
         replication(k, regions)
     return found
@@ -254,7 +255,16 @@ def records(k: Shell, key: str, config: pathlib.Path) -> None:
         audit verify --export export --public-key audit.pub
         usage report
         usage prices
+        recovery-key create recovery.key
+        recovery-key set recovery.key.pub
+        recovery-key pin recovery.key
+        recovery-key show
         snapshot save snapshot
+        backup run --to store
+        backup list --from store
+        backup verify --from store
+        backup fetch --from store --snapshot fetched.snapshot --audit fetched
+        recovery-key remove
         snapshot inspect snapshot
         snapshot verify snapshot --config {config}
     """)
@@ -368,7 +378,7 @@ def cluster(k: Shell) -> None:
             cluster recover-operator {config} --out rescue
         """)
         (k.directory / "one/data").rename(k.directory / "lost")
-        k(f"snapshot restore snapshot {config} --tombstones lost")
+        k(f"snapshot restore snapshot {config} --tombstones lost --operator-out restored")
 
 
 def roots(k: Shell) -> None:

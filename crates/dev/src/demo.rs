@@ -56,6 +56,7 @@ pub async fn run(
         return Err(Failure::new(format!("{} is in use", directory.display()))
             .next("choose a directory that does not exist yet"));
     }
+    crate::directory::reject_production(&directory)?;
     let config = DevRegionConfig {
         aws_like_delays: false,
         root_grace_seconds: None,

@@ -42,6 +42,16 @@ The data directory is moved to DIR/REGION/node-N/data.lost-1. The root key stays
         #[arg(value_name = "REGION[/NODE]")]
         target: String,
     },
+    /// Like `lose`, but delete the disk, the root key and the private key. Only a recovery key helps then
+    #[command(after_help = "Example:
+  keyward dev fault destroy us-east-1
+  keyward snapshot restore us-east-1.snapshot --recovery-key recovery.key --config DIR/us-east-1/node-1/keyward.toml
+  keyward dev fault heal us-east-1/1")]
+    Destroy {
+        /// Node or whole Region
+        #[arg(value_name = "REGION[/NODE]")]
+        target: String,
+    },
     /// Stop a node or a whole Region gracefully; it is started again after 3 s
     Restart {
         /// Node or whole Region
@@ -176,6 +186,9 @@ pub struct RequestedFaults {
     /// How often each node lost its disk.
     #[serde(default)]
     losses: BTreeMap<String, u64>,
+    /// The nodes whose last loss took the whole machine.
+    #[serde(default)]
+    destroyed: BTreeSet<String>,
     /// How often each node was restarted gracefully.
     #[serde(default)]
     restarts: BTreeMap<String, u64>,
@@ -206,6 +219,10 @@ impl RequestedFaults {
 
     pub fn losses_of(&self, target: &FaultTarget) -> u64 {
         self.losses.get(&target.to_string()).copied().unwrap_or(0)
+    }
+
+    pub fn is_destroyed(&self, target: &FaultTarget) -> bool {
+        self.destroyed.contains(&target.to_string())
     }
 
     pub fn restarts_of(&self, target: &FaultTarget) -> u64 {
@@ -304,6 +321,7 @@ pub fn check(regions: &[String], nodes: u16, command: &FaultCommand) -> Result<(
         FaultCommand::Kill { target }
         | FaultCommand::Down { target }
         | FaultCommand::Lose { target }
+        | FaultCommand::Destroy { target }
         | FaultCommand::Restart { target }
         | FaultCommand::Pause { target }
         | FaultCommand::Fill { target }
@@ -345,9 +363,18 @@ pub fn run(directory: &Path, command: FaultCommand, format: Format) -> Result<()
         FaultCommand::Lose { target } => {
             for name in target_nodes(&config, &target)? {
                 *faults.losses.entry(name.clone()).or_default() += 1;
+                faults.destroyed.remove(&name);
                 faults.down.insert(name);
             }
             format!("{target} has lost its disk, and is down until `keyward dev fault heal`")
+        }
+        FaultCommand::Destroy { target } => {
+            for name in target_nodes(&config, &target)? {
+                *faults.losses.entry(name.clone()).or_default() += 1;
+                faults.destroyed.insert(name.clone());
+                faults.down.insert(name);
+            }
+            format!("{target} has lost its disk and its root, and is down until `keyward dev fault heal`")
         }
         FaultCommand::Restart { target } => {
             for name in target_nodes(&config, &target)? {

@@ -357,6 +357,25 @@ impl DevRegion {
         }
     }
 
+    /// Deletes the keys and the data directory of a stopped node.
+    pub(super) fn destroy(&self, node: u16) -> Result<(), Failure> {
+        let directory = self.node_directory(node);
+        // A root that is unavailable has another name.
+        drop(self.move_root(node, false));
+        for path in ["root.key", "node.key", "node.pem"].map(|name| directory.join(name)) {
+            if path.exists() {
+                fs::remove_file(&path).map_err(io_failure("remove", &path))?;
+            }
+        }
+        // A restore can begin as soon as the directory is gone, so that takes one step.
+        let (data, aside) = (directory.join("data"), directory.join("data.destroyed"));
+        if !data.exists() {
+            return Ok(());
+        }
+        let removed = fs::rename(&data, &aside).and_then(|()| fs::remove_dir_all(&aside));
+        removed.map_err(io_failure("remove", &data))
+    }
+
     /// Resets clocks, connections between nodes, and roots.
     pub(super) fn reset_faults(&self) {
         // The files may not exist.

@@ -16,12 +16,13 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
+use super::directory::{self, Claim};
 use super::fault::{self, RequestedFaults};
 use super::proxy::{self, LinkCondition};
 use super::s3::S3Servers;
 use super::{
     DevRegion, DevRegionConfig, Fleet, POLL_INTERVAL, READY_TIMEOUT, RESTART_DELAY, io_failure,
-    print_status,
+    print_status, retry,
 };
 
 /// The maximum number of Regions on one machine.
@@ -86,7 +87,7 @@ impl DevRegions {
     fn save(&self, directory: &Path) -> Result<(), Failure> {
         let path = Self::path(directory);
         let text = serde_json::to_string_pretty(self).map_err(|e| Failure::new(e.to_string()))?;
-        fs::write(&path, text).map_err(io_failure("write", &path))
+        keyward_console::replace_file(&path, text.as_bytes()).map_err(io_failure("write", &path))
     }
 
     /// Opens one of the Regions.
@@ -97,6 +98,9 @@ impl DevRegions {
                 directory.display(),
                 self.regions.join(", ")
             )));
+        }
+        if !self.ready {
+            return Err(directory::incomplete(directory));
         }
         DevRegion::open(&directory.join(region))
     }
@@ -169,8 +173,9 @@ pub(super) async fn up(
     mut s3: S3Servers,
 ) -> Result<(), Failure> {
     let began = RealEnv.boot_now();
-    let config = if DevRegions::is_in(directory) {
-        let config = DevRegions::open(directory)?;
+    let shutdown = shutdown_signal();
+    let existing = || DevRegions::is_in(directory).then(|| DevRegions::open(directory)).transpose();
+    let config = if let Some(config) = existing()?.filter(|config| config.ready) {
         if config.regions != requested.regions {
             let (directory, existing) = (directory.display(), config.regions.join(", "));
             return Err(Failure::usage(format!(
@@ -186,22 +191,27 @@ pub(super) async fn up(
         ))
         .next("choose another directory with --data"));
     } else {
-        requested
+        DevRegions { ready: false, ..requested }
     };
     for at in 0..config.regions.len() {
         let region = config.region_config(at)?;
         region.check_ports()?;
         s3.check_port(&region)?;
     }
-    fs::create_dir_all(directory).map_err(io_failure("create", directory))?;
+    let mut claim = Claim::take(directory).await?;
+    // Read again under the lock: another `dev up` may have completed them.
+    let config = match existing()? {
+        Some(complete) if complete.ready => complete,
+        Some(interrupted) => {
+            for at in 0..interrupted.regions.len() {
+                let region = interrupted.region_config(at)?.region;
+                directory::discard(&directory.join(region.as_str()))?;
+            }
+            config
+        }
+        None => config,
+    };
     let directory = directory.canonicalize().map_err(io_failure("find", directory))?;
-    if !config.ready && DevRegions::is_in(&directory) {
-        return Err(Failure::new(format!(
-            "{} is incomplete: its setup was interrupted",
-            directory.display()
-        ))
-        .next(format!("rm -r {} and start again", directory.display())));
-    }
     config.save(&directory)?;
     let (mut dev_regions, mut authorities) = (Vec::new(), Vec::new());
     for (at, region) in config.regions.iter().enumerate() {
@@ -220,12 +230,13 @@ pub(super) async fn up(
     let fleets = dev_regions.iter().map(Fleet::new).collect::<Result<Vec<_>, _>>()?;
     let mut up = Supervisor { directory, config, dev_regions, fleets, conditions: Arc::default() };
     let result = tokio::select! {
-        () = shutdown_signal() => Ok(()),
+        () = shutdown => Ok(()),
         result = async {
             up.listen().await?;
             up.start(authorities).await?;
             up.link().await?;
             s3.start(&up.dev_regions).await?;
+            claim.set_started();
             up.print_ready(began, &s3);
             tokio::select! {
                 failure = up.supervise() => Err(failure),
@@ -306,7 +317,8 @@ impl Supervisor {
             result?;
         }
         for dev_region in &self.dev_regions {
-            dev_region.wait_serving(end).await?;
+            dev_region.wait_serving(RealEnv.boot_now() + READY_TIMEOUT).await?;
+            dev_region.wait_certificates().await;
         }
         Ok(())
     }
@@ -321,7 +333,8 @@ impl Supervisor {
         let mut bundles = Vec::new();
         for dev_region in &self.dev_regions {
             let client = dev_region.client("operator", &[], timeout)?;
-            bundles.push(peer_bundle(&client).await?.peer_bundle.unwrap_or_default());
+            let response = retry::repeat(async || peer_bundle(&client).await).await?;
+            bundles.push(response.peer_bundle.unwrap_or_default());
             clients.push(client);
         }
         for (from, client) in clients.iter().enumerate() {
@@ -336,7 +349,8 @@ impl Supervisor {
                 let accounts = vec![self.config.account.clone()];
                 let trust = self.config.trust_keys.clone();
                 let trust = trust.map(|keys| keyward_proto::v1::LinkTrust { accounts, keys });
-                add_region(client, bundle, trust).await?;
+                retry::create(async || add_region(client, bundle.clone(), trust.clone()).await)
+                    .await?;
             }
         }
         // Each Region has created one access key, which must work in all of them.
@@ -396,7 +410,7 @@ impl Supervisor {
                         fleet.allow_file_growth(node, false);
                     }
                     let now = RealEnv.boot_now();
-                    match (fleet.exit_status(node), exited_at.get(&(at, node))) {
+                    match (fleet.status_before_restart(node), exited_at.get(&(at, node))) {
                         (Some(why), None) => {
                             print_status(&format!("{name} exited ({why}); starting it again"));
                             exited_at.insert((at, node), now);
@@ -486,6 +500,9 @@ impl Supervisor {
                     _ => Ok(()),
                 };
                 let result = match requested.losses_of(&name) > before.losses_of(&name) {
+                    true if requested.is_destroyed(&name) => {
+                        result.and_then(|()| dev_region.destroy(node))
+                    }
                     true => result.and_then(|()| dev_region.lose_disk(node)),
                     false => result,
                 };

@@ -144,7 +144,9 @@ fn find_program() -> Result<PathBuf, Failure> {
         .chain(in_path.map(|directory| directory.join(PROGRAM)))
         .find(|program| program.is_file())
         .ok_or_else(|| {
-            Failure::new(format!("cannot find {PROGRAM} at {} or in PATH", sibling.display()))
-                .next("`make build` builds both programs: install them in the same directory")
+            Failure::new(format!("cannot find {PROGRAM} at {} or in PATH", sibling.display())).next(
+                "install both programs in the same directory: `make build` builds both, and \
+                 `cargo install` takes both names",
+            )
         })
 }

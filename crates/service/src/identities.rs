@@ -6,6 +6,7 @@ pub(crate) mod break_glass;
 mod break_glass_changes;
 pub(crate) mod context;
 mod decisions;
+pub(crate) mod development;
 pub(crate) mod iam_read;
 pub(crate) mod iam_write;
 mod keepers;

@@ -16,7 +16,8 @@ use rcgen::{
 use toml::{Table, toml};
 use zeroize::Zeroizing;
 
-use crate::{DevRegion, READY_TIMEOUT, io_failure};
+use crate::bootstrap::{attach_to_dev_user, create_access_key};
+use crate::{DevRegion, READY_TIMEOUT, io_failure, retry};
 
 pub const CONFIG_FILE: &str = "keyward-s3.toml";
 const CREDENTIALS_FILE: &str = "credentials.toml";
@@ -59,20 +60,18 @@ pub async fn run(
 /// Each Region has its own service, so that no S3 server depends on another Region.
 async fn register(region: &DevRegion, arn: &str) -> Result<Zeroizing<String>, Failure> {
     let operator = region.client("operator", &[], READY_TIMEOUT)?;
-    crate::region::attach_to_dev_user(&operator, "AmazonS3FullAccess").await?;
+    attach_to_dev_user(&operator, "AmazonS3FullAccess").await?;
     let request = v1::CreatePrincipalRequest {
         arn: arn.to_owned(),
         kinds: vec!["service".to_owned()],
         ..Default::default()
     };
-    let created = operator
-        .operator(Retry::IfUnsent, request, |mut c, r| async move { c.create_principal(r).await })
-        .await;
-    if let Err(error) = created
-        && error.code.as_deref() != Some(ErrorCode::AlreadyExistsException.name())
-    {
-        return Err(error.into());
-    }
+    retry::create(|| {
+        operator.operator(Retry::IfUnsent, request.clone(), |mut c, r| async move {
+            c.create_principal(r).await
+        })
+    })
+    .await?;
     let scope = [
         ("Principal", arn),
         ("Operations.member.1", "GenerateDataKey"),
@@ -81,15 +80,13 @@ async fn register(region: &DevRegion, arn: &str) -> Result<Zeroizing<String>, Fa
     ];
     let scope = scope.map(|(name, value)| (name.to_owned(), value.to_owned()));
     // A Region whose upgrade is not finalized cannot store the limits.
-    if let Err(error) = operator.call_action("SetServiceScope", scope.into()).await
-        && error.code.as_deref() != Some(ErrorCode::UnsupportedOperationException.name())
+    if let Err(failure) =
+        retry::repeat(|| operator.call_action("SetServiceScope", scope.clone().into())).await
+        && !retry::has_code(&failure, ErrorCode::UnsupportedOperationException)
     {
-        return Err(error.into());
+        return Err(failure);
     }
-    let request = v1::CreateAccessKeyRequest { arn: arn.to_owned(), local: false };
-    let key = operator
-        .operator(Retry::IfUnsent, request, |mut c, r| async move { c.create_access_key(r).await })
-        .await?;
+    let key = create_access_key(&operator, arn).await?;
     let (id, secret) = (key.access_key_id, Zeroizing::new(key.secret_access_key));
     Ok(format!("access_key_id = \"{id}\"\nsecret_access_key = \"{}\"\n", *secret).into())
 }

@@ -58,7 +58,7 @@ impl BinaryArgs {
                 return Ok(None);
             }
             return Err(Failure::usage(format!("{file} has no step that upgrades a node")).next(
-                "omit --old-binary and --new-binary, or run deploy/drills/rolling-upgrade.toml",
+                "omit --old-binary and --new-binary, or run the drill rolling-upgrade",
             ));
         }
         let old = self.old_binary.ok_or_else(|| {
