@@ -1,10 +1,7 @@
 //! The definition of a drill, as a TOML file: Regions, keys, loads, steps and promises.
 
-use std::path::Path;
 use std::time::Duration;
 
-use keyward_console::Failure;
-use keyward_input::{Input, Kind};
 use keyward_load::parse_duration;
 use serde::Deserialize;
 use toml::Spanned;
@@ -351,19 +348,6 @@ pub struct DrillStep {
 }
 
 impl Drill {
-    /// Reads and checks a file.
-    ///
-    /// # Errors
-    /// The file is unreadable or invalid. The message has all errors, with line, column and fix.
-    pub fn read(path: &Path) -> Result<Self, Failure> {
-        let file = path.display().to_string();
-        let text = Input::file(path, Kind::CONFIGURATION)?.text()?;
-        Self::parse(&file, &text).map_err(|diagnostics| {
-            Failure::new(diagnostics.to_string())
-                .next("correct the file, then run `keyward drill check FILE`")
-        })
-    }
-
     /// Parses and checks the text of a file. `file` is the name in errors.
     pub fn parse(file: &str, text: &str) -> Result<Self, Diagnostics> {
         let all =

@@ -2,6 +2,7 @@
 //!
 //! # Files
 //! * `definition.rs` is the TOML file of a drill, and `check/` finds its errors before it runs.
+//!   `shipped.rs` has the drills that the binary contains.
 //! * `provision.rs` starts the Regions. `runner.rs` runs the loads and steps, and records them in
 //!   `history.rs`.
 //! * `limits.rs` checks the drill's promises, and `invariants/` what must hold in every drill.
@@ -30,6 +31,7 @@ mod region_access;
 mod region_monitor;
 mod report;
 mod runner;
+mod shipped;
 mod sign;
 mod step_command;
 mod upgrade;
@@ -39,9 +41,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use keyward_console::Failure;
-use keyward_console::output::{Format, outln, print_fields, print_list};
+use keyward_console::output::{self, Format, outln, print_fields, print_list};
 use keyward_env::{Env, LocalBoxFuture, RealEnv};
-use keyward_input::{Input, Kind};
 use serde_json::{Value, json};
 
 use self::definition::Drill;
@@ -56,22 +57,31 @@ use self::verdict::Verdict;
 /// The commands of `keyward drill`.
 #[derive(Subcommand)]
 pub enum DrillCommand {
+    /// List the drills that this program contains
+    #[command(after_help = "Example:\n  keyward drill list\n  keyward drill run leader-kill")]
+    List,
+    /// Print the file of a shipped drill, to read or to change it
+    #[command(after_help = "Example:\n  keyward drill show leader-kill > my-drill.toml")]
+    Show {
+        /// A name from `keyward drill list`
+        name: String,
+    },
     /// Check the file of a drill. Shows each error with its line, column and fix
-    #[command(after_help = "Example:\n  keyward drill check deploy/drills/leader-kill.toml")]
+    #[command(after_help = "Example:\n  keyward drill check my-drill.toml")]
     Check {
-        /// The drill's file
+        /// The drill's file, or a name from `keyward drill list`
         file: PathBuf,
     },
     /// Run a drill, and check its promises. Starts Regions on this machine, or uses an existing
     /// deployment
     #[command(after_help = "Examples:
-  keyward drill run deploy/drills/region-lost.toml --report region-lost
-  keyward drill run deploy/drills/rolling-upgrade.toml --old-binary /usr/bin/keyward
+  keyward drill run region-lost --report region-lost
+  keyward drill run rolling-upgrade --old-binary /usr/bin/keyward
 
 Exit status 0 means that all promises held. The report consists of report.html, report.json (signed), junit.xml and
 history.csv, which contains every call.")]
     Run {
-        /// The drill's file
+        /// The drill's file, or a name from `keyward drill list`
         file: PathBuf,
         /// The directory for the report
         #[arg(long, value_name = "DIR", default_value = "drill-report")]
@@ -85,6 +95,13 @@ history.csv, which contains every call.")]
         /// The binaries of an upgrade
         #[command(flatten)]
         binaries: BinaryArgs,
+    },
+    /// Run the application of the drill `vault-of-files`. Only that drill calls this
+    #[command(hide = true)]
+    VaultOfFiles {
+        /// Its arguments
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
     },
     /// Verify a report: that it was not changed after it was signed, and who signed it
     #[command(after_help = "Example:\n  keyward drill verify region-lost")]
@@ -104,8 +121,18 @@ pub fn drill(
 
 async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> {
     match command {
+        DrillCommand::List => shipped::list(format),
+        DrillCommand::Show { name } => {
+            match (format, shipped::text(&name)?) {
+                (Format::Table, text) => {
+                    output::write(text.as_bytes()).map_err(|e| output::write_error(&e))?;
+                }
+                (Format::Json, text) => print_fields(format, &[("Toml", json!(text))]),
+            }
+            Ok(())
+        }
         DrillCommand::Check { file } => {
-            let drill = Drill::read(&file)?;
+            let (drill, _) = shipped::read(&file)?;
             print_fields(
                 format,
                 &[
@@ -120,10 +147,10 @@ async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> 
             Ok(())
         }
         DrillCommand::Run { file, report, port_base, expect_fail, binaries } => {
-            let drill = Drill::read(&file)?;
+            let (drill, text) = shipped::read(&file)?;
             let binaries = binaries.check(&drill, &file).await?;
             let dir = std::env::temp_dir().join(format!("keyward-drill-{}", std::process::id()));
-            let result = run(format, &drill, binaries, &file, &report, &dir, port_base).await;
+            let result = run(format, &drill, binaries, (&file, text), &report, &dir, port_base).await;
             // The directory may not exist.
             drop(std::fs::remove_dir_all(&dir));
             let broken = result?;
@@ -135,6 +162,10 @@ async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> 
                     "all promises held, but --expect-fail expects a broken promise",
                 )),
             }
+        }
+        DrillCommand::VaultOfFiles { arguments } => {
+            let arguments = [program::EXAMPLE.to_owned()].into_iter().chain(arguments);
+            vault_of_files::run(clap::Parser::parse_from(arguments)).await.map_err(Failure::from_error)
         }
         DrillCommand::Verify { report } => {
             let (report, fingerprint) = sign::verify(&report)?;
@@ -159,7 +190,7 @@ async fn run(
     format: Format,
     drill: &Drill,
     binaries: Option<Binaries>,
-    file: &Path,
+    (file, text): (&Path, String),
     report_dir: &Path,
     dir: &Path,
     port_base: u16,
@@ -169,7 +200,6 @@ async fn run(
             outln!("{line}");
         }
     };
-    let text = Input::file(file, Kind::CONFIGURATION)?.text()?.to_owned();
     // The directories are created first, so that a drill does not run if its report cannot be
     // written.
     for dir in [report_dir, &dir.join("work")] {

@@ -19,6 +19,8 @@ use super::history::CallRecord;
 use super::load_end::LoadEnd;
 use super::load_generator::{CallRecords, micros_since};
 
+/// The example application, which `keyward` contains.
+pub const EXAMPLE: &str = "vault-of-files";
 /// The environment variable with the id of the load's key.
 const KEY_ID_VARIABLE: &str = "KEYWARD_KEY_ID";
 /// How long a program may take to end after SIGTERM.
@@ -45,7 +47,8 @@ pub struct LoadProgram {
 
 impl LoadProgram {
     /// Starts the program with the endpoints and credentials of its Region. A program in the
-    /// directory of `keyward` takes precedence over the `PATH`.
+    /// directory of `keyward` takes precedence over the `PATH`. If the example application is in
+    /// neither, the copy in `keyward` runs.
     pub fn start(
         source: usize,
         definition: &LoadDefinition,
@@ -57,10 +60,19 @@ impl LoadProgram {
             .split_first()
             .ok_or_else(|| Failure::new(format!("the program of load {load} is empty")))?;
         let beside = deployment.program.with_file_name(name);
-        let program = if !name.contains('/') && beside.exists() { beside } else { name.into() };
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let is_in_path = || std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
+        let (program, subcommand): (_, &[&str]) = if !name.contains('/') && beside.exists() {
+            (beside, &[])
+        } else if name == EXAMPLE && !is_in_path() {
+            (deployment.program.clone(), &["drill", EXAMPLE, "--"])
+        } else {
+            (name.into(), &[])
+        };
         let principal = definition.principal.as_ref().map(|name| name.get_ref().as_str());
         let credentials = deployment.credentials(principal);
         let process = Command::new(&program)
+            .args(subcommand)
             .args(arguments)
             .envs(deployment.region(definition.region.get_ref())?.environment(credentials))
             .env(KEY_ID_VARIABLE, deployment.key_id(definition.key.get_ref()))
