@@ -122,6 +122,18 @@ impl ConnectArgs {
         }
     }
 
+    /// Suggests a development Region only to somebody who has named no other Region.
+    fn advice_if_missing(&self) -> &'static str {
+        if self.endpoint.is_empty() && self.ca.is_none() {
+            "set KEYWARD_ENDPOINTS, KEYWARD_CA, and the variables of your certificate and its key \
+             (`keyward --help`). For a development Region: eval \"$(keyward dev env)\""
+        } else {
+            "operators set KEYWARD_OPERATOR_CERT and KEYWARD_OPERATOR_KEY. Others set KEYWARD_CERT \
+             and KEYWARD_KEY, to the files of `keyward principal create`. All need \
+             KEYWARD_ENDPOINTS and KEYWARD_CA"
+        }
+    }
+
     fn read(
         &self,
         cert: Option<&Path>,
@@ -129,10 +141,7 @@ impl ConnectArgs {
         names: (&str, &str),
     ) -> Result<ClientConfig, Failure> {
         let missing = |what: &str| {
-            Failure::usage(format!("{what} is missing")).next(
-                "`eval \"$(keyward dev env)\"` sets all connection options for a Region of \
-                 `keyward dev up`",
-            )
+            Failure::usage(format!("{what} is missing")).next(self.advice_if_missing())
         };
         if self.endpoint.is_empty() {
             return Err(missing("--endpoint (KEYWARD_ENDPOINTS)"));

@@ -331,25 +331,7 @@ impl fmt::Display for KmsError {
 
 impl std::error::Error for KmsError {}
 
-/// Returns an error's message with its causes, on one line.
-#[must_use]
-pub fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    with_causes(error.to_string(), error)
-}
 
-/// Adds the causes of `error` to `message`, on the same line.
-#[must_use]
-pub fn with_causes(message: String, error: &(dyn std::error::Error + 'static)) -> String {
-    let (mut text, mut source) = (message, error.source());
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        source = cause.source();
-    }
-    text
-}
 
 #[cfg(test)]
 mod tests {

@@ -8,11 +8,13 @@
 //! * `ids.rs`: identifiers and ARNs.
 //! * `key_type.rs` and `key_state.rs`: key specs, usages and algorithms; key states.
 //! * `error.rs`: AWS's error names, and Keyward's messages.
+//! * `causes.rs`: the text of an error and its causes.
 //! * `limits.rs`: the limits and defaults of calls and of stored objects.
 //! * `access.rs`: what another node, another Region or a joining machine may request
 //!   (`docs/security.md`).
 
 mod access;
+mod causes;
 mod error;
 mod ids;
 mod key_state;
@@ -22,7 +24,8 @@ mod old_names;
 mod text;
 
 pub use access::{PeerAction, PeerRole};
-pub use error::{ErrorCode, KmsError, Throttle, describe, with_causes};
+pub use causes::{describe, with_causes};
+pub use error::{ErrorCode, KmsError, Throttle};
 pub use ids::{
     AccountId, AliasName, DomainKeyId, EntityKind, KeyArn, KeyId, KeyMaterialId, NodeId, PARTITION,
     ParseIdError, PrincipalArn, Region, SERVICE_ARN_PREFIX, Timestamp, alias_arn, key_arn,
