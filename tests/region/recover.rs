@@ -44,10 +44,10 @@ async fn a_recovered_node_serves_alone_and_rejects_lost_nodes() {
     region.kill(2);
     region.kill(3);
     let (done, text) = recover(&region, 1, &[]);
-    assert!(!done && text.contains("What may be lost") && text.contains("--lost 2,3"), "{text}");
+    assert!(done && text.contains("What may be lost") && text.contains("--lost 2,3"), "{text}");
     let (done, text) = recover(&region, 1, &["--lost", "2"]);
     assert!(!done && text.contains("every other node"), "{text}");
-    // The rejected commands changed nothing: the node alone still has no majority.
+    // These commands changed nothing: the node alone still has no majority.
     region.start_node(1);
     let alone = region.client(&[1]);
     wait_until("the node rejects calls", Duration::from_secs(10), async || {

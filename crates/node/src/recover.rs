@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use keyward_audit::Value;
 use keyward_console::Failure;
-use keyward_console::output::{Format, date, outln, print_fields};
+use keyward_console::output::{Format, date, errln, outln, print_fields};
 use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
 use keyward_raft::{StoresSummary, force_single_member};
@@ -44,11 +44,12 @@ pub async fn recover(args: RecoverArgs, format: Format) -> Result<(), Failure> {
     let named: BTreeSet<NodeId> = args.lost.iter().copied().collect();
     let expected = others.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     if named.is_empty() {
-        return Err(Failure::new("nothing was changed yet").next(format!(
-            "if those nodes are lost permanently: keyward cluster recover --config {} --lost \
-             {expected}",
+        errln!(
+            "Nothing was changed. If those nodes are lost permanently: keyward cluster recover \
+             --config {} --lost {expected}",
             args.node.config.display()
-        )));
+        );
+        return Ok(());
     }
     if named != others {
         return Err(Failure::usage(
