@@ -16,6 +16,8 @@ use super::verdict::{Verdict, seconds};
 const OUTPUT_MAX: usize = 160;
 /// Cells up to this length are not broken into lines.
 const UNBROKEN_MAX: usize = 16;
+/// Only cells with a longer word, such as an ARN, are broken inside words.
+const WORD_MAX: usize = 40;
 /// Samples that are further apart are not joined by a line, in microseconds.
 const SAMPLE_GAP_US: u64 = 2_500_000;
 /// The interval of the charts, in microseconds.
@@ -215,8 +217,13 @@ fn table(html: &mut String, columns: &[&str], rows: impl Iterator<Item = Vec<Str
     for row in rows {
         html.push_str("<tr>");
         for cell in row {
-            let style =
-                if cell.len() <= UNBROKEN_MAX { " style=\"white-space:nowrap\"" } else { "" };
+            let style = if cell.len() <= UNBROKEN_MAX {
+                " style=\"white-space:nowrap\""
+            } else if cell.split(' ').any(|word| word.len() > WORD_MAX) {
+                " style=\"overflow-wrap:anywhere\""
+            } else {
+                ""
+            };
             let _ = write!(html, "<td class=\"text\"{style}>{cell}</td>");
         }
         html.push_str("</tr>");

@@ -23,7 +23,7 @@ h1{font-size:24px;margin:0 0 4px}h2{font-size:17px;margin:34px 0 10px}p{margin:4
 .card b{display:block;font-size:21px;font-weight:600;font-variant-numeric:tabular-nums}.card span{color:var(--soft);font-size:13px}
 .wide{overflow-x:auto}table{border-collapse:collapse;width:100%;font-variant-numeric:tabular-nums;font-size:14px}
 th,td{text-align:right;padding:5px 10px;border-bottom:1px solid var(--line);white-space:nowrap}
-th:first-child,td:first-child,td.text,th.text{text-align:left}td.text,th.text{white-space:normal}td.text{overflow-wrap:anywhere}th{color:var(--soft);font-weight:500}
+th:first-child,td:first-child,td.text,th.text{text-align:left}td.text,th.text{white-space:normal}td.text{overflow-wrap:break-word}th{color:var(--soft);font-weight:500}
 .warn{border-left:4px solid var(--c2);background:var(--card);padding:8px 12px;margin:8px 0;border-radius:0 8px 8px 0}
 .bad{color:var(--bad)}.good{color:var(--good)}
 svg{width:100%;height:auto;display:block}.grid{stroke:var(--line);stroke-width:1}.tick,.name{fill:var(--soft);font-size:12px}
