@@ -82,10 +82,11 @@ impl Upgrade {
     /// which release that is.
     #[must_use]
     pub fn shared(machines: usize, seed: u64) -> SharedUpgrade {
-        let from = match seed % 3 {
+        let from = match seed % 4 {
             0 => RegionVersion::OLDEST,
             1 => RegionVersion::CERTIFICATE_FAMILIES,
-            _ => RegionVersion::GUARDS,
+            2 => RegionVersion::GUARDS,
+            _ => RegionVersion::SAFE_RETRIES,
         };
         let binaries = vec![(Binary::Old, 0); machines];
         Arc::new(Mutex::new(Self { from, binaries, ..Self::default() }))
