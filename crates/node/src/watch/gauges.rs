@@ -59,6 +59,7 @@ pub fn update(kms: &Kms<RealEnv>) {
 #[expect(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
 fn update_backup_gauges(state: &State) {
     let seconds = |at: Option<Timestamp>| at.map_or(0.0, |at| at.0 as f64 / 1000.0);
+    metrics::gauge!("keyward_recovery_key_set").set(u8::from(state.recovery_key.is_some()));
     let last = state.last_backup.as_deref();
     metrics::gauge!("keyward_backup_stored_timestamp_seconds")
         .set(seconds(last.map(|it| it.taken)));

@@ -1,0 +1,554 @@
+# Alert rules for Keyward. Each node needs the target label `kms_region`, as in prometheus.yml.
+#
+# Page somebody for `severity: critical`. A `warning` can wait for the next working day. The annotation `description`
+# says what to do, and `manual` is a page in Keyward's directory docs.
+#
+# Nodes of Keyward 0.1.0 have only `keyward_lease_serving`, so it stands in for `keyward_serving`.
+groups:
+  - name: keyward-serving
+    rules:
+      - alert: KeywardRegionNotServing
+        expr: |-
+          count by (kms_region) (up{kms_region!=""})
+          unless on (kms_region) (keyward_serving or keyward_lease_serving) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node of {{ $labels.kms_region }} serves calls"
+          description: >-
+            Run `keyward cluster status --check`: it says what each node lacks. If it reports a healthy Region,
+            Prometheus cannot reach the nodes.
+          manual: operate/emergencies.md
+
+      - alert: KeywardNodeNotServing
+        expr: (keyward_serving or keyward_lease_serving) == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} in {{ $labels.kms_region }} runs, but serves no calls"
+          description: >-
+            The node's /readyz and its log say why: it has no lease, no audit trail or no root.
+          manual: operate/nodes.md
+
+      - alert: KeywardNodeDown
+        expr: up{kms_region!=""} == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }} in {{ $labels.kms_region }}"
+          description: >-
+            Start the node, and read why it stopped (`journalctl -u keyward`). If it runs, check `observe.listen` and
+            the firewall. If its machine or disk is lost, replace the node.
+          manual: operate/nodes.md#replace
+
+      - alert: KeywardNodeRestarting
+        expr: changes(process_start_time_seconds{kms_region!=""}[30m]) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} in {{ $labels.kms_region }} has restarted {{ $value }} times in 30 minutes
+          description: >-
+            Read the last lines of its log before each start. A node exits if it cannot write its data directory.
+          manual: operate/nodes.md#restart
+
+      - alert: KeywardCallsFailing
+        expr: |-
+          sum by (kms_region) (rate(keyward_calls_total{
+            outcome=~"DependencyTimeoutException|KeyUnavailableException|KMSInternalException"}[2m]))
+          / sum by (kms_region) (rate(keyward_calls_total[2m])) > 0.01
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            {{ $value | humanizePercentage }} of the calls in {{ $labels.kms_region }} fail because of Keyward
+          description: >-
+            Run `keyward cluster status --check`. `keyward audit query --outcome failure` shows the calls and their
+            errors.
+          manual: operate/emergencies.md
+
+      - alert: KeywardCallsSlow
+        expr: |-
+          histogram_quantile(0.99, sum by (kms_region, le) (
+            rate(keyward_call_seconds_bucket{operation=~"Encrypt|Decrypt|GenerateDataKey"}[5m]))) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            The slowest 1% of the encryptions in {{ $labels.kms_region }} take over {{ $value | humanizeDuration }}
+          description: >-
+            Check the nodes' processors, and the disks of their audit trails. Add nodes if all are busy.
+          manual: operate/processors.md
+
+      - alert: KeywardNotScraped
+        expr: absent(up{kms_region!=""})
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus has no target with the label kms_region"
+          description: >-
+            No other rule can notice a lost node. Give each node the label, as prometheus.yml does.
+          manual: operate/monitoring.md#set-up-prometheus
+
+      - alert: KeywardRegionLabelWrong
+        expr: |-
+          count by (kms_region) (count by (kms_region, region) (keyward_node_info)) > 1
+          or count by (kms_region) (keyward_node_info{kms_region=""})
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The label kms_region="{{ $labels.kms_region }}" is missing, or on the nodes of several Regions'
+          description: >-
+            One Region can hide the faults of another. Give the nodes of each Region a value of their own.
+          manual: operate/monitoring.md#set-up-prometheus
+
+  - name: keyward-quorum
+    rules:
+      - alert: KeywardNoMajority
+        expr: max by (kms_region) (keyward_raft_voters_up / keyward_raft_voters) <= 0.5
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node of {{ $labels.kms_region }} reaches a majority of the voters"
+          description: >-
+            Start the other nodes, or repair the network between them. Use `keyward cluster recover` only if they are
+            lost for good.
+          manual: operate/emergencies.md#the-majority-is-lost
+
+      - alert: KeywardMemberLost
+        expr: avg by (kms_region, member) (keyward_member_up) <= 0.5
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Most nodes of {{ $labels.kms_region }} cannot reach node {{ $labels.member }}"
+          description: >-
+            The Region has less redundancy: restart no other node. Start this one, or repair its network. If it is lost,
+            run `keyward cluster remove`, and join a new node.
+          manual: operate/nodes.md#replace
+
+      - alert: KeywardLeaderUnstable
+        expr: max by (kms_region) (changes(keyward_raft_term[30m])) > 10
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.kms_region }} keeps electing leaders"
+          description: >-
+            Each election interrupts calls. Look for a slow disk, a busy machine, or lost packets between the nodes.
+          manual: operate/nodes.md
+
+      - alert: KeywardClockWrong
+        expr: max by (kms_region, member) (abs(keyward_clock_offset_seconds)) > 5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            The clock of node {{ $labels.member }} in {{ $labels.kms_region }} is off by {{ $value | humanizeDuration }}
+          description: >-
+            Set the clock, and let chrony or ntpd keep it right.
+          manual: operate/nodes.md#clocks
+
+      - alert: KeywardRegionExistsTwice
+        expr: increase(keyward_recovered_node_requests_total[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            A node of {{ $labels.kms_region }} was recovered separately, while {{ $labels.instance }} still runs
+          description: >-
+            Two clusters accept changes for one Region. Decide which one stays, and stop the other.
+          manual: operate/emergencies.md#the-majority-is-lost
+
+      - alert: KeywardUpgradeNotFinalized
+        expr: max by (kms_region) (keyward_upgrade_pending) == 1
+        for: 1d
+        labels: { severity: warning }
+        annotations:
+          summary: "The upgrade of {{ $labels.kms_region }} is not finalized"
+          description: >-
+            New features stay off until then. Once all nodes run the new binary, run `keyward cluster upgrade finalize`.
+          manual: upgrade.md
+
+  - name: keyward-roots
+    rules:
+      - alert: KeywardAllRootsFailing
+        expr: |-
+          keyward_root_grace_remaining_seconds
+          and on (kms_region, instance) min by (kms_region, instance) (keyward_root_failing) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            No root of {{ $labels.instance }} in {{ $labels.kms_region }} responds: it stops using keys in {{ $value |
+            humanizeDuration }}
+          description: >-
+            Do not restart the node: it could not open its keys again. `keyward root list` shows why each root fails.
+            Repair the device or the file, or submit the shares.
+          manual: operate/roots.md
+
+      - alert: KeywardRootFailing
+        expr: keyward_root_failing == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Root {{ $labels.root }} of {{ $labels.instance }} in {{ $labels.kms_region }} fails"
+          description: >-
+            `keyward root list` shows why. Repair the root, or add another one and remove this one.
+          manual: operate/roots.md
+
+  - name: keyward-links
+    rules:
+      - alert: KeywardLinkDown
+        expr: max by (kms_region, region) (keyward_region_last_contact_seconds) > 5
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.kms_region }} has no contact with {{ $labels.region }}"
+          description: >-
+            `keyward region status` says why. Check the other Region, and the network between the two.
+          manual: operate/regions.md
+
+      - alert: KeywardLinkSlow
+        expr: |-
+          max by (kms_region, region) (keyward_region_unreplicated_seconds) > 5
+          or max by (kms_region, region) (keyward_region_behind_seconds) > 5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            Changes take {{ $value | humanizeDuration }} between {{ $labels.kms_region }} and {{ $labels.region }}
+          description: >-
+            They would be lost with their Region. `keyward region status` shows how many wait. Check the network, and
+            the load of both leaders.
+          manual: operate/regions.md
+
+      - alert: KeywardLinkLagging
+        expr: max by (kms_region, region) (keyward_region_alarm) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            The link of {{ $labels.kms_region }} with {{ $labels.region }} lags by more than regions.alarm_seconds
+          description: >-
+            A key or a principal that is disabled in one Region stays usable in the other. `keyward region status` says
+            why. If the other Region is lost, promote the replicas here.
+          manual: operate/emergencies.md#a-region-is-lost
+
+      - alert: KeywardMultiRegionKeysBlocked
+        expr: |-
+          max by (kms_region) (keyward_multi_region_admitted) == 0
+          and on (kms_region) keyward_region_alarm
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.kms_region }} uses no multi-Region keys"
+          description: >-
+            All its nodes were restarted, and no other Region responds. Repair a link. If you know that its disks are up
+            to date, run `keyward region admit`.
+          manual: operate/regions.md#after-all-nodes-were-down
+
+  - name: keyward-disks
+    rules:
+      - alert: KeywardDiskLow
+        expr: keyward_disk_free_bytes / keyward_disk_size_bytes < 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            The {{ $labels.directory }} disk of {{ $labels.instance }} in {{ $labels.kms_region }} has {{ $value |
+            humanizePercentage }} free
+          description: >-
+            Enlarge the disk, or limit the audit trail with `audit.keep_bytes` or `audit.keep_days`.
+          manual: audit.md#files
+
+      - alert: KeywardDiskFull
+        expr: keyward_disk_free_bytes / keyward_disk_size_bytes < 0.02
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            The {{ $labels.directory }} disk of {{ $labels.instance }} in {{ $labels.kms_region }} has {{ $value |
+            humanizePercentage }} free
+          description: >-
+            Free space now: a node that cannot write serves no calls. Delete no file of the node by hand.
+          manual: audit.md#files
+
+      - alert: KeywardAuditFailing
+        expr: keyward_audit_failing == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} in {{ $labels.kms_region }} cannot write its audit trail, and serves no calls
+          description: >-
+            The node's log has the error. Free space on the disk, or repair it. The node then resumes by itself.
+          manual: audit.md#files
+
+      - alert: KeywardAuditChainBroken
+        expr: keyward_audit_chain_broken == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} in {{ $labels.kms_region }} found changed audit files when it started"
+          description: >-
+            Copy its audit directory, and run `keyward audit verify`. Treat the machine as compromised until you know
+            the cause.
+          manual: audit.md#if-verification-fails
+
+      - alert: KeywardAuditNotCommitted
+        expr: |-
+          keyward_audit_uncommitted_records
+          > on (kms_region, instance) 60 * sum by (kms_region, instance) (rate(keyward_calls_total[5m])) + 100
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} in {{ $labels.kms_region }} does not commit its audit chain"
+          description: >-
+            Changes to its newest records would go unnoticed. Check that the node reaches the leader: `keyward cluster
+            status --check`.
+          manual: audit.md#the-chain
+
+      - alert: KeywardDeletionsNotPurged
+        expr: keyward_deletions_unpurged > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Deleted key material is still on the disk of {{ $labels.instance }} in {{ $labels.kms_region }}"
+          description: >-
+            The node must rewrite its files. Check its log, and the free space of its data directory.
+          manual: keys.md
+
+      - alert: KeywardLogLinesLost
+        expr: increase(keyward_log_lines_lost_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} in {{ $labels.kms_region }} cannot write its log"
+          description: >-
+            Check the disk or the program that takes its standard error.
+          manual: operate/monitoring.md#the-log
+
+      - alert: KeywardFileDescriptorsLow
+        expr: process_open_fds{kms_region!=""} / process_max_fds > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} in {{ $labels.kms_region }} uses {{ $value | humanizePercentage }} of its file
+            descriptors
+          description: >-
+            Raise `LimitNOFILE`. `keyward_connections_open` shows whether clients leak connections.
+          manual: operate/addresses.md
+
+  - name: keyward-backups
+    rules:
+      - alert: KeywardNoBackup
+        expr: max by (kms_region) (keyward_backup_stored_timestamp_seconds) == 0
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.kms_region }} has never stored a backup"
+          description: >-
+            If its machines are lost, so are all keys. Schedule `keyward backup run`. If that is done, read the errors
+            of its job.
+          manual: operate/scheduled-backups.md
+
+      - alert: KeywardBackupOld
+        expr: |-
+          time() - (max by (kms_region) (keyward_backup_stored_timestamp_seconds) > 0
+            or max by (kms_region) (keyward_backup_timestamp_seconds)) > 26 * 3600
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "The last backup of {{ $labels.kms_region }} is {{ $value | humanizeDuration }} old"
+          description: >-
+            Newer keys would be lost with its machines. Read the errors of the job, and run `keyward backup run` by
+            hand.
+          manual: operate/scheduled-backups.md
+
+      - alert: KeywardAuditCopyOld
+        expr: |-
+          time() - max by (kms_region) (keyward_backup_audit_timestamp_seconds) > 26 * 3600
+          and max by (kms_region) (keyward_backup_stored_timestamp_seconds) > 0
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: "No backup has copied all audit trails of {{ $labels.kms_region }} for over a day"
+          description: >-
+            Newer records would be lost with their node. `keyward backup run` names the node whose trail it cannot read.
+          manual: operate/scheduled-backups.md
+
+      - alert: KeywardNoRecoveryKey
+        expr: max by (kms_region) (keyward_recovery_key_set) == 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.kms_region }} has no recovery key"
+          description: >-
+            Its backups open only with a node's root, so they may be lost with the machines. Run `keyward recovery-key
+            create` and `keyward recovery-key set`, and take a new backup.
+          manual: operate/backups.md
+
+  - name: keyward-expiry
+    rules:
+      - alert: KeywardNodeCertificateExpiring
+        expr: keyward_certificates_expiring{holder="node"} > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} in {{ $labels.kms_region }} has not renewed its certificate"
+          description: >-
+            A node renews it with its root. Its log has the error. Check the root, the clock, and that the data
+            directory is writable.
+          manual: operate/nodes.md
+
+      - alert: KeywardOperatorCertificatesExpiring
+        expr: max by (kms_region) (keyward_certificates_expiring{holder="operator"}) > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "The last certificate of an operator of {{ $labels.kms_region }} expires within 14 days"
+          description: >-
+            Run `keyward certificate renew` as an operator. Afterwards, only `keyward cluster recover-operator` helps.
+          manual: operate/emergencies.md#no-operator-has-a-valid-certificate
+
+      - alert: KeywardCallerCertificatesExpiring
+        expr: max by (kms_region) (keyward_certificates_expiring{holder="caller"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} certificates of callers of {{ $labels.kms_region }} expire soon"
+          description: >-
+            The nodes' logs name them. Each holder runs `keyward certificate renew`. End one that nobody uses with
+            `keyward principal revoke`.
+          manual: operate/principals.md
+
+      - alert: KeywardAwsCertificateExpiring
+        expr: keyward_certificate_expiry_timestamp_seconds{holder="aws"} - time() < 14 * 86400
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            The certificate of the AWS port of {{ $labels.instance }} in {{ $labels.kms_region }} expires in {{ $value |
+            humanizeDuration }}
+          description: >-
+            Replace the files of `aws.certificate` and `aws.private_key`. The node reloads them, and logs an error if it
+            cannot.
+          manual: operate/addresses.md
+
+      - alert: KeywardKeyMaterialExpiring
+        expr: min by (kms_region) (keyward_key_material_expiry_seconds) < 7 * 86400
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Imported key material in {{ $labels.kms_region }} expires in {{ $value | humanizeDuration }}"
+          description: >-
+            Its key is unusable from then on. Import the same material again, with a later date: `keyward key import`.
+          manual: keys.md#importing-key-material
+
+  - name: keyward-callers
+    rules:
+      - alert: KeywardBreakGlassOpen
+        expr: max by (kms_region) (keyward_break_glass_open) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "Break-glass is open in {{ $labels.kms_region }}"
+          description: >-
+            `keyward break-glass status` shows who opened it, why, and what changed. End it with `keyward break-glass
+            close`.
+          manual: access.md#break-glass
+
+      - alert: KeywardPendingDeletionKeyUsed
+        expr: sum by (kms_region) (increase(keyward_pending_deletion_uses_total[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Somebody in {{ $labels.kms_region }} needs a key that is pending deletion"
+          description: >-
+            The node's log names the key. Run `keyward key cancel-deletion` before its date.
+          manual: keys.md
+
+      - alert: KeywardAuthenticationFailing
+        expr: sum by (kms_region, reason) (rate(keyward_authentication_failures_total[5m])) > 0.1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.kms_region }} keeps rejecting callers: {{ $labels.reason }}"
+          description: >-
+            An application has bad credentials, or somebody guesses. The log has the addresses ("a caller was
+            rejected"), and `keyward audit query --outcome failure` the calls.
+          manual: operate/monitoring.md#failed-authentication
+
+      - alert: KeywardCertificatesRejected
+        expr: |-
+          sum by (kms_region, reason) (rate(keyward_connections_rejected_total{
+            reason=~"expired_certificate|foreign_certificate|bad_certificate"}[5m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.kms_region }} keeps rejecting connections: {{ $labels.reason }}"
+          description: >-
+            The log has the addresses ("a connection was rejected"). Give these clients a valid certificate of this
+            Region.
+          manual: operate/principals.md
+
+      - alert: KeywardConnectionsRefused
+        expr: |-
+          sum by (kms_region, reason) (rate(keyward_connections_rejected_total{
+            reason=~"too_many_.*|node_full|untrusted_proxy|bad_proxy_header"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.kms_region }} keeps refusing connections: {{ $labels.reason }}"
+          description: >-
+            The log has the addresses. If one is a balancer's, list it in the section `[proxy]`. Otherwise repair the
+            client, or raise the setting in `[limits]`.
+          manual: operate/addresses.md
+
+      - alert: KeywardQuotaThrottling
+        expr: sum by (kms_region, scope, holder, covers) (rate(keyward_quota_throttled_total[5m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            A quota of {{ $labels.kms_region }} keeps throttling calls: {{ $labels.scope }} {{ $labels.holder }}, {{
+            $labels.covers }}
+          description: >-
+            `keyward quota usage` shows who exceeds it. Slow that caller down, or raise the quota with `keyward quota
+            set`.
+          manual: operate/quotas.md
+
+      - alert: KeywardBudgetLow
+        expr: max by (kms_region, of) (keyward_budget_used_ratio) > 0.8
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            The {{ $labels.of }} budget of {{ $labels.kms_region }} is {{ $value | humanizePercentage }} used
+          description: >-
+            A full one refuses new keys, grants and policies. `keyward quota budget` shows and raises budgets.
+          manual: operate/budgets.md
+
+      - alert: KeywardCostlyPoliciesRefused
+        expr: sum by (kms_region) (rate(keyward_costly_decisions_total{outcome="refused"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "An account in {{ $labels.kms_region }} exceeds its budget for costly policies"
+          description: >-
+            `keyward audit query --error ThrottlingException` shows the account. Simplify its policies.
+          manual: operate/processors.md
+
+      - alert: KeywardAuditBudgetThrottling
+        expr: sum by (kms_region) (rate(keyward_audit_throttled_calls_total[5m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "An account in {{ $labels.kms_region }} has used up its audit budget, and its calls are throttled"
+          description: >-
+            The log names the account. Stop the caller that floods the trail, or raise `audit.permitted_budget_bytes`.
+          manual: audit.md#permitted-calls
+
+      - alert: KeywardAuditSummarizing
+        expr: sum by (kms_region) (rate(keyward_audit_summarized_calls_total[5m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The audit trail of {{ $labels.kms_region }} has only summaries of some rejected calls"
+          description: >-
+            `keyward audit query --event SummarizeCalls` shows who floods it. Stop that caller, or raise
+            `audit.budget_bytes`.
+          manual: audit.md#summaries

@@ -1,0 +1,87 @@
+# Like alerts_test.yml, for the rules that take hours. Fewer evaluations keep these tests quick.
+rule_files:
+  - alerts.yml
+evaluation_interval: 30m
+tests:
+  - name: KeywardUpgradeNotFinalized
+    interval: 1m
+    input_series:
+      - series: keyward_upgrade_pending{kms_region="bad", instance="n1"}
+        values: 1x1500
+      - series: keyward_upgrade_pending{kms_region="good", instance="n1"}
+        values: 1x1400 0x100
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardUpgradeNotFinalized", alertstate="firing", kms_region="bad"})
+        eval_time: 25h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardUpgradeNotFinalized", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 25h
+        exp_samples: []
+
+  - name: KeywardNoBackup
+    interval: 1m
+    input_series:
+      - series: keyward_backup_stored_timestamp_seconds{kms_region="bad", instance="n1"}
+        values: 0x180
+      - series: keyward_backup_stored_timestamp_seconds{kms_region="good", instance="n1"}
+        values: 0x60 3600x120
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardNoBackup", alertstate="firing", kms_region="bad"})
+        eval_time: 3h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardNoBackup", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 3h
+        exp_samples: []
+
+  - name: KeywardBackupOld
+    interval: 1m
+    input_series:
+      - series: keyward_backup_stored_timestamp_seconds{kms_region="bad", instance="n1"}
+        values: 60x1700
+      - series: keyward_backup_timestamp_seconds{kms_region="bad", instance="n1"}
+        values: 0+60x1700
+      - series: keyward_backup_stored_timestamp_seconds{kms_region="good", instance="n1"}
+        values: 60x1400 84000x300
+      - series: keyward_backup_timestamp_seconds{kms_region="good", instance="n1"}
+        values: 60x1700
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardBackupOld", alertstate="firing", kms_region="bad"})
+        eval_time: 27h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardBackupOld", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 27h
+        exp_samples: []
+
+  - name: KeywardAuditCopyOld
+    interval: 1m
+    input_series:
+      - series: keyward_backup_stored_timestamp_seconds{kms_region="bad", instance="n1"}
+        values: 0+60x1800
+      - series: keyward_backup_audit_timestamp_seconds{kms_region="bad", instance="n1"}
+        values: 60x1800
+      - series: keyward_backup_stored_timestamp_seconds{kms_region="good", instance="n1"}
+        values: 0+60x1800
+      - series: keyward_backup_audit_timestamp_seconds{kms_region="good", instance="n1"}
+        values: 0+60x1800
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardAuditCopyOld", alertstate="firing", kms_region="bad"})
+        eval_time: 29h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardAuditCopyOld", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 29h
+        exp_samples: []
+
+  - name: KeywardNoRecoveryKey
+    interval: 1m
+    input_series:
+      - series: keyward_recovery_key_set{kms_region="bad", instance="n1"}
+        values: 0x120
+      - series: keyward_recovery_key_set{kms_region="good", instance="n1"}
+        values: 0x30 1x90
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardNoRecoveryKey", alertstate="firing", kms_region="bad"})
+        eval_time: 2h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardNoRecoveryKey", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 2h
+        exp_samples: []
