@@ -428,12 +428,13 @@ impl Generator {
                 };
                 writeln!(
                     rpcs,
-                    "Rpc {{ service: {:?}, name: {:?}, access: Access::{}, changes: {}, without_lease: {} }},",
+                    "Rpc {{ service: {:?}, name: {:?}, access: Access::{}, changes: {}, without_lease: {}, backup: {} }},",
                     service.name(),
                     method.name(),
                     enum_values(&rpc, "access")[0],
                     flag("changes"),
                     flag("without_lease"),
+                    flag("backup"),
                 )?;
                 writeln!(paths, "\"/{}/{}\" => {count},", service.full_name(), method.name())?;
                 count += 1;

@@ -52,6 +52,7 @@ async fn every_rpc_accepts_exactly_the_callers_that_it_declares() {
         ("admin", &["administrator"][..]),
         ("user", &["user"]),
         ("both", &["administrator", "user"]),
+        ("backup", &["backup"]),
     ] {
         let out = region.pki(name).display().to_string();
         let arn = format!("arn:aws:iam::111122223333:user/{name}");
@@ -67,7 +68,7 @@ async fn every_rpc_accepts_exactly_the_callers_that_it_declares() {
         _ => region.pki(&format!("{who}.{kind}")),
     };
     // The operator is last: its calls change the Region.
-    for who in ["node", "admin", "user", "both", "operator"] {
+    for who in ["node", "admin", "user", "both", "backup", "operator"] {
         let mut channel = connect(&region, &file(who, "pem"), &file(who, "key")).await;
         for (number, rpc) in (1..).zip(&RPCS) {
             // The server closes a connection after many rejected calls, and the next call could
@@ -76,6 +77,8 @@ async fn every_rpc_accepts_exactly_the_callers_that_it_declares() {
                 channel = connect(&region, &file(who, "pem"), &file(who, "key")).await;
             }
             let expected = match rpc.access {
+                Access::FirstOperator if who == "backup" => true,
+                _ if who == "backup" => rpc.backup,
                 Access::KeyAdministrator => matches!(who, "admin" | "both"),
                 Access::KeyUser => matches!(who, "user" | "both"),
                 Access::KeyAdministratorOrUser => matches!(who, "admin" | "user" | "both"),

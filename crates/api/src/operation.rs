@@ -19,6 +19,8 @@ pub struct Rpc {
     pub changes: bool,
     /// Whether a node serves the RPC without a serving lease.
     pub without_lease: bool,
+    /// Whether a backup identity may call the RPC. It may call no other.
+    pub backup: bool,
 }
 
 impl Rpc {

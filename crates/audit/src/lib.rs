@@ -16,6 +16,7 @@
 //! * `recovery.rs` repairs the trail after a crash. `retention.rs` compresses and removes old
 //!   segments.
 //! * `page.rs` answers queries in pages. `cloudtrail.rs` turns a record into CloudTrail's events.
+//! * `copy.rs` makes the segments of backups.
 //! * `ring.rs` and `segment.rs` describe the files, and `writer.rs` what happens when a disk fails.
 //!   `docs/decisions/0008-audit-log.md` has the reasons.
 //!
@@ -38,6 +39,7 @@ mod cloudtrail;
 mod compress;
 mod config;
 mod connection;
+mod copy;
 mod elements;
 mod error;
 mod files;
@@ -66,6 +68,7 @@ pub use config::{
     TrailConfig,
 };
 pub use connection::{Actor, ClientDetails, ConnectionInfo, Tls};
+pub use copy::SegmentCopy;
 pub use elements::ResponseElements;
 pub use error::{AuditError, Damage, ReadError};
 pub use files::{FileVersion, Files, MappedFile, RealFiles, SegmentFile};

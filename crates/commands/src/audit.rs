@@ -4,7 +4,7 @@ mod cloudtrail;
 mod coverage;
 mod export;
 mod query;
-mod remote;
+pub(crate) mod remote;
 mod signing;
 mod verify;
 mod verify_export;

@@ -74,7 +74,8 @@ pub async fn certificate(
     Ok(())
 }
 
-async fn renew(
+/// Renews a certificate if that is due. Returns its file, whether it was renewed, and its expiry.
+pub(crate) async fn renew(
     connect: &ConnectArgs,
     path: &Path,
     config: ClientConfig,

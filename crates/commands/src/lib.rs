@@ -18,6 +18,7 @@ mod access_keys;
 mod all_regions;
 mod audit;
 mod authorities;
+mod backup;
 mod bench;
 mod budgets;
 mod ca_file;
@@ -46,6 +47,7 @@ pub use access::AccessCommand;
 pub use access_keys::AccessKeyCommand;
 pub use audit::AuditCommand;
 pub use authorities::AuthorityCommand;
+pub use backup::BackupCommand;
 pub use bench::BenchCommand;
 pub use certificates::CertificateCommand;
 pub use cluster::ClusterCommand;
@@ -105,6 +107,9 @@ pub enum Command {
     /// Manage the offline key that opens backups after all machines are lost
     #[command(subcommand)]
     RecoveryKey(RecoveryKeyCommand),
+    /// Copy snapshots and audit trails to a directory or S3, unattended, and read them back
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// Measure a deployment under load
     Bench(Box<BenchCommand>),
     /// Search, verify and export the audit trails
@@ -178,6 +183,7 @@ impl Command {
             Self::Root(command) => roots::root(&connect.operator()?, format, command).await,
             Self::Snapshot(command) => keyward_node::snapshot(connect, format, command).await,
             Self::RecoveryKey(command) => recovery_key(connect, command).await,
+            Self::Backup(command) => Box::pin(backup::backup(connect, command)).await,
             Self::Usage(command) => command.run(connect).await,
             Self::Bench(command) => bench::bench(connect, format, *command).await,
             Self::Audit(command) => audit::audit(connect, command).await,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use keyward_client::{Client, Retry};
+use keyward_client::{CallError, Client, Retry};
 use keyward_console::Failure;
 use keyward_console::output::{Format, date, objects, outln, print_done, print_fields, print_list};
 use keyward_proto::v1;
@@ -30,8 +30,9 @@ pub enum PrincipalCommand {
         /// ARN of the principal, which contains its account
         arn: String,
         /// What the principal may do: manage the Region (operator), manage keys (administrator),
-        /// use keys (user). Can be given several times, to combine administrator and user
-        #[arg(long = "kind", required = true, value_parser = ["operator", "administrator", "user"])]
+        /// use keys (user), run `keyward backup run` (backup). Can be given several times, to combine
+        /// administrator and user
+        #[arg(long = "kind", required = true, value_parser = ["operator", "administrator", "user", "backup"])]
         kinds: Vec<String>,
         /// Write the certificate to PREFIX.pem and the private key to PREFIX.key
         #[arg(long, value_name = "PREFIX", required_unless_present = "outside")]
@@ -133,7 +134,7 @@ impl WaitArgs {
         if self.all_regions && change.is_empty() {
             return Err(Failure::new(format!(
                 "{result} here, on every node; no other Region was notified, because an operator \
-                 belongs to one Region only"
+                 belongs to one Region only, and so does a backup identity"
             ))
             .next("run the same command in each Region that has an operator with this ARN"));
         }
@@ -193,13 +194,20 @@ pub async fn principal(
             print_done(format, &files.write(&issued.certificate)?);
         }
         PrincipalCommand::List => {
-            let rows: Vec<_> = all_principals(client).await?.iter().map(row).collect();
-            print_list(
-                format,
-                "Principals",
-                &["Arn", "Kinds", "State", "Home", "Certificates"],
-                &rows,
-            );
+            let principals = all_principals(client).await?;
+            let mut columns = vec!["Arn", "Kinds", "State", "Home"];
+            let rows: Vec<_> = match format {
+                Format::Json => {
+                    columns.push("Certificates");
+                    let whole = |one| [row(one), vec![certificates(one)]].concat();
+                    principals.iter().map(whole).collect()
+                }
+                Format::Table => {
+                    columns.extend(["SerialNumber", "NotAfter", "Revoked"]);
+                    principals.iter().flat_map(row_of_each_certificate).collect()
+                }
+            };
+            print_list(format, "Principals", &columns, &rows);
         }
         PrincipalCommand::Certificates { arn } => {
             let request = v1::ListCertificateFamiliesRequest { arn };
@@ -241,7 +249,7 @@ pub async fn principal(
     Ok(())
 }
 
-pub async fn all_principals(client: &Client) -> Result<Vec<v1::Principal>, Failure> {
+pub async fn all_principals(client: &Client) -> Result<Vec<v1::Principal>, CallError> {
     let (mut principals, mut marker) = (Vec::new(), None);
     loop {
         let request = v1::ListPrincipalsRequest { limit: Some(1000), marker };
@@ -274,8 +282,18 @@ fn row(principal: &v1::Principal) -> Vec<Value> {
         json!(principal.kinds),
         json!(state),
         json!(principal.home_region.as_deref().unwrap_or("here")),
-        certificates(principal),
     ]
+}
+
+fn row_of_each_certificate(principal: &v1::Principal) -> Vec<Vec<Value>> {
+    let cells = |one: &v1::Certificate| {
+        vec![json!(one.serial_number), json!(date(one.not_after.as_ref())), json!(one.revoked)]
+    };
+    let mut certificates: Vec<_> = principal.certificates.iter().map(cells).collect();
+    if certificates.is_empty() {
+        certificates.push(vec![Value::Null; 3]);
+    }
+    certificates.into_iter().map(|cells| [row(principal), cells].concat()).collect()
 }
 
 fn print_principal(format: Format, principal: &v1::Principal) {

@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::{Stream, stream};
+use keyward_authority::fingerprint;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{ErrorCode, KmsError};
 use keyward_proto::v1;
@@ -40,6 +41,48 @@ type SnapshotStream = Pin<Box<dyn Stream<Item = Result<v1::SaveSnapshotResponse,
 impl SnapshotService for SnapshotServiceHandler {
     type SaveSnapshotStream = SnapshotStream;
 
+    async fn set_recovery_key(
+        &self,
+        request: Request<v1::SetRecoveryKeyRequest>,
+    ) -> Result<Response<v1::SetRecoveryKeyResponse>, Status> {
+        let (r, cluster) = (request.get_ref(), &self.operator.kms.cluster);
+        let parameters = vec![("fingerprint", hex::encode(fingerprint(&r.public_key)))];
+        let set = |call| async move {
+            cluster.set_recovery_key(call, &r.public_key, r.authority_sha256.as_deref()).await?;
+            Ok(v1::SetRecoveryKeyResponse {})
+        };
+        self.operator.serve(&request, parameters, set).await
+    }
+
+    async fn get_recovery_key(
+        &self,
+        request: Request<v1::GetRecoveryKeyRequest>,
+    ) -> Result<Response<v1::GetRecoveryKeyResponse>, Status> {
+        let get = |call| async move {
+            let found = self.operator.kms.cluster.recovery_key(&call);
+            let recovery_key = found.map(|(key, authority_replaced)| v1::RecoveryKey {
+                fingerprint: hex::encode(fingerprint(&key.public_key)),
+                set_at: Some(keyward_api::date(key.set)),
+                authority_sha256: hex::encode(fingerprint(&key.authority)),
+                authority_replaced,
+            });
+            Ok(v1::GetRecoveryKeyResponse { recovery_key })
+        };
+        self.operator.serve(&request, Vec::new(), get).await
+    }
+
+    async fn remove_recovery_key(
+        &self,
+        request: Request<v1::RemoveRecoveryKeyRequest>,
+    ) -> Result<Response<v1::RemoveRecoveryKeyResponse>, Status> {
+        let (r, cluster) = (request.get_ref(), &self.operator.kms.cluster);
+        let remove = |call| async move {
+            cluster.remove_recovery_key(call, &r.fingerprint).await?;
+            Ok(v1::RemoveRecoveryKeyResponse {})
+        };
+        self.operator.serve(&request, vec![("fingerprint", r.fingerprint.clone())], remove).await
+    }
+
     async fn save_snapshot(
         &self,
         request: Request<v1::SaveSnapshotRequest>,
@@ -51,6 +94,44 @@ impl SnapshotService for SnapshotServiceHandler {
         // The audit record is written before the first byte is sent.
         let prepared = self.operator.serve(&request, Vec::new(), prepare).await?;
         Ok(prepared.map(|(job, file)| spool(job, file, &self.spool)))
+    }
+
+    async fn record_backup(
+        &self,
+        request: Request<v1::RecordBackupRequest>,
+    ) -> Result<Response<v1::RecordBackupResponse>, Status> {
+        let r = request.get_ref();
+        let stored = keyward_service::StoredBackup {
+            taken: keyward_model::Timestamp(r.taken_ms),
+            location: r.location.clone(),
+            bytes: r.bytes,
+            has_recovery_key: r.has_recovery_key,
+            has_audit: r.has_audit,
+        };
+        let record = |call| async move {
+            self.operator.kms.cluster.record_backup(call, stored).await?;
+            Ok(v1::RecordBackupResponse {})
+        };
+        self.operator.serve(&request, vec![("location", r.location.clone())], record).await
+    }
+
+    async fn get_last_backup(
+        &self,
+        request: Request<v1::GetLastBackupRequest>,
+    ) -> Result<Response<v1::GetLastBackupResponse>, Status> {
+        let read = |call| async move {
+            let last = self.operator.kms.cluster.last_backup(&call).map(|last| v1::BackupRecord {
+                taken_ms: last.taken.0,
+                stored_ms: last.stored.0,
+                by: last.by.to_string(),
+                location: last.location.clone(),
+                bytes: last.bytes,
+                has_recovery_key: last.has_recovery_key,
+                audit_copied_ms: last.audit_copied.map(|time| time.0),
+            });
+            Ok(v1::GetLastBackupResponse { last })
+        };
+        self.operator.serve(&request, Vec::new(), read).await
     }
 }
 

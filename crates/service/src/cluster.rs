@@ -1,8 +1,11 @@
 //! Operation of the cluster: its creation, members, domain keys, roots, upgrades and backups.
 
 pub(crate) mod domain_keys;
+pub(crate) mod founding;
 pub(crate) mod joining;
+pub(crate) mod last_backup;
 pub(crate) mod members;
+mod recovery_key;
 pub(crate) mod roots;
 pub(crate) mod snapshot;
 pub(crate) mod status;
@@ -80,6 +83,9 @@ impl<E: Env> Cluster<E> {
             KmsError::validation(format!("the authority's certificate and key are invalid: {e}"))
         })?;
         let authorities = outside::validate(&request.outside_authorities)?;
+        if let Some(public_key) = &request.recovery_key {
+            recovery_key::validate(request.version, public_key)?;
+        }
         let domain_key = self.host.hsm.generate_domain_key().await.map_err(|e| hsm_error(&e))?;
         let ca_private_key = self
             .host
@@ -103,6 +109,7 @@ impl<E: Env> Cluster<E> {
             operator_certificate: (call.caller.serial.clone(), call.caller.not_after),
             authorities,
             version: request.version,
+            recovery_key: request.recovery_key,
         }));
         self.host.change(call.deadline, command).await?;
         self.links.admit_as_initialized();
@@ -144,4 +151,6 @@ pub struct InitializationRequest {
     pub outside_authorities: Vec<Vec<u8>>,
     /// The Region's version. It is the newest, except in tests of upgrades.
     pub version: RegionVersion,
+    /// The public part of the recovery key.
+    pub recovery_key: Option<Vec<u8>>,
 }

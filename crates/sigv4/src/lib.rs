@@ -48,6 +48,17 @@ impl Signer<'_> {
         body: &[u8],
         seconds: i64,
     ) -> Result<(), InvalidHeaderValue> {
+        self.sign_resource(head, ("/", ""), &sha256_digits(body), seconds)
+    }
+
+    /// Like [`Self::sign`], for any path and query, in their canonical forms.
+    pub fn sign_resource(
+        &self,
+        head: &mut Parts,
+        (path, query): (&str, &str),
+        payload_hash: &[u8],
+        seconds: i64,
+    ) -> Result<(), InvalidHeaderValue> {
         let Self { access_key_id, secret, region, service } = self;
         let date = basic_date(seconds);
         head.headers.insert(X_AMZ_DATE, date.parse()?);
@@ -55,7 +66,7 @@ impl Signer<'_> {
         names.sort_unstable();
         let names = names.join(";");
         let scope = format!("{date:.8}/{region}/{service}/{TERMINATOR}");
-        let request = canonical_request(head, "/", "", &names, &sha256_digits(body));
+        let request = canonical_request(head, path, query, &names, payload_hash);
         let key = SigningKey::derive(secret.as_bytes(), &scope);
         let signature = key.sign(&string_to_sign(&date, &scope, &request));
         let header = format!(

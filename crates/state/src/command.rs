@@ -130,6 +130,9 @@ pub enum Command {
         id: InvitationId,
         /// The node's address.
         address: String,
+        /// SHA-256 of the node's public key. With it, the command can be repeated.
+        #[serde(with = "crate::codec::Since::<7>")]
+        key: Option<Fingerprint>,
     },
     /// Records the disk counters of nodes.
     RecordDiskCounters {
@@ -724,6 +727,22 @@ pub enum Command {
         #[serde(with = "crate::codec::Requires::<6>")]
         reply: Reply,
     },
+    /// Records the last backup that a job has stored.
+    RecordBackup(Box<crate::BackupRecord>),
+    /// Sets or replaces the recovery key. Rejected unless `authority` is the Region's.
+    SetRecoveryKey {
+        /// The public part.
+        #[serde(with = "crate::codec::Requires::<7>")]
+        public_key: Vec<u8>,
+        /// The certificate of the authority that the key pins, DER.
+        authority: Vec<u8>,
+    },
+    /// Removes the recovery key, if it is still this one.
+    RemoveRecoveryKey {
+        /// The public part.
+        #[serde(with = "crate::codec::Requires::<7>")]
+        public_key: Vec<u8>,
+    },
 }
 
 impl Command {
@@ -810,6 +829,9 @@ pub struct Initialization {
     /// The Region's version.
     #[serde(with = "crate::codec::Since::<4>")]
     pub version: RegionVersion,
+    /// The public part of the recovery key.
+    #[serde(with = "crate::codec::Since::<7>")]
+    pub recovery_key: Option<Vec<u8>>,
 }
 
 /// The result of a command. The state stores recent outcomes by command id, so that a retry gets

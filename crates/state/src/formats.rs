@@ -105,6 +105,10 @@ fn formats() -> Formats {
 
     f.since(6);
     written(f, "receipts", |tx, row| tx.put_receipt(row));
+
+    f.since(7);
+    written(f, "meta/last_backup", |tx, row| tx.put_last_backup(row));
+    written(f, "meta/recovery_key", |tx, row| tx.put_recovery_key(row));
     formats
 }
 

@@ -21,6 +21,7 @@ mod access;
 mod access_key;
 mod apply;
 mod audit_chain;
+mod backup;
 mod budget;
 mod certificate_family;
 pub mod codec;
@@ -36,6 +37,7 @@ mod losses;
 mod mem_store;
 mod multi_region;
 mod receipt;
+mod recovery_key;
 mod region_summary;
 mod replica_deletion;
 mod rows;
@@ -58,6 +60,7 @@ pub use access::{
 pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use apply::{EndedAccess, EndedRow, RestorePlan, TOMBSTONE_KEPT_DAYS, apply, restore};
 pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
+pub use backup::BackupRecord;
 pub use budget::{BudgetScope, BudgetUse};
 pub use certificate_family::CertificateFamily;
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
@@ -74,6 +77,7 @@ pub use multi_region::{
     ReplicationState, SharedProperties, Version,
 };
 pub use receipt::{CallAttempt, CallId, Receipt, Subject};
+pub use recovery_key::RecoveryKey;
 pub use region_summary::RegionSummary;
 pub use replica_deletion::{DeletionSecret, ReplicaDeletion};
 pub use rows::{

@@ -211,6 +211,9 @@ pub struct Invitation {
     pub by: PrincipalArn,
     /// The address of the node that used the invitation. `None` until a node uses it.
     pub used_by_address: Option<String>,
+    /// SHA-256 of that node's public key. With this key, the node can use the invitation again.
+    #[serde(with = "crate::codec::Since::<7>")]
+    pub used_by_key: Option<Fingerprint>,
 }
 
 /// Identifies an invitation.
@@ -299,6 +302,22 @@ pub struct PrincipalKinds {
     pub administrator: bool,
     /// Uses keys, but does not manage them.
     pub user: bool,
+    /// Copies snapshots and audit trails, and does nothing else.
+    #[serde(with = "crate::codec::Since::<7>")]
+    pub backup: bool,
+}
+
+impl PrincipalKinds {
+    /// The kinds of a backup identity.
+    pub const BACKUP: Self =
+        Self { operator: false, administrator: false, user: false, backup: true };
+
+    /// Whether the principal serves only the Region that created it. It is not replicated, and has
+    /// neither policies nor access keys.
+    #[must_use]
+    pub const fn is_local(self) -> bool {
+        self.operator || self.backup
+    }
 }
 
 /// A caller that is known by its ARN: its kinds and its certificates.
@@ -317,7 +336,7 @@ pub struct Principal {
     /// Certificates that the authority of the principal's Region issued, by serial number.
     pub certificates: BTreeMap<Vec<u8>, CertificateRecord>,
     /// The position of the principal's last change in this Region's feed, which other Regions pull.
-    /// Zero for an operator, who is not replicated.
+    /// Zero for operators and backup identities, which are not replicated.
     pub feed_index: u64,
     /// When the principal last changed.
     pub changed_at: Timestamp,

@@ -10,7 +10,7 @@ use crate::diagnostics::closest_name;
 use crate::step_command::{StepCommand, StepCommandLine};
 
 /// The `keyward` commands that a step can run, by their first words.
-const STEP_COMMANDS: [&str; 12] = [
+const STEP_COMMANDS: [&str; 14] = [
     "key",
     "alias",
     "file",
@@ -21,6 +21,8 @@ const STEP_COMMANDS: [&str; 12] = [
     "root",
     "audit",
     "snapshot",
+    "backup",
+    "recovery-key",
     "dev fault",
     "dev clock",
 ];

@@ -64,12 +64,18 @@ const GROUPS: [(&str, &[&str]); 4] = [
             IDENTITY_CHANGES,
         ],
     ),
-    ("Resealing", &["AddRoot", "RemoveRoot", "RotateDomainKey"]),
+    (
+        "Resealing",
+        &["AddRoot", "RemoveRoot", "RotateDomainKey", "SetRecoveryKey", "RemoveRecoveryKey"],
+    ),
     ("Restore", &["AdmitRegion", "Reconcile"]),
 ];
-/// The RPCs with which one operator could become a second person, or get a node's power.
-const ALWAYS: [&str; 11] = [
+/// The RPCs with which one operator could become a second person, get a node's power, or make
+/// backups useless.
+const ALWAYS: [&str; 13] = [
     "AddRoot",
+    "SetRecoveryKey",
+    "RemoveRecoveryKey",
     "CreatePrincipal",
     "EnablePrincipal",
     "IssueCertificate",
@@ -144,6 +150,7 @@ fn can_need_approval(name: &str) -> bool {
     let is_rpc = |rpc: &Rpc| {
         rpc.name == name
             && rpc.changes
+            && !rpc.backup
             && matches!(rpc.access, Access::Operator | Access::KeyAdministrator)
     };
     name == IDENTITY_CHANGES

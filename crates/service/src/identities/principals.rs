@@ -40,6 +40,9 @@ impl<E: Env> Identities<E> {
         let arn = principal_arn(arn)?;
         check_path(&call.state, &arn)?;
         let kinds = parse_kinds(&arn, kinds)?;
+        if kinds.backup {
+            call.state.version().require(RegionVersion::RECOVERY_KEYS, "a backup identity")?;
+        }
         let days = keyward_authority::validity_days(validity_days)?;
         let issued = match signing_request {
             Some(request) => Some(self.certificates.issue(&call.state, request, &arn, days).await?),
@@ -129,8 +132,8 @@ impl<E: Env> Identities<E> {
     }
 
     /// Returns a change token that covers the change of this call. The token identifies a position
-    /// in the feed, the changes that other Regions pull. Returns an empty string for an operator,
-    /// because operators are not replicated to other Regions.
+    /// in the feed, the changes that other Regions pull. Returns an empty string for an operator or
+    /// a backup identity, because they are not replicated to other Regions.
     async fn principal_change_token(
         &self,
         arn: &PrincipalArn,
@@ -138,7 +141,7 @@ impl<E: Env> Identities<E> {
     ) -> Result<String, KmsError> {
         let state = self.host.state_after_change(deadline).await?;
         let is_replicated = state.foreign_principals_named(arn).next().is_some();
-        if !is_replicated && state.principal(arn).is_some_and(|own| own.kinds.operator) {
+        if !is_replicated && state.principal(arn).is_some_and(|own| own.kinds.is_local()) {
             return Ok(String::new());
         }
         let change = state.change_token(state.feed_head()).ok_or_else(not_initialized)?;
@@ -228,20 +231,25 @@ fn parse_kinds(arn: &PrincipalArn, names: &[String]) -> Result<PrincipalKinds, K
             "operator" => kinds.operator = true,
             "administrator" => kinds.administrator = true,
             "user" => kinds.user = true,
+            "backup" => kinds.backup = true,
             other => {
                 return Err(KmsError::constraint_on(
                     "kinds",
                     other,
-                    "Member must satisfy enum value set: [operator, administrator, user]",
+                    "Member must satisfy enum value set: [operator, administrator, user, backup]",
                 ));
             }
         }
     }
     match kinds {
-        PrincipalKinds { operator: false, administrator: false, user: false } => {
+        PrincipalKinds::BACKUP => Ok(kinds),
+        PrincipalKinds { backup: true, .. } => Err(KmsError::validation(
+            "a backup identity can do nothing else: create a separate principal for that",
+        )),
+        PrincipalKinds { operator: false, administrator: false, user: false, .. } => {
             Err(KmsError::missing("kinds"))
         }
-        PrincipalKinds { operator: true, administrator: false, user: false } => Ok(kinds),
+        PrincipalKinds { operator: true, administrator: false, user: false, .. } => Ok(kinds),
         PrincipalKinds { operator: true, .. } => Err(KmsError::validation(
             "an operator cannot manage or use keys: create a separate principal for that",
         )),

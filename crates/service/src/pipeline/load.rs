@@ -18,6 +18,8 @@ pub(crate) enum Load {
     /// IAM, STS and renewals.
     Identities,
     Operators,
+    /// Snapshots and reads of audit trails. A backup identity cannot crowd out its own revocation.
+    Backups,
     /// Status and repair.
     Repair,
 }
@@ -61,7 +63,7 @@ impl InFlight {
         let (max, payer) = match load {
             Load::Waits => (WAITS_IN_FLIGHT_MAX, payer),
             Load::Keys | Load::Identities => (CALLS_IN_FLIGHT_MAX, payer),
-            Load::Operators | Load::Repair => (CALLS_IN_FLIGHT_MAX, None),
+            Load::Operators | Load::Backups | Load::Repair => (CALLS_IN_FLIGHT_MAX, None),
         };
         let refuse = |why: String| Err(KmsError::new(ErrorCode::ThrottlingException, why));
         let mut place = Place { calls: Arc::clone(&self.0[load as usize]), account: None };

@@ -92,5 +92,6 @@ pub(crate) fn policies_of_kinds(kinds: PrincipalKinds) -> BTreeSet<String> {
 
 pub(crate) fn kinds_of_policies(attached: &BTreeSet<String>) -> PrincipalKinds {
     let has = |name| attached.contains(&format!("{BUILT_IN_PREFIX}{name}"));
-    PrincipalKinds { operator: false, administrator: has(KEY_ADMINISTRATOR), user: has(KEY_USER) }
+    let (administrator, user) = (has(KEY_ADMINISTRATOR), has(KEY_USER));
+    PrincipalKinds { administrator, user, ..PrincipalKinds::default() }
 }

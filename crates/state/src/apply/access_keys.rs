@@ -58,7 +58,14 @@ impl Tx<'_> {
         obtained_by: &Holders,
         ends_with: Option<&String>,
     ) -> Outcome {
-        if self.known_principal(arn)?.kinds.operator {
+        let kinds = self.known_principal(arn)?.kinds;
+        if kinds.backup {
+            return Err(KmsError::validation(format!(
+                "{arn} is a backup identity, which uses certificates only: create the access key \
+                 for a key administrator or a key user"
+            )));
+        }
+        if kinds.operator {
             return Err(KmsError::validation(format!(
                 "{arn} is an operator, and operators use certificates only: create the access key \
                  for a key administrator or a key user"

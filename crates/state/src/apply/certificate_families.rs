@@ -97,7 +97,8 @@ impl Tx<'_> {
     fn may_remove_certificates(&self, principal: &Principal) -> bool {
         let mut links = self.state.peer_regions();
         self.state.version() >= RegionVersion::GUARDS
-            && (principal.kinds.operator || links.all(|link| link.version >= RegionVersion::GUARDS))
+            && (principal.kinds.is_local()
+                || links.all(|link| link.version >= RegionVersion::GUARDS))
     }
 
     fn record_certificate(

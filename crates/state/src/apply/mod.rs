@@ -21,6 +21,7 @@ mod principals;
 mod quotas;
 mod receipts;
 mod reconciliation;
+mod recovery_key;
 mod region;
 mod restore;
 mod revocations;
@@ -183,7 +184,7 @@ impl Tx<'_> {
             Command::CancelDeletion { key } => self.cancel_deletion(*key),
             Command::DeleteKey { key, date } => self.delete_key(*key, *date),
             Command::Invite { id, valid_ms, by } => self.invite(*id, *valid_ms, by),
-            Command::UseInvitation { id, address } => self.use_invitation(id, address),
+            Command::UseInvitation { id, address, key } => self.use_invitation(id, address, *key),
             Command::RecordDiskCounters { counters } => self.record_disk_counters(counters),
             Command::Recover { history, lost } => self.recover(*history, lost),
             Command::AdvanceClock { milliseconds } => self.advance_clock(*milliseconds),
@@ -309,6 +310,11 @@ impl Tx<'_> {
                 self.remove_ended_rows(rows, *delivered)
             }
             Command::ChangeNothing { reply } => Ok(reply.clone()),
+            Command::RecordBackup(record) => self.record_backup(record),
+            Command::SetRecoveryKey { public_key, authority } => {
+                self.set_recovery_key(public_key, authority)
+            }
+            Command::RemoveRecoveryKey { public_key } => self.remove_recovery_key(public_key),
             Command::SetDeletionSecret { secret } => {
                 if self.state.deletion_secret.is_none() {
                     self.put_deletion_secret(secret.clone());

@@ -71,13 +71,13 @@ impl Tx<'_> {
     }
 
     /// Stores the principal, and adds it to this Region's feed: the list of changes that other
-    /// Regions pull. An operator is not added, because operators are not replicated.
+    /// Regions pull. Operators and backup identities are not added, because they are not replicated.
     pub(super) fn publish_principal(&mut self, mut principal: Principal) {
         if principal.is_disabled() {
             self.remove_sessions_of(self.state.region_id(), &principal.arn);
         }
         self.end_approvals_and_invitations(&principal);
-        if !principal.kinds.operator {
+        if !principal.kinds.is_local() {
             principal.feed_index = self.state.feed_head() + 1;
             principal.changed_at = self.now;
         }
@@ -112,7 +112,7 @@ impl Tx<'_> {
         kinds: PrincipalKinds,
         certificate: Option<&(Vec<u8>, Timestamp)>,
     ) -> Outcome {
-        if self.state.is_deleted(&self.state.region_id(), arn) && !kinds.operator {
+        if self.state.is_deleted(&self.state.region_id(), arn) && !kinds.is_local() {
             self.insert_entity(Entity::of_principal(arn, policies_of_kinds(kinds)))?;
             return certificate
                 .map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end));
@@ -123,7 +123,7 @@ impl Tx<'_> {
                 format!("principal {arn} already exists"),
             ));
         }
-        if self.state.principals.size() >= PRINCIPALS_MAX && !kinds.operator {
+        if self.state.principals.size() >= PRINCIPALS_MAX && !kinds.is_local() {
             return Err(KmsError::new(
                 ErrorCode::LimitExceededException,
                 format!("the Region has {PRINCIPALS_MAX} principals, the most allowed"),
@@ -359,7 +359,7 @@ impl Tx<'_> {
             };
             let mut own = known.clone();
             self.merge_into(&mut own, &update.principal, None);
-            if !known.kinds.operator && !self.state.is_break_glass_role(arn) && known != own {
+            if !known.kinds.is_local() && !self.state.is_break_glass_role(arn) && known != own {
                 self.publish_principal(own);
             }
             return;

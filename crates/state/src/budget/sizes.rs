@@ -204,7 +204,7 @@ impl Charged for Principal {
     fn charge(&self) -> (AccountId, u64) {
         let (arn, certificates) = (self.arn.as_str().len(), self.certificates.len());
         let bytes = 1024 + 3 * arn + tree(certificates, 64) + certificates * (1024 + 4 * arn);
-        (self.arn.account(), if self.kinds.operator { 0 } else { bytes as u64 })
+        (self.arn.account(), if self.kinds.is_local() { 0 } else { bytes as u64 })
     }
 }
 

@@ -180,6 +180,9 @@ impl State {
         if principal.kinds.operator {
             return reject(", an operator: each Region has its own operators");
         }
+        if principal.kinds.backup {
+            return reject(", a backup identity: each Region has its own");
+        }
         self.check_home(from, home, home_id)?;
         // Only updates from the home Region add principals and certificates.
         if from != home {

@@ -63,6 +63,9 @@ impl State {
         if let Some(bytes) = store.get(Table::Meta, META_FORMER_AUTHORITIES)? {
             state.former_authorities = Arc::new(row(Table::Meta, &bytes)?);
         }
+        if let Some(bytes) = store.get(Table::Meta, super::META_RECOVERY_KEY)? {
+            state.recovery_key = Some(Arc::new(row(Table::Meta, &bytes)?));
+        }
         if let Some(bytes) = store.get(Table::Meta, META_REGION_KEY)? {
             state.region_key = Some(Arc::new(row(Table::Meta, &bytes)?));
         }
@@ -71,6 +74,9 @@ impl State {
         }
         if let Some(bytes) = store.get(Table::Meta, META_BUDGETS)? {
             state.budgets = Arc::new(row(Table::Meta, &bytes)?);
+        }
+        if let Some(bytes) = store.get(Table::Meta, super::META_LAST_BACKUP)? {
+            state.last_backup = Some(row(Table::Meta, &bytes)?);
         }
         let mut peers = BTreeMap::new();
         store.scan(Table::PeerRegions, &mut |_, bytes| {

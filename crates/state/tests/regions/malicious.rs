@@ -298,7 +298,7 @@ fn a_malicious_region_cannot_change_the_kinds_of_a_principal() {
     let mut own = principal_of(&test, VICTIM, 1);
     for kinds in [(false, false), (true, true)] {
         let (administrator, user) = kinds;
-        own.principal.kinds = PrincipalKinds { operator: false, administrator, user };
+        own.principal.kinds = PrincipalKinds { administrator, user, ..PrincipalKinds::default() };
         for at in [VICTIM, OTHER] {
             send_principal(&mut test, at, own.clone());
             let kinds = test.regions[at].principal_of(VICTIM, 1).expect("known").kinds;

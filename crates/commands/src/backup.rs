@@ -1,0 +1,89 @@
+//! `keyward backup`: copies snapshots and audit trails to a store, and reads them back
+//! (`docs/decisions/0027-scheduled-backups.md`).
+//!
+//! * `layout.rs`: the names of the objects, and the manifest.
+//! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs` and `retention.rs`.
+//! * `contents.rs` lists and fetches, and `verify.rs` verifies. They need no Region.
+
+mod contents;
+mod layout;
+mod retention;
+mod run;
+mod snapshots;
+mod trails;
+mod verify;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use keyward_console::{ConnectArgs, Failure};
+use keyward_object_store::{S3Options, Store};
+
+/// A store may take this many times as long as a call of the Region.
+const STORE_TIMEOUT_FACTOR: u64 = 3;
+
+/// The commands of `keyward backup`.
+#[derive(Subcommand)]
+pub enum BackupCommand {
+    /// Store a snapshot and all new audit records (backup identities and operators)
+    #[command(after_help = "Examples:
+  keyward backup run --to /mnt/backups/eu-west-1 --keep-snapshot-days 30
+  keyward backup run --to s3://backups/eu-west-1 --s3-endpoint https://s3.example.com --every 1h
+
+The exit status is 0 only if everything was stored. If a node is down, the rest is stored, and nothing is deleted.")]
+    Run(Box<run::RunArgs>),
+    /// List the snapshots and audit trails in a store
+    #[command(after_help = "Example:\n  keyward backup list --from /mnt/backups/eu-west-1")]
+    List(StoreArgs),
+    /// Check the snapshots and audit trails in a store. Needs no Region
+    #[command(after_help = "Examples:
+  keyward backup verify --from /mnt/backups/eu-west-1 --ca ca.pem
+  keyward backup verify --from /mnt/backups/eu-west-1 --online      also against the Region's chain heads")]
+    Verify(verify::VerifyArgs),
+    /// Copy a snapshot or the audit trails out of a store. Needs no Region
+    #[command(after_help = "Examples:
+  keyward backup fetch --from /mnt/backups/eu-west-1 --snapshot newest.snapshot
+  keyward backup fetch --from /mnt/backups/eu-west-1 --audit trails && keyward audit query --directory trails/node-1")]
+    Fetch(contents::FetchArgs),
+}
+
+/// The store that a command reads.
+#[derive(Args)]
+pub struct StoreArgs {
+    /// A directory, or s3://BUCKET/PREFIX
+    #[arg(long, alias = "to", env = "KEYWARD_BACKUP_STORE", value_name = "STORE")]
+    from: String,
+    #[command(flatten)]
+    s3: S3Options,
+}
+
+fn open(connect: &ConnectArgs, location: &str, s3: &S3Options) -> Result<Store, Failure> {
+    Store::open(location, s3, Duration::from_secs(STORE_TIMEOUT_FACTOR * connect.timeout))
+}
+
+impl StoreArgs {
+    fn open(&self, connect: &ConnectArgs) -> Result<Store, Failure> {
+        open(connect, &self.from, &self.s3)
+    }
+}
+
+/// Formats milliseconds since 1970 as RFC 3339.
+fn format_time(ms: i64) -> String {
+    let at = prost_types::Timestamp { seconds: ms.div_euclid(1000), nanos: 0 };
+    keyward_console::output::date(Some(&at))
+}
+
+pub async fn backup(connect: &ConnectArgs, command: BackupCommand) -> Result<(), Failure> {
+    // A job's certificate on the command line wins over an operator's in the environment.
+    let mut connect = connect.clone();
+    if connect.cert_overrides_operator() {
+        (connect.operator_cert, connect.operator_key) = (None, None);
+    }
+    let connect = &connect;
+    match command {
+        BackupCommand::Run(args) => run::run(connect, &args).await,
+        BackupCommand::List(store) => contents::list(connect, &store).await,
+        BackupCommand::Verify(args) => verify::verify(connect, &args).await,
+        BackupCommand::Fetch(args) => contents::fetch(connect, &args).await,
+    }
+}

@@ -1,0 +1,191 @@
+//! The objects of a store. Any other object is foreign, and is never read or deleted.
+//!
+//! ```text
+//! manifest.json
+//! snapshots/eu-west-1-20261102T120000.120Z-1a2b3c4d.snapshot
+//! audit/node-1/audit-00000000000000000001.jsonl.gz
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use keyward_audit::{CommittedHeads, SegmentCopy};
+use keyward_console::Failure;
+use keyward_model::{NodeId, Region};
+use keyward_object_store::{Existing, Object, Store};
+use keyward_snapshot::Header;
+use serde::{Deserialize, Serialize};
+use time::format_description::StaticFormatDescription;
+use time::macros::format_description;
+use time::{OffsetDateTime, PlainDateTime};
+
+const MANIFEST: &str = "manifest.json";
+const MANIFEST_BYTES_MAX: u64 = 64 << 20;
+const FORMAT: u32 = 1;
+const SNAPSHOTS: &str = "snapshots";
+const AUDIT: &str = "audit";
+const TIME: StaticFormatDescription =
+    format_description!("[year][month][day]T[hour][minute][second].[subsecond digits:3]Z");
+/// The digits of the Region's id in the name of a snapshot.
+const ID_DIGITS: usize = 8;
+
+/// What a store knows beyond its files. It is the only object that is ever replaced.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Manifest {
+    format: u32,
+    pub region: String,
+    pub region_id: String,
+    /// The certificates of the authorities that the Region has had, DER in hexadecimal.
+    pub authorities: BTreeSet<String>,
+    /// By the name of the trail.
+    pub trails: BTreeMap<String, TrailRecord>,
+}
+
+/// What the copy of a trail must have.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct TrailRecord {
+    /// The oldest record that retention has kept, and the committed heads of the copied records.
+    pub heads: CommittedHeads,
+    /// The newest record that the node is known to have committed.
+    pub committed: u64,
+}
+
+impl Manifest {
+    pub fn new(header: &Header) -> Self {
+        Self {
+            format: FORMAT,
+            region: header.region.clone(),
+            region_id: header.region_id.clone(),
+            authorities: BTreeSet::new(),
+            trails: BTreeMap::new(),
+        }
+    }
+
+    pub async fn read(store: &Store) -> Result<Option<Self>, Failure> {
+        let Some(json) = store.read(MANIFEST, MANIFEST_BYTES_MAX).await? else { return Ok(None) };
+        let url = store.url(MANIFEST);
+        match serde_json::from_slice::<Self>(&json) {
+            Ok(manifest) if manifest.format == FORMAT => Ok(Some(manifest)),
+            Ok(_) => Err(Failure::new(format!("a later version of Keyward has written {url}"))
+                .next("use that version")),
+            Err(_) => Err(Failure::new(format!("{url} is damaged, or is not Keyward's")).next(
+                "give the backups a directory or prefix of their own. If they have one, move the \
+                 file away: the next backup writes a new one",
+            )),
+        }
+    }
+
+    pub async fn write(&self, store: &Store) -> Result<(), Failure> {
+        let json = serde_json::to_vec(self).map_err(Failure::from_error)?;
+        store.put(MANIFEST, &json, Existing::Replace).await
+    }
+}
+
+/// A snapshot in a store.
+pub struct StoredSnapshot {
+    pub object: Object,
+    pub taken_ms: i64,
+    id: String,
+}
+
+impl StoredSnapshot {
+    pub fn object_name(header: &Header) -> Result<String, Failure> {
+        let region = header.region().map_err(Failure::from_error)?;
+        let taken =
+            OffsetDateTime::from_unix_timestamp_nanos(i128::from(header.taken_ms) * 1_000_000);
+        let taken =
+            taken.map_err(Failure::from_error)?.format(TIME).map_err(Failure::from_error)?;
+        Ok(format!("{SNAPSHOTS}/{region}-{taken}-{:.ID_DIGITS$}.snapshot", header.region_id))
+    }
+
+    fn parse(object: Object) -> Option<Self> {
+        let name = object.name.strip_prefix(SNAPSHOTS)?.strip_prefix('/')?;
+        let (rest, id) = name.strip_suffix(".snapshot")?.rsplit_once('-')?;
+        let (region, taken) = rest.rsplit_once('-')?;
+        region.parse::<Region>().ok()?;
+        let taken = PlainDateTime::parse(taken, TIME).ok()?.assume_utc();
+        let taken_ms = taken.unix_timestamp() * 1000 + i64::from(taken.millisecond());
+        let id = (id.len() == ID_DIGITS && hex::decode(id).is_ok()).then(|| id.to_owned())?;
+        Some(Self { object, taken_ms, id })
+    }
+
+    /// Returns the name without the folder.
+    pub fn name(&self) -> &str {
+        &self.object.name[SNAPSHOTS.len() + 1..]
+    }
+
+    /// Fails if the file has another snapshot than its name says, such as an older one.
+    pub fn check_name(&self, header: &Header) -> Result<(), Failure> {
+        match Self::object_name(header)? {
+            name if name == self.object.name => Ok(()),
+            name => Err(Failure::new(format!("it was renamed: its content is that of {name}"))),
+        }
+    }
+
+    pub fn is_of(&self, region_id: &str) -> bool {
+        region_id.starts_with(&self.id)
+    }
+}
+
+/// Returns the snapshots, oldest first.
+pub async fn snapshots(store: &Store) -> Result<Vec<StoredSnapshot>, Failure> {
+    let listed = store.list(SNAPSHOTS).await?.into_iter();
+    let mut snapshots: Vec<_> = listed.filter_map(StoredSnapshot::parse).collect();
+    snapshots.sort_by_key(|snapshot| snapshot.taken_ms);
+    Ok(snapshots)
+}
+
+/// One chain of records: `node-2`. If the node's records do not continue it, `node-2.2` begins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TrailName {
+    pub node: NodeId,
+    pub part: u32,
+}
+
+impl fmt::Display for TrailName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.part {
+            1 => write!(f, "node-{}", self.node),
+            part => write!(f, "node-{}.{part}", self.node),
+        }
+    }
+}
+
+impl TrailName {
+    fn parse(text: &str) -> Option<Self> {
+        let numbers = text.strip_prefix("node-")?;
+        let (node, part) = numbers.split_once('.').unwrap_or((numbers, "1"));
+        let name = Self { node: node.parse().ok()?, part: part.parse().ok()? };
+        (name.to_string() == text).then_some(name)
+    }
+
+    pub fn folder(self) -> String {
+        format!("{AUDIT}/{self}")
+    }
+}
+
+/// The files of each trail, by their first record.
+pub type Trails = BTreeMap<TrailName, BTreeMap<u64, Object>>;
+
+/// Returns the trails that have files, and those that the manifest names.
+pub async fn trails(store: &Store, manifest: Option<&Manifest>) -> Result<Trails, Failure> {
+    let named = manifest.into_iter().flat_map(|manifest| manifest.trails.keys());
+    let mut trails: Trails =
+        named.filter_map(|name| Some((TrailName::parse(name)?, BTreeMap::new()))).collect();
+    for object in store.list(AUDIT).await? {
+        if let Some((trail, file)) = object.name[AUDIT.len() + 1..].split_once('/')
+            && let Some((trail, first)) =
+                TrailName::parse(trail).zip(SegmentCopy::first_in_name(file))
+        {
+            trails.entry(trail).or_default().insert(first, object);
+        }
+    }
+    Ok(trails)
+}
+
+/// Returns the newest trail of a node.
+pub fn newest_trail(trails: &Trails, node: NodeId) -> Option<TrailName> {
+    trails.keys().copied().rfind(|name| name.node == node)
+}

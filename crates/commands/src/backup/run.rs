@@ -1,0 +1,266 @@
+//! `keyward backup run`. A step that fails does not keep the others from storing what they can.
+
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::BoolishValueParser;
+use keyward_client::{Client, Retry};
+use keyward_console::output::{self, errln, print_fields};
+use keyward_console::{ConnectArgs, Exit, Failure, pem, replace_file};
+use keyward_env::{Env, RealEnv};
+use keyward_object_store::{Existing, S3Options, Store};
+use keyward_proto::v1;
+use keyward_snapshot::Header;
+use keyward_state::RegionVersion;
+use serde_json::json;
+
+use super::layout::{self, Manifest, StoredSnapshot};
+use super::retention::Retention;
+use super::{format_time, open, snapshots, trails};
+use crate::certificates::renew;
+
+/// The options of `keyward backup run`.
+#[derive(Args)]
+pub struct RunArgs {
+    /// A directory, or s3://BUCKET/PREFIX. Each Region needs its own
+    #[arg(long, env = "KEYWARD_BACKUP_STORE", value_name = "STORE")]
+    to: String,
+    /// Repeat at this interval until stopped, such as 15m or 1h, also after a failure
+    #[arg(long, env = "KEYWARD_BACKUP_EVERY", value_name = "DURATION", value_parser = parse_interval)]
+    every: Option<Duration>,
+    /// Neither renew the certificate nor update the CA file, because something else does
+    #[arg(long, env = "KEYWARD_BACKUP_NO_RENEW", value_parser = BoolishValueParser::new())]
+    no_renew: bool,
+    #[command(flatten)]
+    retention: Retention,
+    #[command(flatten)]
+    s3: S3Options,
+}
+
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval = keyward_load::parse_duration(text).map_err(|error| error.to_string())?;
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(7 * 86_400);
+    allowed.contains(&interval).then_some(interval).ok_or("it must be from 1s to 7d".to_owned())
+}
+
+/// What a run has done.
+#[derive(Default)]
+pub struct Report {
+    stored: Option<Stored>,
+    pub audit_records: u64,
+    pub deleted_snapshots: u64,
+    pub deleted_audit_files: u64,
+    is_renewed: bool,
+    pub warnings: Vec<String>,
+    /// Why the run has failed.
+    pub problems: Vec<String>,
+}
+
+#[derive(Clone)]
+struct Stored {
+    name: String,
+    header: Header,
+    bytes: u64,
+}
+
+impl Report {
+    /// Returns the value, or notes the failure.
+    fn note<T>(&mut self, step: &str, result: Result<T, Failure>) -> Option<T> {
+        result.map_err(|failure| self.problems.push(format!("{step}: {failure}"))).ok()
+    }
+
+    fn print(self, connect: &ConnectArgs, store: &Store) -> Result<(), Failure> {
+        let stored = self.stored.as_ref();
+        let mut fields = vec![
+            ("Snapshot", json!(stored.map(|stored| store.url(&stored.name)))),
+            ("Taken", json!(stored.map(|stored| format_time(stored.header.taken_ms)))),
+            ("Bytes", json!(stored.map(|stored| stored.bytes))),
+            ("RecoveryKey", json!(stored.map(|stored| stored.header.has_recovery_key()))),
+            ("AuditRecords", json!(self.audit_records)),
+            ("DeletedSnapshots", json!(self.deleted_snapshots)),
+            ("DeletedAuditFiles", json!(self.deleted_audit_files)),
+            ("Renewed", json!(self.is_renewed)),
+        ];
+        match connect.output {
+            output::Format::Json => {
+                fields.extend([
+                    ("Warnings", json!(self.warnings)),
+                    ("Problems", json!(self.problems)),
+                ]);
+            }
+            output::Format::Table => self.warnings.iter().for_each(|one| errln!("warning: {one}")),
+        }
+        print_fields(connect.output, &fields);
+        match self.problems.is_empty() {
+            true => Ok(()),
+            false => {
+                Err(Failure::new(format!("the backup has failed: {}", self.problems.join("; "))))
+            }
+        }
+    }
+}
+
+pub async fn run(connect: &ConnectArgs, args: &RunArgs) -> Result<(), Failure> {
+    let Some(interval) = args.every else {
+        // Without this, a container's first process ignores SIGTERM, and a draft stays behind.
+        return tokio::select! {
+            () = keyward_node::shutdown_signal() => Err(Failure::new("the backup was stopped")),
+            result = run_once(connect, args) => result,
+        };
+    };
+    let repeat = async {
+        let mut is_first = true;
+        loop {
+            let next = RealEnv.boot_now() + interval;
+            match run_once(connect, args).await {
+                Err(failure) if is_first && failure.exit() == Exit::Usage => return Err(failure),
+                Err(failure) => drop(output::report(&failure)),
+                Ok(()) => {}
+            }
+            is_first = false;
+            RealEnv.sleep(next.saturating_sub(RealEnv.boot_now())).await;
+        }
+    };
+    tokio::select! {
+        () = keyward_node::shutdown_signal() => Ok(()),
+        result = repeat => result,
+    }
+}
+
+/// Reads all credentials again, because they may have been replaced since the last run.
+async fn run_once(connect: &ConnectArgs, args: &RunArgs) -> Result<(), Failure> {
+    let (store, mut report) = (open(connect, &args.to, &args.s3)?, Report::default());
+    let client = connect.operator()?;
+    let authority = snapshots::current_authority(&client).await?;
+    // This comes before the store, whose outage must not let the certificate expire.
+    let renewal = match args.no_renew {
+        true => Ok(false),
+        false => keep_credentials_valid(connect, &authority).await,
+    };
+    let _lock = store.begin_writing()?;
+    let known = Manifest::read(&store).await?;
+    let mut manifest = match snapshots::receive(&client, &store).await {
+        Ok(received) => {
+            let mut manifest = check_region(&store, known, &received.header).await?;
+            if manifest.authorities.insert(hex::encode(&received.authority)) {
+                manifest.write(&store).await?;
+            }
+            let name = StoredSnapshot::object_name(&received.header)?;
+            let put = store.put_draft(&name, received.draft, Existing::Keep).await;
+            let stored = Stored { name, header: received.header, bytes: received.bytes };
+            report.stored = report.note("no snapshot was stored", put).map(|()| stored);
+            manifest
+        }
+        // A node without its root takes no snapshot, but it has an audit trail.
+        Err(failure) => {
+            match known.filter(|it| it.authorities.contains(&hex::encode(&authority))) {
+                Some(manifest) if failure.code() != Some("AccessDeniedException") => {
+                    report.note::<()>("no snapshot was taken", Err(failure));
+                    manifest
+                }
+                _ => return Err(failure),
+            }
+        }
+    };
+    let stored = report.stored.clone();
+    let copy = async {
+        let ends = stored.as_ref().map_or(&[][..], |stored| &stored.header.audit);
+        let timeout = Duration::from_secs(connect.timeout);
+        let heads = trails::heads_after(&client, ends, timeout, &mut report).await?;
+        let copied = layout::trails(&store, Some(&manifest)).await?;
+        trails::copy_all((&client, &store), &heads, &copied, &mut manifest, &mut report).await;
+        manifest.write(&store).await.map(|()| heads.members)
+    };
+    let members = copy.await;
+    let members = report.note("the audit trails were not copied", members);
+    if let Some(stored) = &stored {
+        record(&client, &store, stored, &mut report).await;
+    }
+    report.is_renewed = report.note("the credentials were not renewed", renewal) == Some(true);
+    if let (Some(stored), Some(members), true) = (&stored, &members, report.problems.is_empty()) {
+        // One clock that is ahead deletes nothing.
+        let (now, keep) = (stored.header.taken_ms.min(RealEnv.wall_now_ms()), &args.retention);
+        let delete = async {
+            keep.delete_snapshots(&store, &manifest, (&stored.name, now), &mut report).await?;
+            keep.delete_audit_files(&store, &mut manifest, (members, now), &mut report).await
+        };
+        let deleted = delete.await;
+        report.note("retention has stopped", deleted);
+    }
+    report.print(connect, &store)
+}
+
+/// Renews the certificate if that is due, and follows a change of the Region's authority. Returns
+/// whether it has renewed the certificate.
+async fn keep_credentials_valid(connect: &ConnectArgs, authority: &[u8]) -> Result<bool, Failure> {
+    let (path, config) = match (&connect.operator_cert, &connect.operator_key) {
+        (Some(path), Some(_)) => (Some(path), connect.operator_config()?),
+        _ => (connect.cert.as_ref(), connect.config()?),
+    };
+    let (Some(path), Some(ca)) = (path, &connect.ca) else { return Ok(false) };
+    let row = renew(connect, path, config, (false, None)).await?;
+    if !pem::authorities(ca)?.iter().any(|known| known == authority) {
+        let replaced = match pem::has_more_than_certificates(ca) {
+            true => Err(std::io::Error::other("it also holds a key")),
+            false => replace_file(ca, pem::encode("CERTIFICATE", authority).as_bytes()),
+        };
+        replaced.map_err(|error| {
+            Failure::new(format!(
+                "cannot write the Region's new authority to {}: {error}",
+                ca.display()
+            ))
+            .next("give the backup a CA file of its own, in a directory that it may write to")
+        })?;
+    }
+    Ok(row.contains(&json!(true)))
+}
+
+/// Returns the store's manifest, unless the store is another Region's. A Region that was founded
+/// again under the same name must not displace the backups of the lost one.
+async fn check_region(
+    store: &Store,
+    known: Option<Manifest>,
+    header: &Header,
+) -> Result<Manifest, Failure> {
+    let is_own = match &known {
+        Some(manifest) => manifest.region_id == header.region_id,
+        None => layout::snapshots(store).await?.iter().all(|one| one.is_of(&header.region_id)),
+    };
+    if is_own {
+        return Ok(known.unwrap_or_else(|| Manifest::new(header)));
+    }
+    let (url, Header { region, region_id, .. }) = (store.url(""), header);
+    Err(Failure::new(format!(
+        "{url} has the backups of another Region than {region} (id {region_id})"
+    ))
+    .next(
+        "give each Region its own directory or prefix. If this Region was founded again after \
+             a loss, restore the lost one from this store instead",
+    ))
+}
+
+/// Tells the Region that the snapshot is stored.
+async fn record(client: &Client, store: &Store, stored: &Stored, report: &mut Report) {
+    let Stored { name, header, bytes } = stored;
+    if !header.has_recovery_key() {
+        report.warnings.push(
+            "the Region has no recovery key, so this snapshot is useless once the nodes' roots are \
+             lost: see `keyward recovery-key --help`"
+                .to_owned(),
+        );
+    }
+    if RegionVersion::new(header.schema) < RegionVersion::RECOVERY_KEYS {
+        let warning = "the Region's metrics do not show this backup until its upgrade is finalized";
+        return report.warnings.push(warning.to_owned());
+    }
+    let request = v1::RecordBackupRequest {
+        taken_ms: header.taken_ms,
+        location: store.url(name),
+        bytes: *bytes,
+        has_recovery_key: header.has_recovery_key(),
+        has_audit: report.problems.is_empty(),
+    };
+    let call =
+        client.snapshot(Retry::Safe, request, |mut c, r| async move { c.record_backup(r).await });
+    report.note("the Region does not know of this backup", call.await.map_err(Failure::from));
+}

@@ -1,0 +1,180 @@
+//! `keyward backup verify`.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+
+use clap::Args;
+use keyward_audit::{CommittedHeads, RealFiles, Verification};
+use keyward_console::output::errln;
+use keyward_console::{ConnectArgs, Failure, pem};
+use keyward_object_store::{Object, Store, file_failure};
+use keyward_snapshot::{Header, Trailer};
+use serde_json::{Value, json};
+
+use super::contents::{Contents, fetch_trail, nothing_in, print_lists};
+use super::layout::{Manifest, StoredSnapshot, TrailName, TrailRecord, newest_trail};
+use super::{StoreArgs, format_time, snapshots};
+use crate::audit::remote::RegionHeads;
+
+/// The options of `keyward backup verify`.
+#[derive(Args)]
+pub struct VerifyArgs {
+    /// Of the snapshots, check only the newest
+    #[arg(long)]
+    newest: bool,
+    /// Also compare the audit trails with the heads that the Region has now. Whoever can write to
+    /// the store can replace the heads in it
+    #[arg(long)]
+    online: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// The snapshots and trails that are not intact, and why.
+type Findings = Vec<String>;
+
+pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Failure> {
+    let store = args.store.open(connect)?;
+    let pinned = connect.ca.as_deref().map(pem::authorities).transpose()?;
+    let live = match args.online {
+        true => Some(RegionHeads::fetch(&connect.operator()?).await?),
+        false => None,
+    };
+    let Contents { manifest, snapshots, trails } = Contents::read(&store).await?;
+    if snapshots.is_empty() && trails.is_empty() {
+        return Err(nothing_in(&store, "backup"));
+    }
+    let mut findings = Findings::new();
+    findings.extend(manifest.is_none().then(|| "the store has no usable manifest".to_owned()));
+    findings.extend(snapshots.is_empty().then(|| "the store has no snapshot".to_owned()));
+    let authorities = Authorities { pinned, manifest: manifest.as_ref() };
+    let (mut snapshot_rows, mut trail_rows) = (Vec::new(), Vec::new());
+    for (number, snapshot) in (1..).zip(&snapshots) {
+        let is_newest = number == snapshots.len();
+        if is_newest || !args.newest {
+            let checked = read_snapshot(&store, snapshot).await?.and_then(|(header, trailer)| {
+                Ok((authorities.signer(&trailer, is_newest)?, header.has_recovery_key()))
+            });
+            let checked =
+                checked.map_err(|why| findings.push(format!("{}: {why}", snapshot.name())));
+            snapshot_rows.push(vec![
+                json!(snapshot.name()),
+                json!(status(checked.is_ok())),
+                json!(format_time(snapshot.taken_ms)),
+                json!(checked.ok().map(|(signer, _)| signer)),
+                json!(checked.ok().map(|(_, has_key)| has_key)),
+            ]);
+        }
+    }
+    for (name, files) in &trails {
+        let record = manifest.as_ref().and_then(|manifest| manifest.trails.get(&name.to_string()));
+        let is_newest = newest_trail(&trails, name.node) == Some(*name);
+        let live = live.as_ref().filter(|_| is_newest).and_then(|live| live.chains.get(&name.node));
+        let record = record.cloned().unwrap_or_default();
+        trail_rows.push(verify_trail(&store, (*name, files), record, live, &mut findings).await?);
+    }
+    print_lists(
+        connect.output,
+        (&["Name", "Status", "Taken", "SignedBy", "RecoveryKey"], &snapshot_rows),
+        (&["Name", "Node", "Status", "First", "Last", "Unprotected", "NotCopied"], &trail_rows),
+    );
+    if authorities.pinned.is_none() {
+        errln!("warning: without --ca, only the store says which authority is the Region's");
+    }
+    if findings.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(format!("the backups are not intact: {}", findings.join("; ")))
+        .next("see \"Verify\" in docs/operate/scheduled-backups.md"))
+}
+
+const fn status(is_intact: bool) -> &'static str {
+    if is_intact { "intact" } else { "broken" }
+}
+
+/// Who may have signed a snapshot.
+struct Authorities<'a> {
+    /// Those of `--ca`.
+    pinned: Option<Vec<Vec<u8>>>,
+    manifest: Option<&'a Manifest>,
+}
+
+impl Authorities<'_> {
+    /// Older snapshots can be from before the removal of a node, which replaces the authority.
+    fn signer(&self, trailer: &Trailer, is_newest: bool) -> Result<&'static str, Failure> {
+        let has_signed = |authority: &Vec<u8>| trailer.verify(authority).is_ok();
+        let listed = self.manifest.iter().flat_map(|manifest| &manifest.authorities);
+        match &self.pinned {
+            Some(pinned) if pinned.iter().any(has_signed) => Ok("--ca"),
+            Some(_) if is_newest => Err(Failure::new(
+                "the authority of --ca has not signed it: pass the CA file from the time of the backup",
+            )),
+            _ if listed.flat_map(hex::decode).any(|one| has_signed(&one)) => Ok("manifest"),
+            _ => Err(Failure::new("no known authority of the Region has signed it")),
+        }
+    }
+}
+
+/// The outer error is that of the store, and the inner one that of the snapshot.
+async fn read_snapshot(
+    store: &Store,
+    snapshot: &StoredSnapshot,
+) -> Result<Result<(Header, Trailer), Failure>, Failure> {
+    let checked = match store.local_path(&snapshot.object.name) {
+        Some(path) => snapshots::check(&File::open(&path).map_err(file_failure("read", &path))?),
+        None => {
+            let draft = store.draft()?;
+            store.download(&snapshot.object.name, draft.as_file()).await?;
+            snapshots::check(draft.as_file())
+        }
+    };
+    Ok(checked.and_then(|read| snapshot.check_name(&read.0).map(|()| read)))
+}
+
+async fn verify_trail(
+    store: &Store,
+    (name, files): (TrailName, &BTreeMap<u64, Object>),
+    record: TrailRecord,
+    live: Option<&CommittedHeads>,
+    findings: &mut Findings,
+) -> Result<Vec<Value>, Failure> {
+    let (directory, _temporary) = match store.local_path(&name.folder()) {
+        Some(directory) if !files.is_empty() => (directory, None),
+        _ => {
+            let temporary =
+                tempfile::tempdir().map_err(file_failure("write to", &std::env::temp_dir()))?;
+            fetch_trail(store, files, temporary.path()).await?;
+            (temporary.path().to_owned(), Some(temporary))
+        }
+    };
+    let check = |heads: &CommittedHeads| {
+        Verification::new(heads).run(&RealFiles, &directory).map_err(Failure::from_error)
+    };
+    let (mut found, mut committed) = (check(&record.heads)?, record.committed);
+    if let Some(live) = live {
+        committed = live.heads.iter().map(|head| head.sequence).fold(committed, u64::max);
+        if found.findings.is_empty() {
+            let copied = live.heads.iter().filter(|head| head.sequence <= found.last.sequence);
+            // Retention is the store's own matter, and was checked above.
+            found = check(&CommittedHeads { first: u64::MAX, heads: copied.copied().collect() })?;
+        }
+    }
+    let (start, last) = (found.start.unwrap_or_default().sequence, found.last.sequence);
+    let more = (found.findings.len() as u64 + found.omitted_findings).saturating_sub(1);
+    findings.extend(found.findings.first().map(|first| {
+        let file = first.file.strip_prefix(&directory).unwrap_or(&first.file).display();
+        let more = if more > 0 { format!(" (and {more} more)") } else { String::new() };
+        format!("{name}/{file}, record {}: {}{more}", first.sequence, first.problem)
+    }));
+    let is_intact = found.findings.is_empty();
+    let unprotected = last.saturating_sub(found.covered.max(start)).max(found.unchained);
+    Ok(vec![
+        json!(name.to_string()),
+        json!(name.node),
+        json!(status(is_intact)),
+        json!(start + 1),
+        json!(last),
+        json!(is_intact.then_some(unprotected)),
+        json!(committed.saturating_sub(last)),
+    ])
+}

@@ -1,0 +1,155 @@
+//! A store in a directory.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use keyward_console::Failure;
+use keyward_model::Timestamp;
+use rustix::fs::{FlockOperation, flock};
+use tempfile::NamedTempFile;
+
+use crate::{Existing, Object, already_exists, file_failure};
+
+const LOCK: &str = ".keyward-lock";
+/// How the names of unfinished files begin.
+const DRAFT: &str = ".keyward-draft-";
+
+pub(crate) struct Directory {
+    root: PathBuf,
+}
+
+/// Creates a directory that survives a power cut, but not its parents.
+fn create_directory(path: &Path) -> io::Result<()> {
+    match fs::create_dir(path) {
+        Err(_) if path.is_dir() => Ok(()),
+        created => created.and_then(|()| sync_parent(path)),
+    }
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(path.parent().unwrap_or(path))?.sync_all()
+}
+
+impl Directory {
+    pub(crate) const fn new(root: PathBuf) -> Self {
+        Self { root }
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.root.join(name)
+    }
+
+    /// Locks the directory, and removes the drafts that killed writers have left.
+    pub(crate) fn lock(&self) -> Result<File, Failure> {
+        // A missing parent is often a volume that is not mounted.
+        let open = || {
+            create_directory(&self.root)?;
+            File::options().write(true).create(true).truncate(false).open(self.path(LOCK))
+        };
+        let lock = open().map_err(|error| {
+            file_failure("write to", &self.root)(error)
+                .next("check that the volume is mounted, and that this user may write to it")
+        })?;
+        match flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                let why = format!("another backup writes to {}", self.root.display());
+                return Err(Failure::new(why).next("wait until it has ended"));
+            }
+            locked => locked.map_err(file_failure("lock", &self.root))?,
+        }
+        for entry in fs::read_dir(&self.root).map_err(file_failure("list", &self.root))?.flatten() {
+            if entry.file_name().to_string_lossy().starts_with(DRAFT) {
+                fs::remove_file(entry.path()).map_err(file_failure("remove", &entry.path()))?;
+            }
+        }
+        Ok(lock)
+    }
+
+    pub(crate) fn list(&self, folder: &str) -> Result<Vec<Object>, Failure> {
+        fs::read_dir(&self.root).map_err(file_failure("list", &self.root))?;
+        let (mut objects, mut folders) = (Vec::new(), vec![folder.to_owned()]);
+        while let Some(folder) = folders.pop() {
+            let path = self.path(&folder);
+            let entries = match fs::read_dir(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                entries => entries.map_err(file_failure("list", &path))?,
+            };
+            for entry in entries {
+                let entry = entry.map_err(file_failure("list", &path))?;
+                let name = format!("{folder}/{}", entry.file_name().to_string_lossy());
+                // This does not follow links, which no backup writes.
+                let file = match entry.metadata() {
+                    Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                    file => file.map_err(file_failure("read", &entry.path()))?,
+                };
+                if file.is_dir() {
+                    folders.push(name);
+                } else if file.is_file() {
+                    let modified = Timestamp(file.mtime().saturating_mul(1000));
+                    objects.push(Object { name, bytes: file.len(), modified });
+                }
+            }
+        }
+        Ok(objects)
+    }
+
+    pub(crate) fn read(&self, name: &str, limit: u64) -> Result<Option<Vec<u8>>, Failure> {
+        let (path, mut bytes) = (self.path(name), Vec::new());
+        match File::open(&path).and_then(|file| file.take(limit + 1).read_to_end(&mut bytes)) {
+            Ok(length) if length as u64 > limit => {
+                Err(Failure::new(format!("{} has more than {limit} bytes", path.display())))
+            }
+            Ok(_) => Ok(Some(bytes)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(file_failure("read", &path)(error)),
+        }
+    }
+
+    pub(crate) fn download(&self, name: &str, mut target: &File) -> Result<(), Failure> {
+        let path = self.path(name);
+        let copied = File::open(&path).and_then(|mut file| io::copy(&mut file, &mut target));
+        copied.map(drop).map_err(file_failure("copy", &path))
+    }
+
+    pub(crate) fn draft(&self) -> Result<NamedTempFile, Failure> {
+        NamedTempFile::with_prefix_in(DRAFT, &self.root)
+            .map_err(file_failure("write to", &self.root))
+    }
+
+    /// The caller holds the lock.
+    pub(crate) fn put(
+        &self,
+        name: &str,
+        draft: NamedTempFile,
+        existing: Existing,
+    ) -> Result<(), Failure> {
+        let path = self.path(name);
+        if existing == Existing::Keep && path.exists() {
+            return Err(already_exists(&path.display().to_string()));
+        }
+        let store = || {
+            for (end, _) in name.match_indices('/') {
+                create_directory(&self.path(&name[..end]))?;
+            }
+            draft.as_file().sync_all()?;
+            draft.persist(&path)?;
+            sync_parent(&path)
+        };
+        store().map_err(file_failure("write", &path))
+    }
+
+    pub(crate) fn delete(&self, name: &str) -> Result<(), Failure> {
+        let path = self.path(name);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            removed => removed.map_err(file_failure("remove", &path))?,
+        }
+        // As in S3, a folder ends with its last object. This fails for one that has more.
+        if let Some((folder, _)) = name.rsplit_once('/') {
+            drop(fs::remove_dir(self.path(folder)));
+        }
+        Ok(())
+    }
+}

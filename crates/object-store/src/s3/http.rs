@@ -1,0 +1,335 @@
+//! Signs, sends and repeats the requests to an S3-compatible store. Follows no redirect.
+
+use std::fmt;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, HOST, IF_NONE_MATCH};
+use http::{Method, StatusCode};
+use http_body::Frame;
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Incoming;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::{Client, connect::HttpConnector};
+use hyper_util::rt::TokioExecutor;
+use keyward_console::Failure;
+use keyward_env::{Env, RealEnv};
+use keyward_model::describe;
+use keyward_sigv4::{Query, Signer, canonical_query, encode_path, sha256_digits};
+use ring::digest::{Context, SHA256};
+use rustls::RootCertStore;
+use serde::Deserialize;
+use zeroize::Zeroizing;
+
+/// The pauses before the second attempt and the later ones.
+const PAUSES_MS: [u64; 3] = [200, 800, 2000];
+const PIECE_BYTES: u64 = 64 << 10;
+const ERROR_BYTES_MAX: u64 = 64 << 10;
+
+type Body = BoxBody<Bytes, io::Error>;
+
+pub(super) struct Credentials {
+    pub(super) id: Zeroizing<String>,
+    pub(super) secret: Zeroizing<String>,
+    pub(super) token: Option<Zeroizing<String>>,
+}
+
+pub(super) struct Endpoint {
+    pub(super) url: String,
+    host: String,
+    region: String,
+    credentials: Credentials,
+    timeout: Duration,
+    client: Client<HttpsConnector<HttpConnector>, Body>,
+}
+
+/// The content of a request. The store checks it against the hash.
+pub(super) struct Upload {
+    file: Arc<File>,
+    pub(super) bytes: u64,
+    pub(super) sha256: String,
+}
+
+pub(super) struct Request<'a> {
+    pub(super) method: Method,
+    pub(super) path: String,
+    pub(super) query: Query,
+    pub(super) upload: Option<&'a Upload>,
+    /// Whether the request must not replace an object.
+    pub(super) if_new: bool,
+}
+
+/// Where a response goes, and its largest size.
+#[derive(Clone, Copy)]
+pub(super) enum Sink<'a> {
+    Memory(u64),
+    File(&'a File, u64),
+}
+
+pub(super) enum Error {
+    Network(String),
+    Certificate(String),
+    Rejected(StatusCode, Rejection),
+    /// The response is not S3's.
+    Invalid(String),
+    Disk(io::Error),
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Rejection {
+    code: String,
+    message: String,
+}
+
+impl Request<'_> {
+    pub(super) const fn new(method: Method, path: String) -> Self {
+        Self { method, path, query: Query::new(), upload: None, if_new: false }
+    }
+}
+
+/// Returns the pieces of a file, with the offset at which each ends.
+fn pieces(file: Arc<File>, bytes: u64) -> impl Iterator<Item = io::Result<(Vec<u8>, u64)>> {
+    (0..bytes).step_by(PIECE_BYTES as usize).map(move |start| {
+        let end = bytes.min(start + PIECE_BYTES);
+        let mut piece = vec![0; (end - start) as usize];
+        file.read_exact_at(&mut piece, start).map(|()| (piece, end))
+    })
+}
+
+impl Upload {
+    pub(super) fn of(file: &File) -> io::Result<Self> {
+        let (file, bytes) = (Arc::new(file.try_clone()?), file.metadata()?.len());
+        let mut hash = Context::new(&SHA256);
+        for piece in pieces(Arc::clone(&file), bytes) {
+            hash.update(&piece?.0);
+        }
+        Ok(Self { file, bytes, sha256: hex::encode(hash.finish()) })
+    }
+
+    fn body(&self, sent: Arc<AtomicU64>) -> Body {
+        let frames = pieces(Arc::clone(&self.file), self.bytes).map(move |piece| {
+            piece.map(|(piece, end)| {
+                sent.store(end, Ordering::Relaxed);
+                Frame::data(Bytes::from(piece))
+            })
+        });
+        StreamBody::new(futures_util::stream::iter(frames)).boxed()
+    }
+}
+
+impl Endpoint {
+    pub(super) fn new(
+        (scheme, host): (&str, &str),
+        region: &str,
+        credentials: Credentials,
+        roots: RootCertStore,
+        timeout: Duration,
+    ) -> Result<Self, Failure> {
+        let provider = rustls::crypto::ring::default_provider().into();
+        let tls = rustls::ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(Failure::from_error)?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(timeout));
+        let https =
+            HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
+        let client = Client::builder(TokioExecutor::new()).build(https.wrap_connector(tcp));
+        let (url, host, region) =
+            (format!("{scheme}://{host}"), host.to_owned(), region.to_owned());
+        Ok(Self { url, host, region, credentials, timeout, client })
+    }
+
+    /// Returns the body of the response, unless that goes to a file.
+    pub(super) async fn send(
+        &self,
+        request: &Request<'_>,
+        sink: Sink<'_>,
+    ) -> Result<Vec<u8>, Error> {
+        for pause in PAUSES_MS {
+            match self.attempt(request, sink).await {
+                Err(error) if error.is_temporary() => {
+                    RealEnv.sleep(Duration::from_millis(pause)).await;
+                }
+                result => return result,
+            }
+        }
+        self.attempt(request, sink).await
+    }
+
+    fn sign(&self, request: &Request<'_>, body: Body) -> Result<http::Request<Body>, http::Error> {
+        let (path, query) = (encode_path(&request.path), canonical_query(&request.query));
+        let hash = match request.upload {
+            Some(upload) => upload.sha256.as_bytes().to_vec(),
+            None => sha256_digits(b"").to_vec(),
+        };
+        let mut head = http::Request::builder()
+            .method(&request.method)
+            .uri(format!("{}{path}{}{query}", self.url, if query.is_empty() { "" } else { "?" }))
+            .header(HOST, &self.host)
+            .header("x-amz-content-sha256", &*hash);
+        let Credentials { id, secret, token } = &self.credentials;
+        if let Some(token) = token {
+            head = head.header("x-amz-security-token", token.as_str());
+        }
+        if request.if_new {
+            head = head.header(IF_NONE_MATCH, "*");
+        }
+        let (mut head, body) = head.body(body)?.into_parts();
+        let signer = Signer { access_key_id: id, secret, region: &self.region, service: "s3" };
+        signer.sign_resource(&mut head, (&path, &query), &hash, RealEnv.wall_now_ms() / 1000)?;
+        if let Some(upload) = request.upload {
+            head.headers.insert(CONTENT_LENGTH, upload.bytes.into());
+        }
+        Ok(http::Request::from_parts(head, body))
+    }
+
+    async fn attempt(&self, request: &Request<'_>, sink: Sink<'_>) -> Result<Vec<u8>, Error> {
+        let sent = Arc::new(AtomicU64::new(0));
+        let body = request.upload.map_or_else(Body::default, |upload| upload.body(sent.clone()));
+        let signed = self.sign(request, body).map_err(|e| Error::Invalid(e.to_string()))?;
+        let (mut response, mut seen) = (pin!(self.client.request(signed)), 0);
+        let response = loop {
+            if let Some(response) = RealEnv.timeout(self.timeout, &mut response).await {
+                break response.map_err(|error| Error::of_connection(&error))?;
+            }
+            let now = sent.load(Ordering::Relaxed);
+            if std::mem::replace(&mut seen, now) == now {
+                return Err(self.timed_out());
+            }
+        };
+        let (status, body) = (response.status(), response.into_body());
+        if status.is_success() {
+            return self.receive(body, sink).await;
+        }
+        let body = self.receive(body, Sink::Memory(ERROR_BYTES_MAX)).await.unwrap_or_default();
+        let Rejection { code, message } = quick_xml::de::from_reader(&*body).unwrap_or_default();
+        Err(Error::Rejected(
+            status,
+            Rejection { code: self.shown(code), message: self.shown(message) },
+        ))
+    }
+
+    /// Makes a text of the store fit for a message. Some stores quote the request.
+    fn shown(&self, mut text: String) -> String {
+        for secret in self.credentials.token.iter().chain([&self.credentials.secret]) {
+            text = text.replace(secret.as_str(), "[secret]");
+        }
+        text.chars().take(300).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    }
+
+    async fn receive(&self, mut body: Incoming, sink: Sink<'_>) -> Result<Vec<u8>, Error> {
+        let (Sink::Memory(limit) | Sink::File(_, limit)) = sink;
+        let (mut bytes, mut length) = (Vec::new(), 0);
+        if let Sink::File(file, _) = sink {
+            file.set_len(0).map_err(Error::Disk)?;
+        }
+        while let Some(frame) =
+            RealEnv.timeout(self.timeout, body.frame()).await.ok_or_else(|| self.timed_out())?
+        {
+            let frame = frame.map_err(|error| Error::Network(describe(&error)))?;
+            let Some(piece) = frame.data_ref() else { continue };
+            if length + piece.len() as u64 > limit {
+                return Err(Error::Invalid(format!("the response has more than {limit} bytes")));
+            }
+            match sink {
+                Sink::Memory(_) => bytes.extend_from_slice(piece),
+                Sink::File(file, _) => file.write_all_at(piece, length).map_err(Error::Disk)?,
+            }
+            length += piece.len() as u64;
+        }
+        Ok(bytes)
+    }
+
+    fn timed_out(&self) -> Error {
+        Error::Network(format!("no progress for {} s", self.timeout.as_secs()))
+    }
+}
+
+impl Error {
+    fn of_connection(error: &(dyn std::error::Error + 'static)) -> Self {
+        // The outermost error says only that the client has failed.
+        let text = describe(error.source().unwrap_or(error));
+        match text.contains("invalid peer certificate") {
+            true => Self::Certificate(text),
+            false => Self::Network(text),
+        }
+    }
+
+    pub(super) fn is_status(&self, wanted: u16) -> bool {
+        matches!(self, Self::Rejected(status, _) if *status == wanted)
+    }
+
+    pub(super) fn is_code(&self, wanted: &str) -> bool {
+        matches!(self, Self::Rejected(_, rejection) if rejection.code == wanted)
+    }
+
+    fn is_temporary(&self) -> bool {
+        matches!(self, Self::Network(_))
+            || [408, 429, 500, 502, 503, 504].into_iter().any(|status| self.is_status(status))
+            || ["RequestTimeout", "ConditionalRequestConflict"]
+                .iter()
+                .any(|code| self.is_code(code))
+    }
+
+    pub(super) fn hint(&self) -> &'static str {
+        let (status, code) = match self {
+            Self::Network(_) => {
+                return "check --s3-endpoint with its port and http:// or https://, and that the \
+                        store is running";
+            }
+            Self::Certificate(_) => {
+                return "pass the store's authority with --s3-ca, and use a name that its \
+                        certificate has";
+            }
+            Self::Invalid(_) => return "check that --s3-endpoint is an S3-compatible store",
+            Self::Disk(_) => return "free some space, or set TMPDIR to another disk",
+            Self::Rejected(status, rejection) => (status.as_u16(), rejection.code.as_str()),
+        };
+        match (status, code) {
+            (_, "NoSuchBucket") => "create the bucket, or correct its name",
+            (_, "RequestTimeTooSkewed") => "correct this machine's clock",
+            (300..=399, _) | (_, "AuthorizationHeaderMalformed") => {
+                "pass the bucket's Region with --s3-region, and its endpoint with --s3-endpoint"
+            }
+            (_, "AccessDenied") => {
+                "check the credentials. They need s3:ListBucket and s3:GetObject, to write also \
+                 s3:PutObject, and for retention s3:DeleteObject"
+            }
+            (401 | 403, _) | (_, "ExpiredToken" | "InvalidToken") => {
+                "check the credentials (AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+                 --s3-credentials), and --s3-region"
+            }
+            (429 | 500.., _) => "look at the store's log, and try again later",
+            _ => "check that --s3-endpoint is an S3-compatible store, and that it has the bucket",
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Network(why) => write!(f, "the store is unreachable: {why}"),
+            Self::Certificate(why) => write!(f, "the store's certificate is not trusted: {why}"),
+            Self::Rejected(status, Rejection { code, .. }) if code.is_empty() => {
+                write!(f, "the store responds with {status}")
+            }
+            Self::Rejected(status, Rejection { code, message }) => {
+                write!(f, "the store responds with {} {code}: {message}", status.as_u16())
+            }
+            Self::Invalid(why) => f.write_str(why),
+            Self::Disk(error) => write!(f, "cannot write a local file: {error}"),
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The settings and the credentials of an S3-compatible store.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::BoolishValueParser;
+use http::Uri;
+use keyward_console::Failure;
+use keyward_input::{Input, Kind};
+use rustls::RootCertStore;
+use zeroize::Zeroizing;
+
+use super::http::{Credentials, Endpoint};
+
+/// Where distributions keep the authorities that the system trusts.
+const SYSTEM_ROOTS: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+
+/// The options for a store `s3://BUCKET/PREFIX`.
+#[derive(Args, Clone, Debug)]
+pub struct S3Options {
+    /// URL of the store, such as `https://s3.eu-west-1.amazonaws.com`
+    #[arg(long, env = "KEYWARD_BACKUP_S3_ENDPOINT", value_name = "URL", help_heading = "S3")]
+    #[arg(hide_env_values = true)]
+    s3_endpoint: Option<String>,
+    /// The store's Region, for signatures
+    #[arg(long, env = "KEYWARD_BACKUP_S3_REGION", value_name = "NAME", help_heading = "S3")]
+    #[arg(default_value = "us-east-1")]
+    s3_region: String,
+    /// Authorities of the store's certificate (PEM) [default: those of the system]
+    #[arg(long, env = "KEYWARD_BACKUP_S3_CA", value_name = "FILE", help_heading = "S3")]
+    s3_ca: Option<PathBuf>,
+    /// Credentials file of the AWS CLI; AWS_PROFILE selects its profile [default: the variables
+    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN]
+    #[arg(long, env = "KEYWARD_BACKUP_S3_CREDENTIALS", value_name = "FILE", help_heading = "S3")]
+    s3_credentials: Option<PathBuf>,
+    /// Allow an endpoint without TLS on another machine. The network can then read the audit trails
+    #[arg(long, env = "KEYWARD_BACKUP_S3_ALLOW_HTTP", help_heading = "S3")]
+    #[arg(value_parser = BoolishValueParser::new())]
+    s3_allow_http: bool,
+}
+
+fn variable(name: &str) -> Option<Zeroizing<String>> {
+    let value = Zeroizing::new(std::env::var(name).ok()?);
+    Some(Zeroizing::new(value.trim().to_owned())).filter(|value| !value.is_empty())
+}
+
+fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}
+
+impl S3Options {
+    pub(super) fn endpoint(&self, timeout: Duration) -> Result<Endpoint, Failure> {
+        let example = "pass --s3-endpoint (KEYWARD_BACKUP_S3_ENDPOINT) a URL such as \
+                       https://s3.eu-west-1.amazonaws.com, without the bucket";
+        let wrong = |why: &str| Failure::usage(why).next(example);
+        let text =
+            self.s3_endpoint.as_deref().ok_or_else(|| wrong("the S3 endpoint is missing"))?;
+        // The text is not quoted, because it may contain a password.
+        let invalid = || wrong("the S3 endpoint must be https://HOST[:PORT] or http://HOST[:PORT]");
+        let uri: Uri = text.parse().map_err(|_| invalid())?;
+        let (Some(scheme @ ("http" | "https")), Some(authority), "/", None) =
+            (uri.scheme_str(), uri.authority(), uri.path(), uri.query())
+        else {
+            return Err(invalid());
+        };
+        let (host, port) = (authority.host(), authority.port_u16());
+        if host.is_empty()
+            || authority.as_str() != port.map_or(host.into(), |p| format!("{host}:{p}"))
+        {
+            return Err(invalid());
+        }
+        let is_tls = scheme == "https";
+        if !is_tls && !self.s3_allow_http && !is_loopback(host) {
+            return Err(Failure::usage(format!("http://{authority} has no TLS"))
+                .next("use https://, or pass --s3-allow-http if you trust the network"));
+        }
+        let region = &self.s3_region;
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        if !(1..=64).contains(&region.len()) || !region.bytes().all(is_allowed) {
+            return Err(Failure::usage("--s3-region must be a name such as eu-west-1"));
+        }
+        // Stores verify the signature of a host without its default port.
+        let is_default = port == Some(if is_tls { 443 } else { 80 });
+        let host = if is_default { host } else { authority.as_str() };
+        let roots = if is_tls { self.roots()? } else { RootCertStore::empty() };
+        Endpoint::new((scheme, host), region, self.credentials()?, roots, timeout)
+    }
+
+    fn roots(&self) -> Result<RootCertStore, Failure> {
+        let system = || SYSTEM_ROOTS.iter().map(PathBuf::from).find(|path| path.exists());
+        let path = self.s3_ca.clone().or_else(system).ok_or_else(|| {
+            Failure::new("this system has no trusted authorities")
+                .next("install the package ca-certificates, or pass --s3-ca")
+        })?;
+        let (file, mut roots) = (Input::file(&path, Kind::PEM)?, RootCertStore::empty());
+        roots.add_parsable_certificates(file.authorities()?.into_iter().map(Into::into));
+        match roots.is_empty() {
+            true => Err(file.error("it has no certificate that TLS can use").into()),
+            false => Ok(roots),
+        }
+    }
+
+    fn credentials(&self) -> Result<Credentials, Failure> {
+        let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+        let (values, source) = match &self.s3_credentials {
+            Some(path) => read_profile(path, names)?,
+            None => (names.map(variable), "the environment".to_owned()),
+        };
+        let hint = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-credentials a \
+                    file with aws_access_key_id and aws_secret_access_key";
+        if values.iter().flatten().any(|value| !value.bytes().all(|b| b.is_ascii_graphic())) {
+            let why = format!("the S3 credentials in {source} have spaces or special characters");
+            return Err(Failure::usage(why).next(hint));
+        }
+        match values {
+            [Some(id), Some(secret), token] => Ok(Credentials { id, secret, token }),
+            _ => Err(Failure::usage(format!("{source} has no S3 credentials")).next(hint)),
+        }
+    }
+}
+
+type Values = [Option<Zeroizing<String>>; 3];
+
+/// Returns the values of one profile, and its description. Lines before any profile belong to `default`.
+fn read_profile(path: &Path, names: [&str; 3]) -> Result<(Values, String), Failure> {
+    let text = Input::file(path, Kind::SECRET)?.text()?;
+    let wanted = variable("AWS_PROFILE").map_or("default".to_owned(), |name| name.to_string());
+    let (mut profile, mut values) = ("default", Values::default());
+    for line in text.lines().map(str::trim) {
+        if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+            profile = name.trim();
+        } else if let Some((name, value)) = line.split_once('=').filter(|_| profile == wanted)
+            && let Some(at) = names.iter().position(|one| one.eq_ignore_ascii_case(name.trim()))
+        {
+            values[at] = Some(Zeroizing::new(value.trim().to_owned())).filter(|it| !it.is_empty());
+        }
+    }
+    Ok((values, format!("the profile '{wanted}' of {}", path.display())))
+}

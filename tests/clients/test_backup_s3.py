@@ -1,0 +1,209 @@
+"""`keyward backup` with S3: keyward-s3, a store with faults, and SeaweedFS."""
+
+import contextlib
+import json
+import os
+import socket
+import ssl
+import subprocess
+
+import boto3
+import botocore.config
+import botocore.exceptions
+import pytest
+from backup_support import Job, mock_s3
+from programs import program
+from support import OTHER_REGION, accepts_connections, reserve_ports, run, wait_until
+
+SECRET = "a-secret-that-no-message-shows"
+
+
+@pytest.fixture
+def job(s3_regions, tmp_path):
+    job = Job(s3_regions, tmp_path)
+    job.env |= {"KEYWARD_BACKUP_STORE": "s3://bucket/a b+c&d/eu/", "TMPDIR": str(tmp_path)}
+    job.env |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": SECRET}
+    return job
+
+
+@pytest.fixture
+def store(job):
+    with mock_s3() as store:
+        job.env["KEYWARD_BACKUP_S3_ENDPOINT"] = f"http://127.0.0.1:{store.server_port}"
+        yield store
+
+
+def client(job):
+    return boto3.client(
+        "s3",
+        endpoint_url=job.env["KEYWARD_BACKUP_S3_ENDPOINT"],
+        region_name=job.env.get("KEYWARD_BACKUP_S3_REGION", "us-east-1"),
+        aws_access_key_id=job.env["AWS_ACCESS_KEY_ID"],
+        aws_secret_access_key=job.env["AWS_SECRET_ACCESS_KEY"],
+        config=botocore.config.Config(retries={"total_max_attempts": 1}),
+    )
+
+
+def check_real_store(job, bucket):
+    job.env["KEYWARD_BACKUP_STORE"] = f"s3://{bucket}/a b+c&d/eu/"
+    client(job).put_object(Bucket=bucket, Key="a b+c&d/eu/snapshots/notes", Body=b"foreign")
+    job("run")
+    report = job("run", "--keep-snapshots", 1)
+    assert report["DeletedSnapshots"] == 1 and report["AuditRecords"] > 0
+    assert job.trails()["node-1"]["Unprotected"] == 0
+    name = job("fetch", "--snapshot", "fetched", "--audit", "trails")["Name"]
+    stored = client(job).get_object(Bucket=bucket, Key=f"a b+c&d/eu/snapshots/{name}")["Body"].read()
+    assert stored == (job.directory / "fetched").read_bytes()
+    assert client(job).get_object(Bucket=bucket, Key="a b+c&d/eu/snapshots/notes")["Body"].read() == b"foreign"
+    assert not list(job.directory.glob("keyward-backup-*"))
+    assert "check the credentials" in job.fails("run", AWS_SECRET_ACCESS_KEY="wrong")
+    assert "check the credentials" in job.fails("list", AWS_ACCESS_KEY_ID="AKIAIOSFODNN7EXAMPLE")
+    for command in ["run", "list", "verify"]:
+        assert "create the bucket" in job.fails(command, KEYWARD_BACKUP_STORE="s3://no-such-bucket")
+
+
+def test_keyward_s3_in_another_region(s3_regions, job):
+    other = s3_regions.env[OTHER_REGION]
+    job.env |= {name: other[name] for name in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]}
+    job.env |= {"KEYWARD_BACKUP_S3_ENDPOINT": other["AWS_ENDPOINT_URL_S3"], "KEYWARD_BACKUP_S3_REGION": OTHER_REGION}
+    client(job).create_bucket(Bucket="scheduled-backups")
+    check_real_store(job, "scheduled-backups")
+
+
+@pytest.mark.integration
+def test_seaweedfs(job, tmp_path):
+    user = {"name": "test", "credentials": [{"accessKey": "test", "secretKey": SECRET}], "actions": ["Admin"]}
+    (tmp_path / "s3.json").write_text(json.dumps({"identities": [user]}))
+    (tmp_path / "data").mkdir()
+    with reserve_ports() as reserved, (tmp_path / "weed.log").open("w") as log:
+        port = reserved.getsockname()[1] + 1
+        listeners = [f"{part}.port{kind}" for part in ["s3", "master", "volume", "filer"] for kind in ["", ".grpc"]]
+        command = [program("weed"), "server", "-dir=data", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3"]
+        command += ["-s3.config=s3.json", "-master.telemetry=false", "-master.volumeSizeLimitMB=8"]
+        command += ["-s3.port.iceberg=0", *(f"-{name}={port + number}" for number, name in enumerate(listeners))]
+        weed = subprocess.Popen(command, cwd=tmp_path, env=os.environ | {"HOME": str(tmp_path)}, stdout=log, stderr=log)
+        try:
+            job.env["KEYWARD_BACKUP_S3_ENDPOINT"] = f"http://127.0.0.1:{port}"
+            wait_until(lambda: accepts_connections(port))
+
+            def can_store():
+                """The S3 port opens before there are volumes."""
+                with contextlib.suppress(botocore.exceptions.ClientError):
+                    client(job).create_bucket(Bucket="bucket")
+                with contextlib.suppress(botocore.exceptions.ClientError):
+                    return client(job).put_object(Bucket="bucket", Key="probe", Body=b"x")
+
+            wait_until(can_store)
+            check_real_store(job, "bucket")
+        finally:
+            weed.kill()
+            weed.wait()
+
+
+def test_requests_are_repeated_and_lists_have_pages(job, store):
+    store.faults["GET"] += [(503, "<Error><Code>SlowDown</Code></Error>")]
+    # The second object is the snapshot.
+    store.faults["PUT"] += [None, "lost"]
+    job("run")
+    store.has_conditions = False
+    job("run")
+    job("run")
+    assert len(job.snapshots()) == 3
+    store.faults["GET"] += [None, None, "cut"]
+    job("fetch", "--snapshot", "fetched")
+    assert not any(store.faults.values())
+    # Every file is old, but the next run needs the newest one.
+    assert job("run", "--keep-audit-days", 1)["DeletedAuditFiles"] == 3
+    job("run")
+    assert list(job.trails()) == ["node-1"]
+
+
+def test_a_snapshot_that_was_not_stored_deletes_nothing_and_is_not_the_last_backup(s3_regions, job, store):
+    def reports():
+        found = s3_regions.keyward("audit", "query", "--event", "RecordBackup", "--principal", job.arn)
+        return found.count("RecordBackup")
+
+    job("run")
+    before = job.snapshots()
+    store.faults["PUT"] += [(403, "<Error><Code>AccessDenied</Code><Message>quota</Message></Error>")]
+    assert "no snapshot was stored" in job.fails("run", "--keep-snapshots", 1)
+    assert job.snapshots() == before and reports() == 1
+    assert job("list")["Trails"][0]["Files"] == 2
+
+
+@pytest.mark.parametrize(
+    ("response", "message"),
+    [
+        ((200, "<html>a web server</html>"), "not a list of objects"),
+        ((200, "<R><IsTruncated>true</IsTruncated></R>"), "has no next page"),
+        ((301, "<Error><Code>PermanentRedirect</Code></Error>"), "--s3-region"),
+        ((403, "<Error><Code>RequestTimeTooSkewed</Code></Error>"), "clock"),
+        ((400, f"<Error><Code>InvalidToken</Code><Message>{SECRET}</Message></Error>"), "[secret]"),
+        ((404, "not found"), "404 Not Found"),
+    ],
+)
+def test_each_response_gets_a_clear_error(job, store, response, message):
+    store.faults["GET"].append(response)
+    output = job.fails("list")
+    assert message in output and SECRET not in output
+
+
+def test_a_store_that_is_silent_or_unreachable(job, store):
+    store.faults["GET"].append("silent")
+    assert job("list", KEYWARD_TIMEOUT="1")["Snapshots"] == []
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        output = job.fails("list", KEYWARD_BACKUP_S3_ENDPOINT=f"http://127.0.0.1:{closed.getsockname()[1]}")
+    assert "the store is unreachable" in output and "Connection refused" in output
+
+
+def test_the_certificate_of_the_store_is_checked(job, tmp_path):
+    request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+    run(*request, "-subj", "/CN=ca", "-keyout", "s3-ca.key", "-out", "s3-ca.pem", cwd=tmp_path)
+    extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
+    signer = ["-CA", "s3-ca.pem", "-CAkey", "s3-ca.key"]
+    run(*request, *extensions, *signer, "-subj", "/CN=s3", "-keyout", "s3.key", "-out", "s3.pem", cwd=tmp_path)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "s3.pem", tmp_path / "s3.key")
+    with mock_s3(tls) as store:
+        job.env["KEYWARD_BACKUP_S3_ENDPOINT"] = f"https://127.0.0.1:{store.server_port}"
+        for options in [
+            [],
+            ["--s3-ca", "ca.pem"],
+            ["--s3-ca", "s3-ca.pem", "--s3-endpoint", f"https://localhost:{store.server_port}"],
+        ]:
+            assert "the store's certificate is not trusted" in job.fails("list", *options)
+        assert not store.headers
+        assert job("run", "--s3-ca", "s3-ca.pem")["Snapshot"].startswith("s3://bucket/a b+c&d/eu/snapshots/")
+
+
+def test_credentials_come_from_a_file_or_the_environment_and_nowhere_else(job, store, tmp_path):
+    assert "has no S3 credentials" in job.fails("list", status=2, AWS_ACCESS_KEY_ID="")
+    assert not store.headers
+    profiles = "[default]\r\naws_access_key_id = first\r\naws_secret_access_key = x\r\n"
+    profiles += "[job]\r\naws_access_key_id=second\r\naws_secret_access_key=y\r\naws_session_token=token==\r\n"
+    (tmp_path / "credentials").write_text(profiles)
+    job("list", "--s3-credentials", "credentials")
+    assert "Credential=first/" in store.headers[-1]["authorization"]
+    job("list", KEYWARD_BACKUP_S3_CREDENTIALS="credentials", AWS_PROFILE="job")
+    assert "Credential=second/" in store.headers[-1]["authorization"]
+    assert store.headers[-1]["x-amz-security-token"] == "token=="
+    assert "profile 'none'" in job.fails("list", "--s3-credentials", "credentials", status=2, AWS_PROFILE="none")
+
+
+def test_wrong_settings_are_rejected_before_any_request(job, store):
+    host = f"127.0.0.1:{store.server_port}"
+    for options, message in [
+        (["--s3-endpoint", host], "must be https://"),
+        (["--s3-endpoint", f"http://{host}/bucket"], "without the bucket"),
+        (["--s3-endpoint", f"http://user:{SECRET}@{host}"], "must be https://"),
+        (["--s3-endpoint", "http://127.0.0.1:99999"], "must be https://"),
+        # This address is not loopback, but a connection to it would stay on this machine.
+        (["--s3-endpoint", f"http://0.0.0.0:{store.server_port}"], "has no TLS"),
+        (["--s3-region", "a/b"], "--s3-region must be"),
+        (["--from", "s3://"], "3 to 63"),
+        (["--from", "s3://bucket/a/../b"], "no part that is . or .."),
+    ]:
+        output = job.fails("list", *options, status=2)
+        assert message in output and SECRET not in output
+    assert not store.headers
