@@ -532,6 +532,12 @@ impl LeaseManager {
         if on(Bug::KeepLeaseAsLeader) {
             until = until.max(inner.follower_lease.map_or(Duration::ZERO, |(_, held)| held));
         }
+        // While one of three nodes restarts, a single late acknowledgement interrupts this short
+        // lease. So calls wait for the next one.
+        let wait_until = until + self.leader_lease();
+        if wait_until > now + self.cell.wait_left(now) {
+            self.cell.set_wait_until(wait_until);
+        }
         if self.cell.set_end(until, now) {
             self.changed.notify_waiters();
         }

@@ -19,7 +19,7 @@ pub struct LeaseCell {
     fence: AtomicU64,
     /// Until this time, calls wait for a lease if the node has none. After it they fail
     /// immediately. It is set when a lease is likely to begin soon: after a start, after an
-    /// election, and when leadership is transferred.
+    /// election, when leadership is transferred, and right after a leader's own lease.
     wait_until_ns: AtomicU64,
     /// Index of the last entry that calls can see. The state machine sets it before it notifies
     /// anybody.

@@ -158,6 +158,18 @@ fn leader_that_transferred_leadership_is_not_exempt() {
     assert_eq!(leases.possible_lease_holders(at(1)), Some(BTreeSet::from([2, 3])));
 }
 
+#[test]
+fn calls_wait_briefly_for_a_late_acknowledgement() {
+    let leases = new_leader(None);
+    leases.on_ack(leader(5, 1), 2, at(0), at(1));
+    assert!(!leases.cell().wait_left(at(2_000)).is_zero(), "the wait after an election remains");
+    leases.on_ack(leader(5, 1), 2, at(10_000), at(10_001));
+    assert!(!leases.cell().is_valid(at(10_600)));
+    assert!(!leases.cell().wait_left(at(10_600)).is_zero());
+    leases.tick(at(11_200));
+    assert!(leases.cell().wait_left(at(11_200)).is_zero());
+}
+
 /// Shows why the known bug `self-lease-during-transfer` is harmless by itself: two rules protect
 /// this case.
 #[test]
