@@ -36,6 +36,14 @@ promise = [{{ name = "impossible", load = "load", goodput_min = 1000 }}]
 USER = f"arn:aws:iam::{ACCOUNT}:user"
 
 
+BOOTSTRAP = """
+node = {{ region = "{region}", listen = "{address}", data = "data" }}
+tls = {{ certificate = "node.pem", private_key = "node.key", authority = "ca.pem" }}
+root = {{ provider = "file", path = "root.key" }}
+bootstrap = {{ peers = ["{address}"], secret_file = "bootstrap.secret", operator_key = "operator.pub" }}
+"""
+
+
 def policy(**statement: object) -> str:
     return json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", **statement}]})
 
@@ -340,6 +348,8 @@ def node(k: Shell, name: str) -> Iterator[None]:
 
 
 def cluster(k: Shell) -> None:
+    bootstrap(k)
+
     def status() -> list[dict]:
         return json.loads(k.run("cluster status --output json").stdout or "{}").get("Nodes", [])
 
@@ -379,6 +389,16 @@ def cluster(k: Shell) -> None:
         """)
         (k.directory / "one/data").rename(k.directory / "lost")
         k(f"snapshot restore snapshot {config} --tombstones lost --operator-out restored")
+
+
+def bootstrap(k: Shell) -> None:
+    k("cluster prepare three")
+    with reserve_ports() as ports:
+        address = f"127.0.0.1:{ports.getsockname()[1] + 1}"
+        k.write("three/keyward.toml", BOOTSTRAP.format(address=address, region=REGION))
+        with node(k, "three"):
+            files = "--secret-file three/bootstrap.secret --key three/operator.key --out claimed"
+            k(f"cluster claim --endpoint {address} {files}")
 
 
 def roots(k: Shell) -> None:

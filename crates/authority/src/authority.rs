@@ -66,8 +66,10 @@ pub struct IssuedCertificate {
     pub not_after: Timestamp,
 }
 
+/// rustls rejects a certificate with a date before 1970. Backdating gets there on a node that renews
+/// its certificate in a new Region, whose time is still zero.
 fn date(time: Timestamp) -> OffsetDateTime {
-    OffsetDateTime::from_unix_timestamp(time.0.div_euclid(1000))
+    OffsetDateTime::from_unix_timestamp(time.0.max(0).div_euclid(1000))
         .unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
@@ -525,6 +527,15 @@ mod tests {
                 )
                 .is_err()
         );
+    }
+
+    #[test]
+    fn no_certificate_begins_before_1970() {
+        let now = Timestamp(1_800_000_000_000);
+        let authority = Authority::generate("eu-west-1", &OsEntropy, now).unwrap();
+        let (_, request) = signing_request().unwrap();
+        let issued = authority.renew_node(&request, 1, &[], now, &OsEntropy, Timestamp(0)).unwrap();
+        assert_eq!(parse(&issued.certificate).unwrap().validity().not_before.timestamp(), 0);
     }
 
     #[test]

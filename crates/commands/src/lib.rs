@@ -26,6 +26,7 @@ mod certificate_files;
 mod certificates;
 mod cluster;
 mod cluster_health;
+mod diagnose;
 mod file;
 mod gaps;
 mod keys;
@@ -51,6 +52,7 @@ pub use backup::BackupCommand;
 pub use bench::BenchCommand;
 pub use certificates::CertificateCommand;
 pub use cluster::ClusterCommand;
+pub use diagnose::DiagnoseArgs;
 pub use file::FileCommand;
 pub use keys::{AliasCommand, GrantCommand, KeyCommand};
 pub use principals::PrincipalCommand;
@@ -107,6 +109,8 @@ pub enum Command {
     /// Manage the offline key that opens backups after all machines are lost
     #[command(subcommand)]
     RecoveryKey(RecoveryKeyCommand),
+    /// Check a Region for what will hurt later (operators only)
+    Diagnose(DiagnoseArgs),
     /// Copy snapshots and audit trails to a directory or S3, unattended, and read them back
     #[command(subcommand)]
     Backup(BackupCommand),
@@ -183,6 +187,7 @@ impl Command {
             Self::Root(command) => roots::root(&connect.operator()?, format, command).await,
             Self::Snapshot(command) => keyward_node::snapshot(connect, format, command).await,
             Self::RecoveryKey(command) => recovery_key(connect, command).await,
+            Self::Diagnose(args) => diagnose::diagnose(connect, args).await,
             Self::Backup(command) => Box::pin(backup::backup(connect, command)).await,
             Self::Usage(command) => command.run(connect).await,
             Self::Bench(command) => bench::bench(connect, format, *command).await,

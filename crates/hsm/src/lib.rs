@@ -23,7 +23,7 @@
 //! * `root/`: one file or directory for each root provider. `watch.rs` stops the use of keys if no
 //!   root responds for too long.
 //! * `reseal.rs` sends domain keys to another node, and `transfer.rs` key material to another
-//!   Region.
+//!   Region. `recovery.rs` seals domain keys to a recovery key.
 //!
 //! # Scope
 //! This crate has no network, consensus, authorization or account code. It reads and writes three
@@ -34,7 +34,7 @@
 //! * Two kinds of plaintext leave this crate: results for callers, such as decrypted messages and
 //!   data key pairs, and small secrets such as the private key of the Region's authority
 //!   ([`Hsm::open_secret`], [`Hsm::open_lasting_secret`]). Domain and backing keys leave the crate
-//!   only in sealed form.
+//!   only in sealed form. A new [`RecoverySecret`] leaves it too, to be kept offline.
 //! * [`Secret`], [`ReadableSecret`], [`SecretVec`], [`BackingKey`] and [`ResealSecret`] have no
 //!   `Debug`, `Display`, `Clone` or `Serialize`, and are wiped on drop.
 //! * Only `arena.rs` contains `unsafe`.
@@ -56,6 +56,7 @@ mod kdf;
 mod material;
 mod process;
 mod provider;
+mod recovery;
 mod reseal;
 mod root;
 mod sealing;
@@ -87,6 +88,7 @@ pub use provider::{
     AES_256_KEY_BYTES, CryptoFailure, CryptoProvider, GCM_NONCE_BYTES, GCM_TAG_BYTES, RingProvider,
     SHA_256_BYTES,
 };
+pub use recovery::{RecoverySecret, check_recovery_key};
 pub use reseal::{ResealRequest, ResealSecret};
 pub use root::{
     ArgonParams, FileRoot, MemoryRoot, PASSPHRASE_BYTES_MIN, PKCS11_TIMEOUT_DEFAULT,

@@ -30,8 +30,6 @@ pub use self::invitation::invite;
 pub use self::join::{JoinArgs, join};
 use crate::config::Config;
 
-/// The lifetime of the first principals' certificates, in days.
-pub(crate) const FIRST_CERTIFICATE_DAYS: u32 = 90;
 /// The default of `--timeout`, for commands that wait for a Region, in seconds.
 pub(crate) const WAIT_SECONDS: u64 = 600;
 

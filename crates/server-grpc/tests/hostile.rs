@@ -155,6 +155,7 @@ impl Server {
         let operator =
             Arc::new(Caller::new(arn.clone(), vec![1; 16], now.plus_days(1), Issuer::Own));
         let request = InitializationRequest {
+            recovery_key: None,
             version: keyward_state::RegionVersion::NEWEST,
             region: REGION.parse().unwrap(),
             timers: Timers::DEFAULT,

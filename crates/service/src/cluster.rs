@@ -95,6 +95,10 @@ impl<E: Env> Cluster<E> {
         let mut region_id = [0; 16];
         self.host.entropy.fill(&mut region_id);
         self.host.node.initialize_region().await.map_err(invalid_state)?;
+        // An earlier command would get the latest time in the log, which is the year 1970.
+        while !self.host.node.knows_time() && !self.host.remaining(call.deadline).is_zero() {
+            self.host.env().sleep(std::time::Duration::from_millis(10)).await;
+        }
         let command = Command::InitializeRegion(Box::new(Initialization {
             region: request.region,
             region_id,

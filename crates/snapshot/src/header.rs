@@ -6,6 +6,7 @@ use keyward_state::codec::SCHEMA;
 use serde::{Deserialize, Serialize};
 
 use crate::error::SnapshotError;
+use crate::recovery::Recovery;
 
 /// The header of a snapshot. Identifiers are hexadecimal, and times are milliseconds since the Unix
 /// epoch.
@@ -46,6 +47,9 @@ pub struct Header {
     pub sealed_for: Vec<SealedCopy>,
     /// The file's key, sealed under the domain key.
     pub file_key: String,
+    /// What opens the snapshot without a root, if the Region has a recovery key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<Recovery>,
 }
 
 /// The position of a node's audit trail.
@@ -77,7 +81,7 @@ pub struct SealedCopy {
 }
 
 /// Decodes the hexadecimal value of the header's field `field`.
-fn decode_hex(field: &str, text: &str) -> Result<Vec<u8>, SnapshotError> {
+pub(crate) fn decode_hex(field: &str, text: &str) -> Result<Vec<u8>, SnapshotError> {
     hex::decode(text).map_err(|e| SnapshotError::Header { why: format!("{field}: {e}") })
 }
 
@@ -120,6 +124,12 @@ impl Header {
             .map(|copy| SealedCopy { root: copy.root.clone(), sealed: hex::encode(&copy.sealed) })
             .collect();
         self.file_key = hex::encode(file_key.as_bytes());
+    }
+
+    /// Returns whether the snapshot opens with a recovery key.
+    #[must_use]
+    pub fn has_recovery_key(&self) -> bool {
+        self.recovery.is_some()
     }
 
     /// Returns the Region's name.

@@ -14,7 +14,7 @@
 //! Each chunk holds 64 KiB of rows, and the last chunk holds the rest. [`keyward_hsm::FileSealer`]
 //! seals the chunks with the header's SHA-256 as AAD, under a key that is used for this file only.
 //! The header contains this key, sealed like every token of the Region. So the file can be opened
-//! with any of the Region's roots, and only with them.
+//! with any of the Region's roots, or with its recovery key ([`Recovery`]), and only with them.
 //!
 //! The signature covers a label and the SHA-256 of all bytes before it ([`signed_message`]). The
 //! Region's authority issues the certificate for this one file. So the authority's certificate is
@@ -31,6 +31,7 @@
 mod error;
 mod header;
 mod reader;
+mod recovery;
 mod rows;
 mod signature;
 #[cfg(test)]
@@ -40,6 +41,7 @@ mod writer;
 pub use error::SnapshotError;
 pub use header::{AuditPosition, Header, NodeRoot, SealedCopy};
 pub use reader::{ReadOutcome, Reader};
+pub use recovery::Recovery;
 pub use rows::{RowControl, VisitRows, is_excluded, table_order};
 pub use signature::{Trailer, signed_message};
 pub use writer::{SignFn, WriteSummary, Writer};
@@ -52,9 +54,9 @@ pub const FORMAT: u8 = 1;
 pub const CHUNK_BYTES: usize = 64 * 1024;
 /// The flag in the length of the last chunk.
 pub(crate) const LAST: u32 = 1 << 31;
-/// Maximum size of the header in bytes. The sealed copy for a root has a few hundred bytes, and a
-/// Region has a few dozen roots at most.
-pub const HEADER_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum size of the header in bytes. With a recovery key, it has 96 bytes for each domain key,
+/// and a Region creates one a day.
+pub const HEADER_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of the certificate, and of the signature, in bytes.
 pub(crate) const TRAILER_PART_BYTES_MAX: usize = 8 * 1024;
 /// Maximum size of a row's key, and of its value, in bytes. A value is a key with its tags, a list

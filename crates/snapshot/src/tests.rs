@@ -69,6 +69,7 @@ fn header(domain_key: &SealedDomainKey, file_key: &keyward_hsm::SealedToken) -> 
         domain_key: String::new(),
         sealed_for: Vec::new(),
         file_key: String::new(),
+        recovery: None,
     };
     header.seal_with(domain_key, file_key);
     header
@@ -305,4 +306,41 @@ fn a_snapshot_contains_every_state_table_but_outcomes_and_tokens_come_last() {
     assert_eq!(order.last(), Some(&Table::Tokens));
     let at = |table| order.iter().position(|one| *one == table);
     assert!(at(Table::DomainKeys) < at(Table::Keys) && at(Table::Meta) == Some(0));
+}
+
+#[tokio::test]
+async fn only_the_pinned_authority_endorses_and_only_with_a_ca_certificate() {
+    let TestSnapshot { authority: signer, file, .. } = snapshot().await;
+    let trailer = Reader::open(&file[..]).expect("a header").skip().expect("a trailer");
+    let (pinned, other) = (TestAuthority::new(), TestAuthority::new());
+    let certify = |by: &TestAuthority, subject: &TestAuthority, is_ca| {
+        let own = rustls_pki_types::CertificateDer::from(by.certificate.as_slice());
+        let issuer = Issuer::from_ca_cert_der(&own, &by.key).expect("an issuer");
+        let mut params = CertificateParams::default();
+        params.is_ca = is_ca;
+        Some(hex::encode(params.signed_by(&subject.key, &issuer).expect("signed").der()))
+    };
+    let is_accepted = |named: &TestAuthority, endorsement| {
+        let recovery = Recovery {
+            fingerprint: String::new(),
+            authority: hex::encode(&named.certificate),
+            endorsement,
+            domain_keys: String::new(),
+        };
+        recovery.verify(&trailer, &keyward_authority::fingerprint(&pinned.certificate)).is_ok()
+    };
+    let ca = || rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    assert!(is_accepted(&pinned, certify(&pinned, &signer, ca())));
+    assert!(!is_accepted(&pinned, None));
+    assert!(!is_accepted(&signer, None), "the header names its own authority");
+    assert!(!is_accepted(&pinned, certify(&other, &signer, ca())), "another endorser");
+    assert!(!is_accepted(&pinned, certify(&pinned, &other, ca())), "a copied endorsement");
+    let caller = certify(&pinned, &signer, rcgen::IsCa::ExplicitNoCa);
+    assert!(!is_accepted(&pinned, caller), "every caller has such a certificate");
+}
+
+#[tokio::test]
+async fn a_header_without_a_recovery_key_is_as_earlier_releases_wrote_it() {
+    let TestSnapshot { file, edges, .. } = snapshot().await;
+    assert!(!String::from_utf8_lossy(&file[..edges[0]]).contains("recovery"));
 }

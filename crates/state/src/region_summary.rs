@@ -23,6 +23,8 @@ pub struct RegionSummary {
     pub time: Timestamp,
     /// The domain key that new tokens are sealed under.
     pub domain_key: SealedDomainKey,
+    /// All domain keys.
+    pub domain_keys: Vec<DomainKey>,
     /// Registered roots.
     pub roots: Vec<Root>,
     /// The number of keys.
@@ -69,6 +71,11 @@ impl RegionSummary {
             io::Error::other(format!("the active domain key {active} is missing from the state"))
         })?;
         let domain_key: DomainKey = row(Table::DomainKeys, &domain_key)?;
+        let mut domain_keys = Vec::new();
+        rows.scan(Table::DomainKeys, &mut |_, bytes| {
+            domain_keys.push(row(Table::DomainKeys, bytes)?);
+            Ok(())
+        })?;
         let mut roots = Vec::new();
         rows.scan(Table::Roots, &mut |_, bytes| {
             roots.push(row(Table::Roots, bytes)?);
@@ -79,6 +86,7 @@ impl RegionSummary {
             region,
             time: time.unwrap_or_default(),
             domain_key: domain_key.sealed,
+            domain_keys,
             roots,
             keys: count(rows, Table::Keys)?,
             deleted_keys: count(rows, Table::Tombstones)?,

@@ -10,6 +10,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_snapshot::{AuditPosition, Header, Reader, SnapshotError};
 use serde_json::{Value, json};
 
+use super::recovery::{TrustedKey, verify_signer};
 use super::restore_error::io_error;
 
 /// Formats a time as RFC 3339.
@@ -51,12 +52,19 @@ pub fn fields(header: &Header) -> Vec<(&'static str, Value)> {
         ("KeysGone", json!(header.deleted_keys)),
         ("AuditEnds", audit_ends(&header.audit)),
         ("OpensWith", json!(opens.collect::<Vec<_>>())),
+        ("RecoveryKey", json!(header.recovery.as_ref().map(|recovery| &recovery.fingerprint))),
     ]
 }
 
 /// Shows what a snapshot contains. Decrypts nothing.
-pub async fn inspect(connect: &ConnectArgs, format: Format, file: PathBuf) -> Result<(), Failure> {
-    let authorities = connect.ca.as_deref().map(pem::authorities).transpose()?;
+pub async fn inspect(
+    connect: &ConnectArgs,
+    format: Format,
+    file: PathBuf,
+    key: Option<TrustedKey>,
+) -> Result<(), Failure> {
+    let ca = connect.ca.as_deref().filter(|_| key.is_none());
+    let authorities = ca.map(pem::authorities).transpose()?;
     let read = move || -> Result<(Header, Option<Result<(), SnapshotError>>), Failure> {
         let is_stdin = file == Path::new("-");
         let name = if is_stdin { Path::new("standard input") } else { &file };
@@ -69,10 +77,15 @@ pub async fn inspect(connect: &ConnectArgs, format: Format, file: PathBuf) -> Re
         let reader =
             Reader::open(BufReader::with_capacity(256 * 1024, source)).map_err(unusable)?;
         let header = reader.header().clone();
+        if let Some(key) = key {
+            key.verify(&header, &reader.skip().map_err(unusable)?)?;
+            return Ok((header, Some(Ok(()))));
+        }
         let Some(authorities) = authorities else { return Ok((header, None)) };
         let trailer = reader.skip().map_err(unusable)?;
-        let signer = authorities.iter().find(|authority| trailer.verify(authority).is_ok());
-        match trailer.verify(signer.unwrap_or(&authorities[0])) {
+        let verify = |authority: &Vec<u8>| verify_signer(&header, &trailer, authority);
+        let signer = authorities.iter().find(|authority| verify(authority).is_ok());
+        match verify(signer.unwrap_or(&authorities[0])) {
             // The signature matches the header, even if another authority issued its certificate.
             // So the header is shown in both cases.
             signed @ (Ok(()) | Err(SnapshotError::OtherAuthority { .. })) => {

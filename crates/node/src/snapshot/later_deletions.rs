@@ -124,6 +124,13 @@ impl LaterDeletions {
                 why: "it belongs to another Region".into(),
             });
         }
+        let key = offline_hsm.recovery_key.as_ref();
+        if let Some(key) = key.filter(|key| key.is_named_by(reader.header())) {
+            key.unlock(path, &offline_hsm.hsm).await.map_err(|error| {
+                let path = path.display().to_string();
+                RestoreError::DeletionSource { path, why: keyward_model::describe(&error) }
+            })?;
+        }
         let opener = offline_hsm.opener(reader.header()).await?;
         let read = move || {
             let mut all = Batch::default();

@@ -7,6 +7,8 @@ pub mod file_rollback;
 pub mod inspect;
 mod later_deletions;
 pub mod offline_hsm;
+mod operator;
+mod recovery;
 mod restore;
 mod restore_error;
 mod running_members;
@@ -28,29 +30,32 @@ pub enum SnapshotCommand {
   keyward snapshot save /backup/eu-west-1.snapshot
   keyward snapshot save - | ssh vault 'cat > eu-west-1.snapshot'")]
     Save(save::SaveArgs),
-    /// Show what a snapshot contains and which roots decrypt it; needs no root. With --ca
-    /// (KEYWARD_CA), also check its signature
+    /// Show what a snapshot contains and what decrypts it; needs no root. With --ca (KEYWARD_CA) or
+    /// --recovery-key, also check its signature
     #[command(after_help = "Example:\n  keyward snapshot inspect /backup/eu-west-1.snapshot --ca \
                             /etc/keyward/ca.pem")]
     Inspect {
         /// The snapshot; `-` reads it from standard input
         file: PathBuf,
+        /// The recovery key, whose pin the signature must match
+        #[command(flatten)]
+        recovery: recovery::RecoveryKeyArgs,
     },
     /// Check that a snapshot can be restored: decrypt all of it, with every sealed token in it,
-    /// using the roots of a node
-    #[command(
-        after_help = "Example:\n  keyward snapshot verify /backup/eu-west-1.snapshot --config \
-                      /etc/keyward/keyward.toml"
-    )]
+    /// using the recovery key or the roots of a node
+    #[command(after_help = "Examples:
+  keyward snapshot verify /backup/eu-west-1.snapshot --recovery-key recovery.key
+  keyward snapshot verify /backup/eu-west-1.snapshot --config /etc/keyward/keyward.toml")]
     Verify(verify::VerifyArgs),
     /// Restore a Region from a snapshot after all of its nodes were lost. This machine becomes its
     /// first node
     #[command(after_help = "Examples:
+  keyward snapshot restore eu-west-1.snapshot --recovery-key recovery.key --address kms-1:7100
   keyward snapshot restore /backup/eu-west-1.snapshot --config /etc/keyward/keyward.toml \\
       --tombstones /var/lib/keyward.lost
   keyward snapshot restore eu-west-1.snapshot --roots-of /media/node-2/keyward.toml
   keyward snapshot restore eu-west-1.snapshot --tombstones later.snapshot --resurrect KEY")]
-    Restore(restore::RestoreArgs),
+    Restore(Box<restore::RestoreArgs>),
 }
 
 /// The options that name a node and further roots.
@@ -64,6 +69,13 @@ pub struct NodeRootsArgs {
         value_name = "FILE"
     )]
     pub config: PathBuf,
+    #[command(flatten)]
+    pub(crate) roots: RootsArgs,
+}
+
+/// The options that name further roots, and open roots.
+#[derive(Args, Clone, Debug)]
+pub struct RootsArgs {
     /// Another node's configuration file, or its roots.toml, to use its roots, too. Can be given
     /// several times
     #[arg(long, value_name = "FILE")]
@@ -82,8 +94,10 @@ pub async fn snapshot(
 ) -> Result<(), Failure> {
     match command {
         SnapshotCommand::Save(args) => save::save(connect, format, args).await,
-        SnapshotCommand::Inspect { file } => inspect::inspect(connect, format, file).await,
-        SnapshotCommand::Verify(args) => verify::verify(format, args).await,
-        SnapshotCommand::Restore(args) => restore::restore(format, args).await,
+        SnapshotCommand::Inspect { file, recovery } => {
+            inspect::inspect(connect, format, file, recovery.read(connect)?).await
+        }
+        SnapshotCommand::Verify(args) => verify::verify(connect, format, args).await,
+        SnapshotCommand::Restore(args) => restore::restore(connect, format, *args).await,
     }
 }

@@ -5,60 +5,96 @@ use std::sync::Arc;
 
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::{ArenaConfig, FileOpener, Hsm, HsmConfig, HsmError, RootId};
+use keyward_hsm::{
+    ArenaConfig, FileOpener, Hsm, HsmConfig, HsmError, MemoryRoot, RootId, RootProvider,
+};
 use keyward_snapshot::{Header, SnapshotError};
 use keyward_state::State;
 
-use super::NodeRootsArgs;
+use super::RootsArgs;
+use super::recovery::TrustedKey;
 use super::restore_error::RestoreError;
-use crate::config::Config;
+use crate::config::{Config, HsmSection};
 use crate::roots::{self, OfflineRoots};
 
-/// An HSM with the roots that a command opened itself.
+/// An HSM with the roots that a command opened itself, or with a recovery key.
 pub struct OfflineHsm {
     pub hsm: Arc<Hsm>,
     /// The node's own open roots. The first one is the node's identity to others.
     pub own: Vec<RootId>,
     /// Roots that could not be opened, with the reason.
     pub unavailable: Vec<String>,
+    pub recovery_key: Option<TrustedKey>,
+    /// The root that only makes the HSM usable, and opens nothing.
+    placeholder: RootId,
 }
 
 impl OfflineHsm {
+    /// Returns an HSM that can open nothing yet.
+    fn new(section: &HsmSection) -> Result<Self, Failure> {
+        keyward_hsm::harden_process().map_err(Failure::from_error)?;
+        let (entropy, allow_unlocked) = (RealEnv.entropy(), section.allow_unlocked);
+        let mut seed = [0; 32];
+        entropy.fill(&mut seed);
+        let root =
+            MemoryRoot::new(&seed, Arc::clone(&entropy), true).map_err(Failure::from_error)?;
+        let placeholder = root.identity().clone();
+        let arena = ArenaConfig { allow_unlocked, ..ArenaConfig::default() };
+        let settings = HsmConfig { cache_max_entries: section.cache_max_entries, arena };
+        let hsm = Hsm::new(Arc::new(root), entropy, &settings).map_err(Failure::from_error)?;
+        Ok(Self { hsm, own: Vec::new(), unavailable: Vec::new(), recovery_key: None, placeholder })
+    }
+
+    /// Returns an HSM with the domain keys of a snapshot, after the key has accepted its signature.
+    /// Without a configuration, memory is locked as far as the system allows.
+    pub async fn unlock(
+        file: &Path,
+        key: TrustedKey,
+        config: Option<&Config>,
+    ) -> Result<Self, Failure> {
+        let lenient = HsmSection { allow_unlocked: true, ..HsmSection::default() };
+        let offline = Self::new(config.map_or(&lenient, |config| &config.hsm))?;
+        key.unlock(file, &offline.hsm).await?;
+        Ok(Self { recovery_key: Some(key), ..offline })
+    }
+
+    /// Returns an HSM with the roots that [`Self::add_roots`] opens.
+    pub async fn open(config: &Config, node: &RootsArgs, create: bool) -> Result<Self, Failure> {
+        Self::new(&config.hsm)?.add_roots(config, node, create).await
+    }
+
     /// Opens the roots of the node, and those of other nodes. With `create`, the node's own root is
     /// created if it does not exist.
-    pub async fn open(
+    pub async fn add_roots(
+        self,
         config: &Config,
-        node: &NodeRootsArgs,
+        node: &RootsArgs,
         create: bool,
     ) -> Result<Self, Failure> {
-        keyward_hsm::harden_process().map_err(Failure::from_error)?;
         let (own, node) = (config.clone(), node.clone());
         let OfflineRoots { own, others, unavailable } = RealEnv
             .blocking(move || roots::open_offline(&own, &node.roots_of, &node.share, create))
             .await?;
         let ids = own.iter().map(|root| root.identity().clone()).collect();
-        let mut all = own.into_iter().chain(others);
-        let Some(first) = all.next() else {
+        if own.is_empty() && others.is_empty() {
             return Err(Failure::new(format!(
                 "no root could be opened:\n  {}",
                 unavailable.join("\n  ")
             ))
             .next(
                 "set [root] in the configuration, or pass another node's configuration: --roots-of \
-                 FILE",
+                 FILE. A snapshot may also open with the recovery key: --recovery-key FILE",
             ));
-        };
-        let arena =
-            ArenaConfig { allow_unlocked: config.hsm.allow_unlocked, ..ArenaConfig::default() };
-        let settings = HsmConfig { cache_max_entries: config.hsm.cache_max_entries, arena };
-        let hsm = Hsm::new(first, RealEnv.entropy(), &settings).map_err(Failure::from_error)?;
-        for root in all {
-            match hsm.add_root(root) {
+        }
+        for root in own.into_iter().chain(others) {
+            match self.hsm.add_root(root) {
                 Ok(()) | Err(HsmError::DuplicateRoot(_)) => {}
                 Err(error) => return Err(Failure::from_error(error)),
             }
+            // It is gone after the first round.
+            drop(self.hsm.remove_root(&self.placeholder));
         }
-        Ok(Self { hsm, own: ids, unavailable })
+        Ok(Self { own: ids, unavailable, ..self })
     }
 
     /// Returns the object that decrypts a snapshot.
@@ -84,6 +120,8 @@ impl OfflineHsm {
                 None => copy.root.to_string(),
             }
         });
+        let recovery = header.recovery.iter().map(|it| format!("recovery key {}", it.fingerprint));
+        let wanted = wanted.chain(recovery);
         let open = self.hsm.roots().into_iter().map(|status| status.id.to_string());
         let available: Vec<String> = open.chain(self.unavailable.iter().cloned()).collect();
         RestoreError::NoRoot {
@@ -92,13 +130,16 @@ impl OfflineHsm {
         }
     }
 
-    /// Opens every domain key of a state.
+    /// Opens every domain key of a state. A pending one may stay closed: it seals nothing, and
+    /// only some nodes may have had it.
     pub async fn open_domain_keys(hsm: &Hsm, state: &State) -> Result<(), RestoreError> {
         for key in state.domain_keys.values() {
-            hsm.open_domain_key(&key.sealed).await.map_err(|error| RestoreError::DomainKey {
-                id: key.sealed.id.to_string(),
-                why: error.to_string(),
-            })?;
+            if let Err(error) = hsm.open_domain_key(&key.sealed).await
+                && !state.is_pending_domain_key(key)
+            {
+                let (id, why) = (key.sealed.id.to_string(), error.to_string());
+                return Err(RestoreError::DomainKey { id, why });
+            }
         }
         Ok(())
     }

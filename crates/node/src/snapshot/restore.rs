@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
 use keyward_audit::{RealFiles, Record, Trail, TrailConfig, Value as Recorded, node_of};
-use keyward_authority::signing_request;
+use keyward_authority::{fingerprint, signing_request};
 use keyward_connection::{PrivateKeyPem, TlsFiles};
 use keyward_console::output::{Format, errln, outln, print_fields};
-use keyward_console::{Failure, pem};
+use keyward_console::{ConnectArgs, Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RootCopy, RootId};
 use keyward_model::{DomainKeyId, KeyId, NodeId, Timestamp};
@@ -23,7 +23,7 @@ use keyward_state::{
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::NodeRootsArgs;
+use super::RootsArgs;
 use super::authorities::{check_authority, succession};
 use super::content::{Importer, Preamble, SnapshotContent, open, read_preamble};
 use super::ended_access::{self, strings};
@@ -31,10 +31,14 @@ use super::file_rollback::FileRollback;
 use super::inspect::format_time;
 use super::later_deletions::LaterDeletions;
 use super::offline_hsm::{OfflineHsm, path_string};
+use super::operator::NewOperator;
+use super::recovery::{RecoveryKeyArgs, TrustedKey};
 use super::restore_error::RestoreError;
 use super::running_members::{describe, query_members};
-use crate::config::{Config, Overrides, TimerProfile};
-use crate::setup;
+use super::verify::node_config;
+use crate::config::{Config, TimerProfile};
+use crate::recovery_key::HOW_TO_SET;
+use crate::setup::{self, NodeArgs};
 
 /// The node ids of a restored Region start this far above those in the backup, plus a random part.
 /// Nodes may have joined after the backup, or in another restore, and no id may be used twice.
@@ -46,7 +50,15 @@ pub struct RestoreArgs {
     /// The snapshot
     file: PathBuf,
     #[command(flatten)]
-    node: NodeRootsArgs,
+    recovery: RecoveryKeyArgs,
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(flatten)]
+    roots: RootsArgs,
+    /// Create a new operator, and write its certificate and private key to this directory [default
+    /// with --recovery-key: the directory of the node's certificate]
+    #[arg(long, value_name = "DIR")]
+    operator_out: Option<PathBuf>,
     /// Do not restore keys that were deleted after the backup, nor certificates, principals, access
     /// keys and grants that were revoked. Needs what is left of the lost Region: the data directory
     /// of a lost node, or a later snapshot. Can be given several times
@@ -68,6 +80,7 @@ struct FirstNode {
     chain: Vec<Vec<u8>>,
     private_key: zeroize::Zeroizing<Vec<u8>>,
     authority: Vec<u8>,
+    operator: Option<NewOperator>,
 }
 
 /// The result of a restore.
@@ -83,17 +96,17 @@ struct Restored {
     moved_aside: Vec<PathBuf>,
 }
 
-pub async fn restore(format: Format, args: RestoreArgs) -> Result<(), Failure> {
-    let path = &args.node.config;
-    let config = Config::load(path, &Overrides::default()).map_err(Failure::from_error)?;
+pub async fn restore(
+    connect: &ConnectArgs,
+    format: Format,
+    args: RestoreArgs,
+) -> Result<(), Failure> {
+    let header = open(&args.file, "restoring")?.header().clone();
+    let mut new_config = FileRollback::default();
+    let (config, unlocked) =
+        configure(&args, &header, args.recovery.read(connect)?, &mut new_config).await?;
     if let Some(id) = config.node.id {
         return Err(RestoreError::NodeIdInConfig(id).into());
-    }
-    let header = open(&args.file, "restoring")?.header().clone();
-    if header.region != config.node.region.as_str() {
-        let (found, config_name) = (header.region, path_string(path));
-        let expected = config.node.region;
-        return Err(RestoreError::OtherRegion { found, expected, config: config_name }.into());
     }
     let (mut rollback, draft_directory) = FileRollback::begin(&config)?;
     // The restored node has a new id, so it would reject these files at the end of the restore.
@@ -102,15 +115,17 @@ pub async fn restore(format: Format, args: RestoreArgs) -> Result<(), Failure> {
         return Err(Failure::new(format!("{directory} has the audit trail of node {node}"))
             .next("move its files to another directory, and restore again"));
     }
-    // With --roots-of, another node's root can decrypt the snapshot. So this node's own root need
-    // not exist yet.
-    let create = !args.node.roots_of.is_empty();
+    // If something else decrypts the snapshot, this node's own root need not exist yet.
+    let create = unlocked.is_some() || !args.roots.roots_of.is_empty();
     if create {
         rollback.will_create_root(&config.root);
     }
-    let offline_hsm = OfflineHsm::open(&config, &args.node, create).await?;
+    let offline_hsm = match unlocked {
+        Some(unlocked) => unlocked.add_roots(&config, &args.roots, create).await?,
+        None => OfflineHsm::open(&config, &args.roots, create).await?,
+    };
     let preamble = open_preamble(&args.file, &offline_hsm).await?;
-    let first = prepare_first_node(&config, &preamble, &offline_hsm)?;
+    let first = prepare_first_node(&args, &config, &preamble, &offline_hsm)?;
     let running = query_members(&first.tls(), &preamble.position.members).await?;
     if !running.is_empty() && !args.allow_running_region {
         let nodes = describe(&running, &preamble.position.members);
@@ -126,8 +141,36 @@ pub async fn restore(format: Format, args: RestoreArgs) -> Result<(), Failure> {
     let restored = first.install(&config, restored, &mut rollback).await?;
     record(&config, &mut rollback, &header, &first, &restored).await?;
     rollback.finish(&config, &draft_directory)?;
-    print_summary(format, &args, &header, &first, &later, &restored);
+    new_config.commit();
+    print_summary(format, &args, &config, &header, &first, &later, &restored);
     Ok(())
+}
+
+/// Returns the node's configuration, which is written if there is none. With a recovery key, also
+/// returns an HSM that decrypts the snapshot: nothing is written for a snapshot that the key rejects.
+async fn configure(
+    args: &RestoreArgs,
+    header: &Header,
+    key: Option<TrustedKey>,
+    rollback: &mut FileRollback,
+) -> Result<(Config, Option<OfflineHsm>), Failure> {
+    let path = &args.node.config;
+    let needs_own_root = key.is_none() && args.roots.roots_of.is_empty();
+    let existing = (needs_own_root || Config::exists(path)).then(|| node_config(path, header));
+    let existing = existing.transpose()?;
+    let (mut unlocked, mut timers) = (None, TimerProfile::Default);
+    if let Some(key) = key {
+        let offline_hsm = OfflineHsm::unlock(&args.file, key, existing.as_ref()).await?;
+        let facts = open_preamble(&args.file, &offline_hsm).await?.state.region;
+        timers = facts.and_then(|facts| profile_of(facts.timers)).unwrap_or(timers);
+        unlocked = Some(offline_hsm);
+    }
+    let region = header.region().map_err(Failure::from_error)?;
+    Ok((setup::configure(&args.node, &region, timers, rollback)?, unlocked))
+}
+
+fn profile_of(timers: Timers) -> Option<TimerProfile> {
+    TimerProfile::value_variants().iter().copied().find(|profile| profile.timers() == timers)
 }
 
 /// Reads the snapshot up to its keys, and opens all domain keys.
@@ -157,10 +200,9 @@ fn timers_failure(region: Timers, configured: TimerProfile) -> Failure {
         profile.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     };
     let configured = name(configured);
-    let profiles = TimerProfile::value_variants();
-    match profiles.iter().find(|profile| profile.timers() == region) {
+    match profile_of(region) {
         Some(profile) => {
-            let expected = name(*profile);
+            let expected = name(profile);
             Failure::new(format!(
                 "the snapshot's Region uses the timers '{expected}', but the configuration says \
                  '{configured}'"
@@ -177,6 +219,7 @@ fn timers_failure(region: Timers, configured: TimerProfile) -> Failure {
 /// Checks that the configuration fits the Region. Chooses the node's id, and issues the node's
 /// certificate.
 fn prepare_first_node(
+    args: &RestoreArgs,
     config: &Config,
     preamble: &Preamble,
     offline_hsm: &OfflineHsm,
@@ -189,7 +232,10 @@ fn prepare_first_node(
     }
     let authority = facts.ca_certificate.clone();
     let succession = succession(&offline_hsm.hsm, &preamble.state)?;
-    check_authority(config, &authority, &succession)?;
+    // A recovery key knows its Region better than the files of this machine do.
+    if offline_hsm.recovery_key.is_none() {
+        check_authority(config, &authority, &succession)?;
+    }
     let mut random = [0; 8];
     RealEnv.entropy().fill(&mut random);
     let distance = NODE_ID_DISTANCE + u64::from_le_bytes(random) % NODE_ID_RANDOM;
@@ -197,19 +243,18 @@ fn prepare_first_node(
     let node = preamble.state.unused_node_id(distance).max(highest_member + distance);
     let issuer = open_authority(&offline_hsm.hsm, facts).map_err(Failure::from_error)?;
     let (private_key, request) = signing_request().map_err(Failure::from_error)?;
-    let mut hosts = vec![setup::host(config)];
-    for local in ["localhost", "127.0.0.1"] {
-        if !hosts.iter().any(|host| host == local) {
-            hosts.push(local.to_owned());
-        }
-    }
+    let hosts = setup::first_hosts(config);
     let now = Timestamp(RealEnv.wall_now_ms());
     let issued = issuer
         .issue_node(&request, node, &hosts, &*RealEnv.entropy(), now)
         .map_err(Failure::from_error)?;
     // Some callers still trust only a former one.
     let chain = [vec![issued.certificate], succession.chain].concat();
-    Ok(FirstNode { node, chain, private_key, authority })
+    let beside_node = offline_hsm.recovery_key.as_ref().and(config.tls.certificate.parent());
+    let operator = (args.operator_out.as_deref().or(beside_node))
+        .map(|directory| NewOperator::issue(&issuer, &preamble.state, node, directory))
+        .transpose()?;
+    Ok(FirstNode { node, chain, private_key, authority, operator })
 }
 
 /// Imports the snapshot into stores in the draft directory, and checks every sealed token. Then
@@ -253,6 +298,10 @@ async fn fill_stores(
         deleted: later.tombstones(&deleted, &content.state),
         deleted_materials: content.state.imports_deleted_later(&later.materials),
         later: later.states.clone(),
+        operator: first
+            .operator
+            .as_ref()
+            .map(|it| (it.arn.clone(), (it.issued.serial.clone(), it.issued.not_after))),
     };
     let without_material = plan.deleted_materials.iter().map(|(key, _)| *key).collect();
     let (node, address) = (first.node, config.address());
@@ -287,7 +336,9 @@ async fn roots_of_node(
     }
     let mut copies = Vec::new();
     for root in &offline_hsm.own {
-        for id in state.domain_keys_without(root) {
+        // The restore drops a pending domain key that did not open.
+        let lacking = state.domain_keys_without(root).into_iter();
+        for id in lacking.filter(|id| offline_hsm.hsm.has_domain_key(*id)) {
             let copy =
                 offline_hsm.hsm.copy_for_root(id, root).await.map_err(Failure::from_error)?;
             copies.push((id, copy));
@@ -336,6 +387,9 @@ impl FirstNode {
             rollback.will_create(&tls.authority);
             pem::write(&tls.authority, "CERTIFICATE", &self.authority, 0o644)?;
         }
+        if let Some(operator) = &self.operator {
+            restored.moved_aside.extend(operator.install(rollback)?);
+        }
         Ok(restored)
     }
 }
@@ -362,12 +416,13 @@ async fn record(
         .map_err(audit_error)?;
     let history = hex::encode(restored.history);
     let applied = i64::try_from(header.applied).unwrap_or(i64::MAX);
-    let details = [
+    let mut details = vec![
         ("snapshotTaken", Recorded::Int(header.taken_ms)),
         ("snapshotApplied", Recorded::Int(applied)),
         ("snapshotHistory", Recorded::Str(&header.history)),
         ("history", Recorded::Str(&history)),
     ];
+    details.extend(first.operator.iter().map(|it| ("operatorArn", Recorded::Str(it.arn.as_str()))));
     let now = Timestamp(RealEnv.wall_now_ms());
     let event = Record::service_event("RestoreRegion", now, &config.node.region, &details);
     trail.append(&event).map_err(audit_error)?.await.map_err(audit_error)?;
@@ -377,6 +432,7 @@ async fn record(
 fn print_summary(
     format: Format,
     args: &RestoreArgs,
+    config: &Config,
     header: &Header,
     first: &FirstNode,
     later: &LaterDeletions,
@@ -405,7 +461,35 @@ fn print_summary(
         ("MovedAside", strings(restored.moved_aside.iter().map(|path| path.display()))),
     ];
     fields.extend(ended_access::fields(&restored.ended));
-    let warnings = ended_access::warnings(&restored.ended, &later.states, state);
+    let config_path = std::path::absolute(&args.node.config).ok().filter(|path| path.exists());
+    let recovery_key = state.recovery_key.as_ref().map(|key| fingerprint(&key.public_key));
+    fields.extend([
+        ("RecoveryKey", json!(recovery_key.map(hex::encode))),
+        ("Config", json!(config_path)),
+        ("Ca", json!(config.tls.authority)),
+    ]);
+    let mut warnings = ended_access::warnings(&restored.ended, &later.states, state);
+    if header.has_recovery_key() && recovery_key.is_none() {
+        warnings.push(format!(
+            "The recovery key was replaced or removed after the backup, so the Region now has none. \
+             Set one: {HOW_TO_SET}"
+        ));
+    }
+    if let Some(operator) = &first.operator {
+        fields.extend([
+            ("OperatorArn", json!(operator.arn.as_str())),
+            ("OperatorCert", json!(operator.certificate_file)),
+            ("OperatorKey", json!(operator.key_file)),
+        ]);
+        if state.approval_rule.is_some() {
+            warnings.push(
+                "The two-person rule is on, so inviting nodes needs a second operator. If none has \
+                 a certificate left, run `keyward cluster recover-operator --operator NAME --out \
+                 DIR` before you start the node."
+                    .to_owned(),
+            );
+        }
+    }
     if format == Format::Json {
         fields.push(("Warnings", json!(warnings)));
         return print_fields(format, &fields);
@@ -443,11 +527,21 @@ fn print_summary(
             peers.join(", ")
         );
     }
+    let certificate = first.operator.as_ref().map_or(String::new(), |operator| {
+        format!(
+            " \\\n                              KEYWARD_OPERATOR_CERT={} KEYWARD_OPERATOR_KEY={}",
+            operator.certificate_file.display(),
+            operator.key_file.display()
+        )
+    });
     outln!(
         "\nThe Region is restored, with node {} as its only member.
-  1. Start it:         systemctl start keyward   (or: keyward server --config {})
-  2. Add more nodes:   keyward cluster invite    (with empty data directories: the lost nodes are rejected)",
+  1. Start it:         systemctl start keyward   (or: {})
+  2. Connect to it:    export KEYWARD_ENDPOINTS={} KEYWARD_CA={}{certificate}
+  3. Add more nodes:   keyward cluster invite    (with empty data directories: the lost nodes are rejected)",
         first.node,
-        args.node.config.display(),
+        args.node.server_command(),
+        config.address(),
+        config.tls.authority.display(),
     );
 }

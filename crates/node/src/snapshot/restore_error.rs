@@ -23,6 +23,28 @@ pub enum RestoreError {
          {available}"
     )]
     NoRoot { wanted: String, available: String },
+    #[error("{config} does not exist, so there is no root that decrypts the snapshot")]
+    NoConfiguration { config: String, has_recovery_key: bool },
+    #[error("the Region had no recovery key when the snapshot was saved")]
+    NoRecoveryKey,
+    #[error("the snapshot opens with the recovery key {wanted}, and the given one is {given}")]
+    OtherRecoveryKey { wanted: String, given: String },
+    #[error(
+        "the recovery key pins no authority, so it cannot tell a forged snapshot from a real one"
+    )]
+    NotPinned,
+    #[error(
+        "the snapshot is forged, or from another Region: the authority that the recovery key pins \
+         has neither signed it nor endorsed its signer"
+    )]
+    Forged,
+    #[error(
+        "the snapshot may be forged: no authority in --ca has signed it or endorsed its signer, and \
+         the recovery key pins none"
+    )]
+    NotSignedByCa,
+    #[error("{0} is not a file, and the snapshot must be read several times")]
+    NotAFile(String),
     #[error("domain key {id} cannot be opened with the available roots: {why}")]
     DomainKey { id: String, why: String },
     #[error("{directory} is not empty ({holds}): it belongs to a running or a lost node")]
@@ -60,8 +82,27 @@ impl RestoreError {
             }
             Self::NoRoot { .. } => {
                 "configure one of them in [root], or pass another node's configuration: --roots-of \
-                 FILE"
+                 FILE. Pass a recovery key with --recovery-key FILE"
             }
+            Self::NoConfiguration { has_recovery_key: true, .. } => {
+                "pass the Region's recovery key: --recovery-key FILE"
+            }
+            Self::NoConfiguration { .. } | Self::NoRecoveryKey => {
+                "use a snapshot that has a recovery key. This one needs a root: put a node's \
+                 configuration and its root in their places, and pass --config FILE without \
+                 --recovery-key"
+            }
+            Self::OtherRecoveryKey { .. } => {
+                "pass that key, or another snapshot: the files of a key show its fingerprint"
+            }
+            Self::NotPinned | Self::NotSignedByCa => {
+                "pass the Region's CA file, from the time of the snapshot or from when the key was \
+                 set: --ca FILE"
+            }
+            Self::Forged => {
+                "do not restore it: use another snapshot, and find out who wrote this one"
+            }
+            Self::NotAFile(_) => "save it to a file first",
             Self::DomainKey { .. } => "also pass the root of another node: --roots-of FILE",
             Self::NotEmpty { .. } => {
                 "if that node is lost, move the directory away (mv DIR DIR.lost), and pass it, so \

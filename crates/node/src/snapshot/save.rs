@@ -6,16 +6,17 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use keyward_client::{CallError, Retry};
-use keyward_console::output::{self, Format, print_fields};
+use keyward_console::output::{self, Format, errln, print_fields};
 use keyward_console::{AtomicFile, ConnectArgs, Failure, progress};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
-use keyward_snapshot::Reader;
+use keyward_snapshot::{Header, Reader, SnapshotError};
 use serde_json::json;
 use tonic::Streaming;
 
 use super::inspect::format_time;
 use super::restore_error::io_error;
+use crate::recovery_key::HOW_TO_SET;
 
 #[derive(Args, Clone, Debug)]
 pub struct SaveArgs {
@@ -72,16 +73,37 @@ pub async fn save(connect: &ConnectArgs, format: Format, args: SaveArgs) -> Resu
             ("Applied", json!(header.applied)),
             ("RegionTime", json!(format_time(header.region_time_ms))),
             ("Keys", json!(header.keys)),
+            ("RecoveryKey", json!(header.recovery.as_ref().map(|it| &it.fingerprint))),
             ("Bytes", json!(bytes)),
             ("Seconds", json!((RealEnv.boot_now() - began).as_millis() as f64 / 1000.0)),
         ],
     );
+    warn_without_recovery_key(&header);
     Ok(())
 }
 
+fn warn_without_recovery_key(header: &Header) {
+    if !header.has_recovery_key() {
+        errln!(
+            "warning: the Region has no recovery key, so this snapshot is worthless if the nodes' \
+             roots are lost with their machines\n  next: {HOW_TO_SET}"
+        );
+    }
+}
+
 async fn write_to_stdout(mut stream: SnapshotStream) -> Result<(), Failure> {
+    // The beginning of the snapshot, until its header is complete.
+    let mut start = Some(Vec::new());
     while let Some(chunk) = next_chunk(&mut stream).await? {
         output::write(&chunk).map_err(|e| output::write_error(&e))?;
+        if let Some(mut bytes) = start.take() {
+            bytes.extend(chunk);
+            match Reader::open(&bytes[..]) {
+                Ok(reader) => warn_without_recovery_key(reader.header()),
+                Err(SnapshotError::Truncated { .. }) => start = Some(bytes),
+                Err(_) => {}
+            }
+        }
     }
     Ok(())
 }
@@ -98,7 +120,7 @@ fn open(path: &Path) -> Result<AtomicFile, Failure> {
 async fn receive(
     mut stream: SnapshotStream,
     (mut file, draft): (&File, &Path),
-) -> Result<(keyward_snapshot::Header, u64), Failure> {
+) -> Result<(Header, u64), Failure> {
     let (mut bytes, mut show) = (0, progress(None, "saving"));
     while let Some(chunk) = next_chunk(&mut stream).await? {
         file.write_all(&chunk).map_err(io_error("write", draft))?;
@@ -107,7 +129,7 @@ async fn receive(
     }
     file.sync_all().map_err(io_error("write", draft))?;
     let path = draft.to_owned();
-    let read_back = move || -> Result<keyward_snapshot::Header, Failure> {
+    let read_back = move || -> Result<Header, Failure> {
         let file = File::open(&path).map_err(io_error("read", &path))?;
         let reader = Reader::open(std::io::BufReader::with_capacity(256 * 1024, file))
             .map_err(Failure::from_error)?;

@@ -1,13 +1,13 @@
 //! `keyward snapshot verify`: checks that a snapshot can be restored.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
 use keyward_audit::{Filter, Order, RealFiles};
-use keyward_console::Failure;
 use keyward_console::output::{Format, print_fields};
+use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_snapshot::Header;
 use keyward_state::MemStore;
@@ -19,6 +19,7 @@ use super::authorities::{check_authority, succession};
 use super::content::{Importer, open};
 use super::inspect::fields;
 use super::offline_hsm::{OfflineHsm, matching_roots, path_string};
+use super::recovery::RecoveryKeyArgs;
 use super::restore_error::RestoreError;
 use crate::config::{Config, Overrides};
 use crate::server;
@@ -28,23 +29,40 @@ pub struct VerifyArgs {
     /// The snapshot
     file: PathBuf,
     #[command(flatten)]
+    recovery: RecoveryKeyArgs,
+    #[command(flatten)]
     node: NodeRootsArgs,
 }
 
-pub async fn verify(format: Format, args: VerifyArgs) -> Result<(), Failure> {
-    let path = &args.node.config;
+/// Loads the configuration of a node whose roots are to open a snapshot.
+pub fn node_config(path: &Path, header: &Header) -> Result<Config, Failure> {
+    if !Config::exists(path) {
+        let (config, has_recovery_key) = (path_string(path), header.has_recovery_key());
+        return Err(RestoreError::NoConfiguration { config, has_recovery_key }.into());
+    }
     let config = Config::load(path, &Overrides::default()).map_err(Failure::from_error)?;
+    if header.region != config.node.region.as_str() {
+        let (found, expected) = (header.region.clone(), config.node.region);
+        return Err(RestoreError::OtherRegion { found, expected, config: path_string(path) }.into());
+    }
+    Ok(config)
+}
+
+pub async fn verify(
+    connect: &ConnectArgs,
+    format: Format,
+    args: VerifyArgs,
+) -> Result<(), Failure> {
     let reader = open(&args.file, "verifying")?;
     let header = reader.header().clone();
-    if header.region != config.node.region.as_str() {
-        return Err(RestoreError::OtherRegion {
-            found: header.region,
-            expected: config.node.region,
-            config: path_string(path),
+    // A recovery key must be enough, so it gets no help from this machine.
+    let (offline_hsm, config) = match args.recovery.read(connect)? {
+        Some(key) => (OfflineHsm::unlock(&args.file, key, None).await?, None),
+        None => {
+            let config = node_config(&args.node.config, &header)?;
+            (OfflineHsm::open(&config, &args.node.roots, false).await?, Some(config))
         }
-        .into());
-    }
-    let offline_hsm = OfflineHsm::open(&config, &args.node, false).await?;
+    };
     let opener = offline_hsm.opener(&header).await?;
     let (hsm, runtime) = (Arc::clone(&offline_hsm.hsm), Handle::current());
     let import = move || {
@@ -56,22 +74,25 @@ pub async fn verify(format: Format, args: VerifyArgs) -> Result<(), Failure> {
     let content = RealEnv.blocking(import).await?;
     let authority = content.state.region.as_ref().map(|facts| facts.ca_certificate.clone());
     let authority = authority.unwrap_or_default();
-    check_authority(&config, &authority, &succession(&offline_hsm.hsm, &content.state)?)?;
+    let succession = succession(&offline_hsm.hsm, &content.state)?;
+    if let Some(config) = &config {
+        check_authority(config, &authority, &succession)?;
+    }
     content.trailer.verify(&authority).map_err(Failure::from_error)?;
-    let trail = check_audit_trail(&config, &header).await?;
+    let trail = match &config {
+        Some(config) => check_audit_trail(config, &header).await?,
+        None => json!("not checked with a recovery key"),
+    };
+    let roots = matching_roots(&offline_hsm.hsm, &header).into_iter().map(|id| id.to_string());
+    let key =
+        offline_hsm.recovery_key.iter().map(|key| format!("recovery key {}", key.fingerprint()));
+    let domain_keys = content.state.domain_keys.keys();
+    let opened = domain_keys.filter(|id| offline_hsm.hsm.has_domain_key(**id)).count();
     let mut shown = fields(&header);
     shown.extend([
-        (
-            "OpenedWith",
-            json!(
-                matching_roots(&offline_hsm.hsm, &header)
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect::<Vec<_>>()
-            ),
-        ),
+        ("OpenedWith", json!(roots.chain(key).collect::<Vec<_>>())),
         ("KeyMaterialsVerified", json!(content.token_count)),
-        ("DomainKeysOpened", json!(content.state.domain_keys.len())),
+        ("DomainKeysOpened", json!(opened)),
         ("Tombstones", json!(content.state.deleted_after(0).count())),
         ("Signed", json!("by this Region's authority")),
         ("AuditTrailHere", trail),

@@ -191,6 +191,7 @@ async fn node_that_is_removed_while_it_runs_finds_out() {
     leader.remove(2, TIMEOUT).await.expect("removed");
     let root: RootId = format!("memory:{}", "0".repeat(32)).parse().expect("a root id");
     let initialization = Initialization {
+        recovery_key: None,
         version: keyward_state::RegionVersion::OLDEST,
         region: "eu-west-1".parse().expect("a Region name"),
         region_id: [1; 16],

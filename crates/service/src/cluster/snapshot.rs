@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use keyward_authority::Authority;
 use keyward_env::Env;
-use keyward_hsm::{FileSealer, SealedToken};
+use keyward_hsm::{FileSealer, Hsm, SealedToken};
 use keyward_model::{ErrorCode, KmsError, NodeId, Region, Timestamp};
 use keyward_raft::{Node, StatePosition};
 use keyward_snapshot::{AuditPosition, Header, SnapshotError, WriteSummary, Writer, table_order};
@@ -15,6 +16,7 @@ use keyward_state::{RegionSummary, State, StoreSnapshot};
 use rcgen::{CertificateParams, KeyPair, SigningKey};
 
 use super::Cluster;
+use super::recovery_key::Recipient;
 use crate::access::call::OperatorCall;
 use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
 use crate::messages::{AppRequest, AppResponse};
@@ -60,6 +62,8 @@ struct SnapshotInfo {
     region: Region,
     audit: Vec<AuditPosition>,
     file_key: SealedToken,
+    recovery_key: Option<Recipient>,
+    hsm: Arc<Hsm>,
 }
 
 /// The key that signs one snapshot file. It exists only in memory, and is dropped after the file is
@@ -67,6 +71,8 @@ struct SnapshotInfo {
 struct SnapshotSigner {
     key: KeyPair,
     certificate: Vec<u8>,
+    /// The certificate of its issuer.
+    authority: Vec<u8>,
 }
 
 impl<E: Env> Cluster<E> {
@@ -82,19 +88,27 @@ impl<E: Env> Cluster<E> {
         let domain = self.host.active_domain_key(&state).await?;
         let (sealer, file_key) =
             self.host.hsm.generate_file_key(domain).map_err(|e| hsm_error(&e))?;
-        let signer = self.snapshot_signer(&state).await?;
+        let authority = self.certificates.authority(&state).await?;
+        let signer = self.snapshot_signer(&state, &authority)?;
+        let recovery_key = self.recovery_recipient(&state, &authority).await?;
         let info = SnapshotInfo {
             node: self.host.node.id(),
             taken: self.host.now(),
             region: facts.region.clone(),
             audit: self.audit_ends().await,
             file_key,
+            recovery_key,
+            hsm: Arc::clone(&self.host.hsm),
         };
         tracing::info!(by = %call.caller.principal, "taking a snapshot");
         Ok(SnapshotJob { node: Arc::clone(&self.host.node), info, sealer, signer, _guard: guard })
     }
 
-    async fn snapshot_signer(&self, state: &State) -> Result<SnapshotSigner, KmsError> {
+    fn snapshot_signer(
+        &self,
+        state: &State,
+        authority: &Authority,
+    ) -> Result<SnapshotSigner, KmsError> {
         let failed = |what: &dyn std::fmt::Display| {
             internal_error("failed to create a key that signs the snapshot", what)
         };
@@ -102,12 +116,12 @@ impl<E: Env> Cluster<E> {
         let key = KeyPair::generate().map_err(|e| failed(&e))?;
         let request =
             CertificateParams::default().serialize_request(&key).map_err(|e| failed(&e))?;
-        let authority = self.certificates.authority(state).await?;
         let (region, id) = (&facts.region, facts.region_id);
         let issued = authority
             .issue_snapshot(request.der(), region, id, &*self.host.entropy, self.host.now())
             .map_err(|e| failed(&e))?;
-        Ok(SnapshotSigner { key, certificate: issued.certificate })
+        let authority = authority.certificate().to_vec();
+        Ok(SnapshotSigner { key, certificate: issued.certificate, authority })
     }
 
     /// Returns the end of each node's audit trail.
@@ -163,7 +177,11 @@ fn write_snapshot(
     let summary = RegionSummary::read(rows)?
         .filter(|summary| summary.region.region == info.region)
         .ok_or_else(|| SnapshotError::Rows("the Region's facts are missing".to_owned()))?;
-    let header = header(&summary, position, &info);
+    // A restore would reject such a file.
+    if summary.region.ca_certificate != signer.authority {
+        return Err(SnapshotError::Rows("the authority was replaced meanwhile".to_owned()));
+    }
+    let header = header(&summary, position, &info)?;
     let mut writer = Writer::begin(out, &header, sealer)?;
     for table in table_order().into_iter().filter(|table| table.since() <= summary.region.version) {
         writer.table(table)?;
@@ -183,7 +201,15 @@ fn write_snapshot(
     writer.finish(&signer.certificate, &sign).map(|(_, written)| written)
 }
 
-fn header(summary: &RegionSummary, position: &StatePosition, info: &SnapshotInfo) -> Header {
+fn header(
+    summary: &RegionSummary,
+    position: &StatePosition,
+    info: &SnapshotInfo,
+) -> Result<Header, SnapshotError> {
+    // Another domain key may have become the active one since the file key was sealed.
+    let sealer = info.file_key.domain_key_id();
+    let sealer = summary.domain_keys.iter().find(|key| Some(key.sealed.id) == sealer);
+    let sealer = sealer.ok_or_else(|| SnapshotError::Rows("a domain key is missing".to_owned()))?;
     let roots = summary.roots.iter();
     let mut header = Header {
         region: summary.region.region.to_string(),
@@ -204,9 +230,10 @@ fn header(summary: &RegionSummary, position: &StatePosition, info: &SnapshotInfo
         domain_key: String::new(),
         sealed_for: Vec::new(),
         file_key: String::new(),
+        recovery: info.recovery_key.as_ref().map(|key| key.seal(&info.hsm, summary)).transpose()?,
     };
-    header.seal_with(&summary.domain_key, &info.file_key);
-    header
+    header.seal_with(&sealer.sealed, &info.file_key);
+    Ok(header)
 }
 
 /// Converts the error of a snapshot for the operator.

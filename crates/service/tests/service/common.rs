@@ -78,6 +78,7 @@ pub async fn region_on_files(
     let authority = Authority::generate(name, &OsEntropy, now).unwrap();
     let operator = caller(OPERATOR, Issuer::Own);
     let request = InitializationRequest {
+        recovery_key: None,
         version,
         region,
         timers: Timers::DEFAULT,

@@ -37,6 +37,10 @@ async fn new_formats_are_rejected_until_the_upgrade_is_finalized() {
 
     let before = issue().await;
     assert_names_the_command(&families().await.unwrap_err());
+    let set_recovery_key = kms.operate("SetRecoveryKey", &operator, TIMEOUT, |call| {
+        kms.cluster.set_recovery_key(call, &[], None)
+    });
+    assert_names_the_command(&set_recovery_key.await.unwrap_err());
     let certificate = (vec![2], Timestamp(i64::MAX));
     let (arn, renewed) = (USER.parse().unwrap(), before.clone());
     let renewal = Command::RenewCertificate { arn, renewed, certificate, lifetime_seconds: None };

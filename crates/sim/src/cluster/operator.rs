@@ -107,6 +107,7 @@ impl Cluster {
         }
         self.all_running().await?;
         let request = InitializationRequest {
+            recovery_key: None,
             version: self.newest_version(0),
             purpose: self.purpose,
             region: self.region.clone(),

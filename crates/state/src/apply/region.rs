@@ -46,6 +46,9 @@ impl Tx<'_> {
             active_domain_key: initialization.domain_key.id,
             version: initialization.version,
         });
+        if let Some(public_key) = &initialization.recovery_key {
+            self.set_recovery_key(public_key, &initialization.ca_certificate)?;
+        }
         self.put_key_uses_since(self.now);
         let is_recorded = initialization.version >= crate::RegionVersion::GUARDS;
         let by = crate::Holders::default().with(is_recorded.then_some(&initialization.operator));
@@ -111,6 +114,7 @@ impl Tx<'_> {
             expires,
             by: by.clone(),
             used_by_address: None,
+            used_by_key: None,
         });
         Ok(Reply::Invited { node, expires })
     }
@@ -139,7 +143,12 @@ impl Tx<'_> {
         self.put_counters(counters);
     }
 
-    pub(super) fn use_invitation(&mut self, id: &InvitationId, address: &str) -> Outcome {
+    pub(super) fn use_invitation(
+        &mut self,
+        id: &InvitationId,
+        address: &str,
+        key: Option<crate::Fingerprint>,
+    ) -> Outcome {
         let reject = |reason: String| {
             Err(KmsError::new(
                 ErrorCode::AccessDeniedException,
@@ -150,13 +159,18 @@ impl Tx<'_> {
             return reject("this Region does not know the invitation, or has ended it".to_owned());
         };
         if let Some(other) = &invitation.used_by_address {
+            // The node has missed the first response.
+            if other == address && key.is_some() && key == invitation.used_by_key {
+                return Ok(Reply::Node(invitation.node));
+            }
             return reject(format!("the invitation was already used by the node at {other}"));
         }
         if invitation.expires <= self.now {
             return reject("the invitation has expired".to_owned());
         }
         let node = invitation.node;
-        self.put_invitation(Invitation { used_by_address: Some(address.to_owned()), ..invitation });
+        let used_by_address = Some(address.to_owned());
+        self.put_invitation(Invitation { used_by_address, used_by_key: key, ..invitation });
         Ok(Reply::Node(node))
     }
 

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use keyward_model::{DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KmsError, NodeId, Timestamp};
+use keyward_model::{
+    DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KmsError, NodeId, PrincipalArn, Timestamp,
+};
 use keyward_sealed::{RootCopy, RootId};
 
 use super::{EndedAccess, Tx};
 use crate::multi_region::HistoryId;
-use crate::rows::{DomainKey, Key, Root, Tombstone};
+use crate::rows::{DomainKey, Key, PrincipalKinds, Root, Tombstone};
 use crate::state::State;
 use crate::store::Batch;
 
@@ -34,6 +36,8 @@ pub struct RestorePlan {
     /// States of the Region that are not older than the backup. What they have revoked stays
     /// revoked.
     pub later: Vec<State>,
+    /// A new operator, with the serial number and the expiry of its certificate.
+    pub operator: Option<(PrincipalArn, (Vec<u8>, Timestamp))>,
 }
 
 /// Changes `state` as the plan says, and adds the changed rows to `batch`. Sessions, approvals,
@@ -72,6 +76,16 @@ pub fn restore(
     tx.end_temporary_access(&mut ended)?;
     for later in &plan.later {
         tx.keep_revoked(later, &mut ended);
+        // A recovery key that was replaced may be in the wrong hands.
+        if let Some(known) = tx.state.recovery_key.clone()
+            && later.recovery_key.as_ref().is_none_or(|key| key.public_key != known.public_key)
+        {
+            tx.remove_recovery_key(&known.public_key)?;
+        }
+    }
+    if let Some((arn, certificate)) = &plan.operator {
+        let kinds = PrincipalKinds { operator: true, ..PrincipalKinds::default() };
+        tx.create_principal(arn, kinds, Some(certificate))?;
     }
     Ok(ended)
 }
@@ -114,6 +128,10 @@ impl Tx<'_> {
                 if key.sealed.copies.iter().all(|known| known.root != copy.root) {
                     key.sealed.copies.push(copy.clone());
                 }
+            }
+            if key.sealed.copies.is_empty() && self.state.is_pending_domain_key(&key) {
+                self.remove_domain_key(id);
+                continue;
             }
             if key.sealed.copies.is_empty() {
                 return Err(KmsError::new(

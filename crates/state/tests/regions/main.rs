@@ -77,6 +77,7 @@ impl TestRegion {
             "memory:00112233445566778899aabbccddeeff".parse().expect("a root id");
         region
             .run(Command::InitializeRegion(Box::new(Initialization {
+                recovery_key: None,
                 version: keyward_state::RegionVersion::OLDEST,
                 purpose: Purpose::Dev,
                 region: region_name(number),

@@ -48,6 +48,7 @@ fn initialization() -> Command {
         "memory:00112233445566778899aabbccddeeff".parse().expect("a root id");
     Command::InitializeRegion(Box::new(Initialization {
         version: keyward_state::RegionVersion::OLDEST,
+        recovery_key: None,
         purpose: Purpose::Dev,
         region: "eu-west-1".parse().expect("a Region"),
         region_id: [1; 16],
@@ -563,7 +564,14 @@ fn old_invitations_expire_except_those_of_admitted_nodes_and_ids_are_never_reuse
     };
     let use_invitation = |region: &mut TestRegion, number: u8| {
         let address = format!("machine-{number}:4410");
-        region.run(Command::UseInvitation { id: [number; 16], address }).expect("used");
+        let (id, key) = ([number; 16], Some([number; 32]));
+        let used = |address: &str, key| Command::UseInvitation { id, address: address.into(), key };
+        let node = region.run(used(&address, key)).expect("used");
+        // Only the same key at the same address can use it again.
+        assert_eq!(region.run(used(&address, key)).expect("repeated"), node);
+        for other in [used(&address, None), used(&address, Some([0; 32])), used("other:1", key)] {
+            assert!(region.run(other).is_err());
+        }
     };
     let (unused, used, admitted) =
         (invite(&mut region, 1), invite(&mut region, 2), invite(&mut region, 3));

@@ -48,6 +48,7 @@ pub fn region() -> (State, MemStore) {
     let copies = vec![RootCopy { root: root('1'), sealed: vec![1] }];
     let initialization = Command::InitializeRegion(Box::new(Initialization {
         version: keyward_state::RegionVersion::OLDEST,
+        recovery_key: None,
         purpose: Purpose::Dev,
         region: "eu-west-1".parse().expect("a Region"),
         region_id: [1; 16],
@@ -85,6 +86,7 @@ fn plan() -> RestorePlan {
     RestorePlan {
         history: [5; 16],
         node: 1234,
+        operator: None,
         lost: BTreeMap::from([(1, "kms-1:7100".to_owned())]),
         roots: vec![root('2')],
         copies: vec![(DOMAIN, RootCopy { root: root('2'), sealed: vec![2] })],
@@ -144,6 +146,42 @@ fn a_region_that_no_root_can_open_is_not_restored() {
     let no_copies = RestorePlan { copies: Vec::new(), ..plan() };
     let error = restore(&mut state, &mut Batch::default(), &no_copies).expect_err("rejected");
     assert!(error.message.contains("none of the available roots"), "{}", error.message);
+}
+
+#[test]
+fn a_pending_domain_key_that_no_root_opens_does_not_stop_a_restore() {
+    let (mut state, store) = region();
+    let copies = vec![RootCopy { root: root('1'), sealed: vec![1] }];
+    let sealed = SealedDomainKey { id: DomainKeyId::new([8; 16]), copies };
+    let activate = Command::ActivateDomainKey { domain_key: sealed.id };
+    run(&mut state, &store, 5, Command::AddDomainKey { sealed });
+    let mut restored = state.clone();
+    restore(&mut restored, &mut Batch::default(), &plan()).expect("restored");
+    assert!(restored.domain_keys.keys().eq([&DOMAIN]));
+
+    run(&mut state, &store, 6, activate);
+    restore(&mut state, &mut Batch::default(), &plan()).expect_err("it may seal keys now");
+}
+
+#[test]
+fn a_recovery_key_is_not_set_for_an_authority_that_was_replaced_meanwhile() {
+    let (mut state, store) = region();
+    let set = |authority| Command::SetRecoveryKey { public_key: vec![4], authority };
+    let (former, certificate) = (vec![1], vec![2]);
+    run(
+        &mut state,
+        &store,
+        5,
+        Command::ReplaceAuthority { former, certificate, private_key: token() },
+    );
+    let late = Envelope { id: [6; 16], time: Timestamp(6000), command: set(vec![1]), call: None };
+    apply(&mut state.clone(), &mut Batch::default(), &late).expect_err("rejected");
+
+    run(&mut state, &store, 7, set(vec![2]));
+    run(&mut state, &store, 8, Command::RemoveRecoveryKey { public_key: vec![5] });
+    assert!(State::load(&store).expect("loads").recovery_key.is_some(), "another key was named");
+    run(&mut state, &store, 9, Command::RemoveRecoveryKey { public_key: vec![4] });
+    assert_eq!(State::load(&store).expect("loads").recovery_key, None);
 }
 
 #[test]

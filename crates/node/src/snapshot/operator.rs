@@ -1,0 +1,69 @@
+//! A new operator for a restored Region, whose other operators may have lost their certificates.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use keyward_authority::{Authority, IssuedCertificate, signing_request};
+use keyward_console::{Failure, pem};
+use keyward_env::{Env, RealEnv};
+use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
+use keyward_model::{NodeId, PrincipalArn, Timestamp};
+use keyward_state::State;
+
+use super::file_rollback::FileRollback;
+use super::restore_error::io_error;
+
+/// An operator that the restore creates. It is never one of the backup: that one may be disabled,
+/// and enabling it would revive its certificates.
+pub struct NewOperator {
+    pub arn: PrincipalArn,
+    pub issued: IssuedCertificate,
+    private_key: zeroize::Zeroizing<Vec<u8>>,
+    pub certificate_file: PathBuf,
+    pub key_file: PathBuf,
+}
+
+impl NewOperator {
+    /// Issues a certificate to an operator that is named after the restored `node`, in the account
+    /// of the Region's oldest operator. Its files will be in `directory`.
+    pub fn issue(
+        authority: &Authority,
+        state: &State,
+        node: NodeId,
+        directory: &Path,
+    ) -> Result<Self, Failure> {
+        let oldest = state.operators().min_by_key(|operator| operator.created);
+        let account = oldest.map_or("111122223333".to_owned(), |it| it.arn.account().to_string());
+        let arn: PrincipalArn = format!("arn:aws:iam::{account}:user/operator-{node}")
+            .parse()
+            .map_err(Failure::from_error)?;
+        let (private_key, request) = signing_request().map_err(Failure::from_error)?;
+        let now = Timestamp(RealEnv.wall_now_ms());
+        let issued = authority
+            .issue(&request, &arn, CERTIFICATE_DAYS_DEFAULT, &*RealEnv.entropy(), now)
+            .map_err(Failure::from_error)?;
+        let directory = std::path::absolute(directory).map_err(io_error("find", directory))?;
+        let (certificate_file, key_file) =
+            (directory.join("operator.pem"), directory.join("operator.key"));
+        Ok(Self { arn, issued, private_key, certificate_file, key_file })
+    }
+
+    /// Writes the certificate and its private key. Returns the new paths of the files that were
+    /// moved aside.
+    pub fn install(&self, rollback: &mut FileRollback) -> Result<Vec<PathBuf>, Failure> {
+        if let Some(directory) = self.key_file.parent() {
+            rollback.will_create(directory);
+            fs::create_dir_all(directory).map_err(io_error("create", directory))?;
+        }
+        let mut moved_aside = Vec::new();
+        for (path, label, der, mode) in [
+            (&self.certificate_file, "CERTIFICATE", &self.issued.certificate, 0o644),
+            (&self.key_file, "PRIVATE KEY", &*self.private_key, 0o600),
+        ] {
+            moved_aside.extend(rollback.move_aside(path)?);
+            rollback.will_create(path);
+            pem::write(path, label, der, mode)?;
+        }
+        Ok(moved_aside)
+    }
+}
