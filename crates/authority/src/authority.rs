@@ -87,7 +87,12 @@ fn random_serial(entropy: &dyn Entropy) -> Vec<u8> {
 /// The Region registers the certificates of its callers by serial number. So an attacker who has
 /// the private key of a replaced authority cannot issue another certificate with a registered
 /// serial number.
-fn bound_serial(random: [u8; 4], uri: &str, spki: &[u8], not_after: Timestamp) -> Vec<u8> {
+pub(crate) fn bound_serial(
+    random: [u8; 4],
+    uri: &str,
+    spki: &[u8],
+    not_after: Timestamp,
+) -> Vec<u8> {
     let mut context = ring::digest::Context::new(&ring::digest::SHA256);
     let seconds = not_after.0.div_euclid(1000).to_be_bytes();
     for part in [&random, uri.as_bytes(), spki, &seconds] {
@@ -392,7 +397,7 @@ impl Authority {
         self.certify(&request.public_key, subject, hosts, not_after, entropy, now)
     }
 
-    fn certify(
+    pub(crate) fn certify(
         &self,
         public_key: &impl PublicKeyData,
         subject: &Subject,
@@ -437,7 +442,8 @@ impl Authority {
             }
         };
         params.serial_number = Some(SerialNumber::from_slice(&serial));
-        params.not_before = date(Timestamp(now.0 - CERTIFICATE_BACKDATED_MS));
+        // Region time can be 0 in a new Region, and rustls rejects dates before 1970.
+        params.not_before = date(Timestamp((now.0 - CERTIFICATE_BACKDATED_MS).max(0)));
         params.not_after = date(not_after);
         let certificate = self.sign_params(params, public_key)?;
         Ok(IssuedCertificate { certificate, serial, not_after })

@@ -7,11 +7,13 @@
 //!
 //! # Files
 //! * `authority.rs` issues certificates, for the keys of signing requests (`request.rs`).
+//! * `public_key.rs` issues certificates for keys without a signing request.
 //! * `identity.rs` reads what a certificate identifies.
 //! * `succession.rs` connects the current authority with those that it has replaced.
 
 mod authority;
 mod identity;
+mod public_key;
 mod request;
 mod succession;
 
@@ -20,5 +22,6 @@ pub use authority::{
     NODE_CERTIFICATE_MS, has_bound_serial, validity_days, verify_attestation,
 };
 pub use identity::{Issuer, NODE_URN, REGION_URN, SNAPSHOT_URN, Subject, fingerprint, subject_of};
-pub use request::{requested_key_sha256, signing_request, signing_request_for};
+pub use public_key::{Registered, is_usable_key};
+pub use request::{requested_key, requested_key_sha256, signing_request, signing_request_for};
 pub use succession::{is_authority_of, succession_chain};

@@ -9,8 +9,8 @@ use keyward_console::output::{
 };
 use keyward_console::{ConnectArgs, Failure};
 use keyward_node::{
-    InitArgs, JoinArgs, ReaddressArgs, RecoverArgs, RecoverOperatorArgs, init, invite, join,
-    readdress, recover, recover_operator,
+    ClaimArgs, InitArgs, JoinArgs, PrepareArgs, ReaddressArgs, RecoverArgs, RecoverOperatorArgs,
+    claim, init, invite, join, prepare, readdress, recover, recover_operator,
 };
 use keyward_proto::v1;
 use serde_json::{Value, json};
@@ -26,6 +26,17 @@ pub enum ClusterCommand {
     #[command(after_help = "Example:\n  keyward cluster init --region eu-west-1 --address \
                             kms-1.example.com:7100")]
     Init(InitArgs),
+    /// Create the secret and the keys with which nodes found a Region by themselves
+    #[command(after_help = "Example:\n  keyward cluster prepare region-files")]
+    Prepare(PrepareArgs),
+    /// Fetch the CA file and the certificate for --key from a Region that has formed by itself
+    #[command(after_help = "Example:
+  keyward cluster claim --endpoint kms-1.example.com:7100 --secret-file bootstrap.secret \\
+    --key operator.key --out .
+
+The command waits while the Region forms, and prints the variables to set. It keeps files that fit the key, until half
+of the certificate's lifetime is over. Then it renews the certificate.")]
+    Claim(ClaimArgs),
     /// Invite a new node: print a secret token that is valid once, for a short time
     #[command(after_help = "Example:\n  keyward cluster invite | ssh kms-2 keyward cluster join \
                             --address kms-2.example.com:7100")]
@@ -118,6 +129,8 @@ pub async fn cluster(
     let operator = || connect.operator();
     match command {
         ClusterCommand::Init(args) => init(args, format).await?,
+        ClusterCommand::Prepare(args) => prepare(&args, format)?,
+        ClusterCommand::Claim(args) => claim(args, connect, format).await?,
         ClusterCommand::Recover(args) => recover(args, format).await?,
         ClusterCommand::Readdress(args) => readdress(args, format).await?,
         ClusterCommand::RecoverOperator(args) => recover_operator(args, format).await?,

@@ -239,7 +239,13 @@ impl Terminator {
                 return Ok((BufWriter::new(Stream::Plain(socket)), info));
             }
         };
-        let stream = acceptor.accept(socket).await?;
+        let stream = match self.bootstrap.load_full().filter(|_| mode == TlsMode::Mutual) {
+            // A connection that is served to its end counts as closed, which is no rejection.
+            Some(bootstrap) => Box::pin(bootstrap.accept(socket, peer, &acceptor))
+                .await?
+                .ok_or(io::ErrorKind::UnexpectedEof)?,
+            None => acceptor.accept(socket).await?,
+        };
         let (_, session) = stream.get_ref();
         let tls_version = match session.protocol_version() {
             Some(rustls::ProtocolVersion::TLSv1_2) => "TLSv1.2",

@@ -13,6 +13,7 @@
 //! # Files
 //! * `terminator.rs` has a node's TLS. `accept.rs` accepts connections with it, and `connector.rs`
 //!   opens them to other nodes.
+//! * `bootstrap.rs` carries messages between parties that share only the bootstrap secret.
 //! * `proxies.rs` has the trusted proxies, and `socket.rs` reads their PROXY headers.
 //! * `server_certificate.rs` is a certificate of another authority, for the AWS port.
 //! * `trust.rs` has the trusted authorities, and `verifier.rs` checks certificates against them.
@@ -20,6 +21,7 @@
 //! * `limits.rs` limits the connections and the memory of each client, as `settings.rs` says.
 
 mod accept;
+mod bootstrap;
 mod connection;
 mod connector;
 mod files;
@@ -35,6 +37,9 @@ mod trust;
 mod verifier;
 
 pub use accept::TlsMode;
+pub use bootstrap::{
+    BootstrapError, BootstrapHandler, BootstrapResponder, BootstrapSecret, ask_with_secret,
+};
 pub use connection::Connection;
 pub use connector::{connect, region_connector};
 pub use files::{PrivateKeyPem, TlsError, TlsFiles, is_renewal, node_of, validity_of};

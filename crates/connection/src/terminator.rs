@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use keyward_env::{Env, LogLimit, RealEnv};
 use keyward_model::NodeId;
 use keyward_state::State;
 use parking_lot::Mutex;
@@ -36,6 +37,7 @@ pub struct Terminator {
     /// Replaces the node's certificate for clients that present none.
     pub(super) server_certificate: Arc<ArcSwapOption<ServerCertificate>>,
     pub(super) proxies: Arc<ArcSwap<Proxies>>,
+    pub(super) bootstrap: Arc<ArcSwapOption<crate::BootstrapResponder>>,
     /// What clients use on all listeners together.
     limits: ConnectionLimits,
     /// How often the files were replaced.
@@ -144,6 +146,7 @@ impl Terminator {
             context: Arc::new(ArcSwap::from_pointee(context)),
             server_certificate: Arc::default(),
             proxies: Arc::default(),
+            bootstrap: Arc::default(),
             limits: ConnectionLimits::default(),
             replacements: Arc::default(),
         })
@@ -159,6 +162,11 @@ impl Terminator {
     /// node's own. Open connections stay open.
     pub fn set_server_certificate(&self, certificate: Option<ServerCertificate>) {
         self.server_certificate.store(certificate.map(Arc::new));
+    }
+
+    /// Answers clients of the gRPC port that have the bootstrap secret instead of a certificate.
+    pub fn set_bootstrap(&self, responder: crate::BootstrapResponder) {
+        self.bootstrap.store(Some(Arc::new(responder)));
     }
 
     /// Returns the certificate of [`Self::set_server_certificate`].
@@ -256,7 +264,13 @@ impl Terminator {
                 Ok(stream)
             }
             Some(other) => {
-                Err(io::Error::other(format!("{host}:{port} is {other}, not node {node}")))
+                static LIMIT: LogLimit = LogLimit::new();
+                let why = format!("{host}:{port} is {other}, not node {node}");
+                if let Some(suppressed) = LIMIT.allow(RealEnv.boot_now()) {
+                    tracing::warn!(%why, suppressed,
+                        "a node's address leads elsewhere: node.advertise must be its own");
+                }
+                Err(io::Error::other(why))
             }
             None => Err(io::Error::other(format!("{host}:{port} presented no certificate"))),
         }

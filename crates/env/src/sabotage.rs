@@ -235,6 +235,14 @@ bugs! {
     AnyUpdateEnablesPrincipal "any-update-enables-principal"
     /// A Region does not tell others that a principal is disabled.
     DisabledPrincipalNotReported "disabled-principal-not-reported"
+
+    // Founding.
+    /// A founder needs only a majority of its peers.
+    FoundingByMajority "founding-by-majority"
+    /// A peer promises without writing the promise and its key to its disk.
+    PromiseNotSaved "promise-not-saved"
+    /// The bootstrap secret admits a key that took no part in the founding.
+    SecretAdmitsAnyKey "secret-admits-any-key"
 }
 
 /// The names that bugs had before version 0.1.0.

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::config::Config;
 
 /// The renewed certificate, in the data directory.
-const RENEWED: &str = "node-certificate.pem";
+pub const RENEWED: &str = "node-certificate.pem";
 /// The ARN, serial number and expiry of an operator certificate that the node has yet to register.
 /// In the data directory.
 const QUEUED_OPERATOR: &str = "queued-operator.json";

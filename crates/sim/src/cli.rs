@@ -21,6 +21,7 @@ Examples:
   keyward-sim --regions --seeds 0..50              50 seeds with three Regions each
   keyward-sim --access --seeds 0..50               50 seeds that also give and revoke access
   keyward-sim --upgrade --seeds 0..50              50 seeds with nodes of mixed versions
+  keyward-sim --founding --seeds 0..10000          peers that found a Region by themselves
   keyward-sim --scene unreachable-holder           200 seeds of one scene
   keyward-sim --seed 31 --without stale-disks,4    without stale disks and fault 4
 
@@ -61,6 +62,9 @@ struct Arguments {
     /// Starts each Region on old binaries. An operator upgrades nodes, goes back, and finalizes.
     #[arg(long, conflicts_with = "scene")]
     upgrade: bool,
+    /// Simulates only peers that found a Region by themselves.
+    #[arg(long, conflicts_with_all = ["regions", "access", "retries", "upgrade", "scene", "growing", "faults", "without", "shrink"])]
+    founding: bool,
     /// Plays one scene, without other faults.
     #[arg(long, value_name = "NAME", value_parser = parse_scene, conflicts_with_all = ["regions", "growing", "faults", "without", "shrink"])]
     scene: Option<Scene>,
@@ -222,6 +226,7 @@ pub fn main() -> ExitCode {
         access: arguments.access,
         retries: arguments.retries,
         upgrade: arguments.upgrade,
+        founding: arguments.founding,
         scene: arguments.scene,
         limits: Some(Limits::new(faults, arguments.jobs)),
     };
@@ -304,6 +309,9 @@ pub(crate) fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
     }
     if options.upgrade {
         command += " --upgrade";
+    }
+    if options.founding {
+        command += " --founding";
     }
     if let Some(scene) = options.scene {
         command += &format!(" --scene {}", scene.name());

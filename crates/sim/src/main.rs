@@ -19,6 +19,7 @@ mod counters;
 mod env;
 mod faults;
 mod final_checks;
+mod founding;
 mod invalid_requests;
 mod invariants;
 mod network;
@@ -74,6 +75,7 @@ where
 #[cfg(test)]
 mod tests {
     mod between_regions;
+    mod founding;
     #[cfg(any(debug_assertions, feature = "sabotage"))]
     mod known_bugs;
     mod limits;

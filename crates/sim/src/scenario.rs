@@ -61,6 +61,8 @@ pub struct Options {
     pub retries: bool,
     /// Starts each Region on old binaries, and upgrades it.
     pub upgrade: bool,
+    /// Simulates only peers that found a Region by themselves.
+    pub founding: bool,
     /// Plays one scene, without other faults.
     pub scene: Option<Scene>,
     /// The limits of the run. The default fits `faults`, in a process with few other runs.
@@ -93,6 +95,9 @@ pub struct Outcome {
 /// Runs one seed.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Outcome {
+    if options.founding {
+        return crate::founding::run(seed);
+    }
     if options.regions || matches!(options.scene, Some(Scene::Regions(_))) {
         return regions::run(seed, options);
     }

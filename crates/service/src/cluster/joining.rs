@@ -4,15 +4,16 @@
 
 use std::time::Duration;
 
-use keyward_authority::signing_request;
+use keyward_authority::{fingerprint, requested_key, signing_request};
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
+use keyward_raft::CLOCK_OFFSET_MAX_MS;
 use keyward_state::{Command, InvitationId, RegionVersion, Reply, State};
 
 use super::Cluster;
 use super::upgrade::check_joining_version;
 use crate::access::call::OperatorCall;
-use crate::errors::{internal_error, not_initialized};
+use crate::errors::{internal_error, invalid_state, not_initialized};
 use crate::messages::LeaderCommand;
 use crate::resolve::node_hosts;
 
@@ -90,6 +91,49 @@ impl<E: Env> Cluster<E> {
         })
     }
 
+    /// Rejects a machine that the leader would not add, before it uses up its invitation.
+    pub fn check_machine(
+        &self,
+        clock_ms: Option<i64>,
+        lease_ms: Option<u64>,
+        root: Option<&str>,
+    ) -> Result<(), KmsError> {
+        let state = self.host.node.state();
+        if let Some(known) = state.roots.values().find(|it| root == Some(&it.id.to_string())) {
+            return Err(KmsError::validation(format!(
+                "this machine's root belongs to node {0}, and a root is never shared. If that node \
+                 is lost, run `keyward cluster remove {0}`, and then create a new invitation",
+                known.node
+            )));
+        }
+        let offset_from = |now: i64| clock_ms.map_or(0, |clock| clock.saturating_sub(now));
+        let offset_ms = match self.host.node.median_clock() {
+            Some(median) => offset_from(median.0),
+            // Only the leader knows the median. Region time, or this node's clock, may be off.
+            None => std::cmp::min_by_key(
+                offset_from(self.host.now().0),
+                offset_from(self.host.env().wall_now_ms()),
+                |offset| offset.unsigned_abs(),
+            ),
+        };
+        if offset_ms.saturating_abs() > CLOCK_OFFSET_MAX_MS {
+            return Err(invalid_state(format!(
+                "this machine's clock is {} s off the Region's clocks, and at most {} s are allowed: \
+                 synchronize it (with chrony or ntpd)",
+                offset_ms.saturating_add(500 * offset_ms.signum()) / 1000,
+                CLOCK_OFFSET_MAX_MS / 1000
+            )));
+        }
+        let own = self.host.node.timers().lease_ttl_ms;
+        match lease_ms.filter(|lease_ms| *lease_ms != own) {
+            None => Ok(()),
+            Some(lease_ms) => Err(invalid_state(format!(
+                "this machine's timers differ from the Region's (leases of {lease_ms} ms, and {own} \
+                 ms in the Region): set `timers` in its configuration as on the Region's other nodes"
+            ))),
+        }
+    }
+
     /// Uses an invitation. Returns the id of the new node, and a certificate for the key of the
     /// signing request. `newest` is the newest Region version that the machine's binary can run.
     pub async fn join(
@@ -105,7 +149,8 @@ impl<E: Env> Cluster<E> {
         let members = self.host.node.members();
         if let Some(other) = members.iter().find(|member| member.address == address) {
             return Err(KmsError::validation(format!(
-                "{address} is the address of node {}",
+                "{address} is the address of node {0}. If that node is lost, run `keyward cluster \
+                 remove {0}`, and then create a new invitation",
                 other.node
             )));
         }
@@ -118,7 +163,9 @@ impl<E: Env> Cluster<E> {
                 .map_err(|e| KmsError::validation(e.to_string()))
         };
         sign(NodeId::MAX)?;
-        let used = Command::UseInvitation { id: invitation, address: address.clone() };
+        let can_repeat = self.host.node.writable_version() >= RegionVersion::RECOVERY_KEYS;
+        let key = requested_key(request).ok().filter(|_| can_repeat).map(|key| fingerprint(&key));
+        let used = Command::UseInvitation { id: invitation, address: address.clone(), key };
         let Reply::Node(node) = self.host.change(deadline, used).await? else {
             return Err(internal_error("unexpected response type", &"UseInvitation"));
         };

@@ -35,6 +35,8 @@ struct Case {
     access: bool,
     /// Whether the bug needs nodes of mixed versions.
     upgrade: bool,
+    /// Whether the bug needs peers that found a Region.
+    founding: bool,
     /// How long faults are injected, if the seed does not decide it.
     faults: Option<Duration>,
     /// The scene that the bug needs.
@@ -48,6 +50,7 @@ const fn case(bug: Bug, violation: &'static str) -> Case {
         regions: false,
         access: false,
         upgrade: false,
+        founding: false,
         faults: None,
         scene: None,
     }
@@ -69,6 +72,10 @@ const fn upgrade(bug: Bug, violation: &'static str) -> Case {
     Case { upgrade: true, faults: Some(Duration::from_secs(6)), ..case(bug, violation) }
 }
 
+const fn founding(bug: Bug, violation: &'static str) -> Case {
+    Case { founding: true, ..case(bug, violation) }
+}
+
 const fn staged(bug: Bug, scene: Scene, violation: &'static str) -> Case {
     Case { scene: Some(scene), ..case(bug, violation) }
 }
@@ -83,6 +90,7 @@ impl Case {
             regions: self.regions,
             access: self.access,
             upgrade: self.upgrade,
+            founding: self.founding,
             faults: self.faults,
             scene: self.scene,
             ..Options::default()
@@ -92,6 +100,9 @@ impl Case {
 
 /// The bugs that must be found.
 const FOUND: &[Case] = &[
+    founding(Bug::FoundingByMajority, "A SECOND REGION"),
+    founding(Bug::PromiseNotSaved, "NO WHOLE REGION"),
+    founding(Bug::SecretAdmitsAnyKey, "THE SECRET ADMITTED"),
     case(Bug::FenceNotAwaited, "STALE"),
     case(Bug::NoFence, "STALE"),
     case(Bug::FenceHoldersOnly, "STALE"),

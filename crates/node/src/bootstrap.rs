@@ -1,0 +1,180 @@
+//! A node that founds or joins its Region by itself (`docs/operate/bootstrap.md`).
+//! `keyward_founding` decides what the peers do. This module gives it a disk, a network and keys.
+//!
+//! # Files
+//! * `section.rs` has the settings, and `inputs.rs` reads the files that they name.
+//! * `waiting.rs` runs while the node has no certificate. `invitation_file.rs` joins meanwhile.
+//! * `founder.rs` creates the Region.
+//! * `messages.rs` has the requests that the secret allows, and `responder.rs` answers them.
+//! * `prepare.rs` and `claim.rs` are the operator's commands, before and after the founding.
+
+mod claim;
+mod founder;
+mod inputs;
+mod invitation_file;
+mod messages;
+mod prepare;
+mod responder;
+mod section;
+mod waiting;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_connection::Terminator;
+use keyward_console::Failure;
+use keyward_env::{BoxFuture, Env, RealEnv};
+use keyward_founding::Standing;
+use keyward_service::Kms;
+
+pub use self::claim::{ClaimArgs, claim};
+use self::founder::Draft;
+pub use self::prepare::{PrepareArgs, prepare};
+use self::responder::{Responder, Role};
+pub use self::section::BootstrapSection;
+use crate::config::Config;
+use crate::setup::record::{Record, has_stores};
+use crate::setup::{entry, preflight};
+
+/// The interval between attempts to enter, after the Region has rejected one.
+const REJECTED_INTERVAL: Duration = Duration::from_secs(30);
+
+/// What a node has left to do once it runs.
+pub enum Start {
+    /// Nothing, unless its record says that it has not entered yet.
+    AsMember(Option<Box<Record>>),
+    /// It creates the Region.
+    AsFounder(Box<Draft>),
+}
+
+/// Checks the files of a node that has yet to get its certificate. Returns whether it is such a node.
+pub fn check(config: &Config) -> Result<bool, Failure> {
+    let Some(section) = config.bootstrap.as_ref().filter(|_| !has_stores(config)) else {
+        return Ok(false);
+    };
+    if inputs::secret(section.secret_file.as_deref())?.is_some() {
+        inputs::FirstKeys::read(section)?;
+    }
+    Ok(true)
+}
+
+/// Returns once the node has its certificate. Returns `None` if `stop` completes first.
+pub async fn wait(config: &Config, stop: &mut BoxFuture<'_, ()>) -> Result<Option<Start>, Failure> {
+    let record = Record::load(config)?;
+    let is_draft = record.as_ref().is_some_and(|record| record.standing == Standing::Founding);
+    let has_node =
+        record.as_ref().is_some_and(Record::is_member) || has_stores(config) && !is_draft;
+    let start = match (&config.bootstrap, record) {
+        (Some(section), record) if !has_node => {
+            let record = match record {
+                Some(record) => record,
+                None => {
+                    let next =
+                        "empty the directory: a node that founds or joins needs it for itself";
+                    preflight::check_empty(config).map_err(|failure| failure.next(next))?;
+                    Record::new(config)?
+                }
+            };
+            if is_draft {
+                founder::discard_draft(config)?;
+            }
+            tokio::select! {
+                start = waiting::wait(config, section, record) => start?,
+                () = stop => return Ok(None),
+            }
+        }
+        (None, _) if is_draft => {
+            return Err(Failure::new("this node was stopped while it founded its Region")
+                .next("put the section [bootstrap] back, and it founds the Region again"));
+        }
+        (_, record) => Start::AsMember(record.map(Box::new)),
+    };
+    if let Start::AsMember(Some(record)) = &start
+        && let Some(entry) = record.entry.as_ref().filter(|_| !has_stores(config))
+    {
+        for file in record.install(config, entry.certificates())? {
+            tracing::info!(file = %file.display(), "moved a file of the lost node aside");
+        }
+    }
+    Ok(Some(start))
+}
+
+impl Start {
+    /// Creates the Region, or begins to enter it. Call it before the node serves connections.
+    pub async fn finish(
+        self,
+        config: &Config,
+        kms: &Arc<Kms<RealEnv>>,
+        tls: &Terminator,
+    ) -> Result<(), Failure> {
+        let admissions = match self {
+            Self::AsFounder(draft) => draft.found(config, kms).await?,
+            Self::AsMember(None) => Vec::new(),
+            Self::AsMember(Some(record)) if record.entry.is_some() => {
+                RealEnv.spawn(enter(*record, Arc::clone(kms)));
+                Vec::new()
+            }
+            Self::AsMember(Some(record)) => match record.standing {
+                Standing::Member(admissions) => admissions,
+                _ => Vec::new(),
+            },
+        };
+        let Some(section) = config.bootstrap.as_ref().filter(|it| it.secret_file.is_some()) else {
+            return Ok(());
+        };
+        if let Err(error) = inputs::secret(section.secret_file.as_deref()) {
+            tracing::warn!(%error, "bootstrap.secret_file is unusable, so `cluster claim` fails");
+        }
+        let principals = [section.operator()?, section.backup()?];
+        Responder::attach(
+            section,
+            Role::Member { admissions, principals, kms: Arc::clone(kms) },
+            tls,
+        )
+    }
+}
+
+/// Asks the Region to add this node, until it has.
+async fn enter(mut record: Record, kms: Arc<Kms<RealEnv>>) {
+    let node = kms.node();
+    let entering = async {
+        let Some(entry) = &record.entry else { return };
+        loop {
+            let report = |error: &keyward_client::CallError, is_news: bool| {
+                if is_news {
+                    tracing::warn!(why = error.message, "this node has not entered the Region yet");
+                }
+            };
+            let error = match entry.client() {
+                Ok(client) => match entry::enter(&client, report).await {
+                    Ok(()) => return,
+                    Err(error) => error.message,
+                },
+                Err(failure) => failure.to_string(),
+            };
+            tracing::error!(
+                error,
+                "the Region does not admit this node: remove it if it is a member, empty its data \
+                 directory, and give it a new invitation"
+            );
+            RealEnv.sleep(REJECTED_INTERVAL).await;
+        }
+    };
+    // The Region can have added the node although the response was lost.
+    let votes = async {
+        while !node.members().iter().any(|member| member.node == node.id() && member.voter) {
+            RealEnv.sleep(entry::RETRY_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = votes => {}
+        () = entering => {}
+    }
+    match RealEnv.blocking(move || record.finish()).await {
+        Ok(()) => tracing::info!("this node has entered the Region"),
+        Err(error) => {
+            tracing::error!(%error, "cannot record that this node has entered the Region")
+        }
+    }
+}

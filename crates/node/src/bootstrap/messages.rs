@@ -1,0 +1,44 @@
+//! The requests that the bootstrap secret allows. They are JSON, and hold nothing secret.
+
+use std::io;
+use std::time::Duration;
+
+use keyward_connection::{BootstrapError, BootstrapSecret, ask_with_secret};
+use keyward_env::{Env, RealEnv};
+use keyward_founding::{Answer, Question};
+use keyward_service::ClaimedCertificate;
+use serde::{Deserialize, Serialize};
+
+/// How long a request may take, with its name lookup and its connection.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    /// An empty node asks a peer.
+    Question(Question),
+    /// Somebody asks for the certificate for the key of this signing request.
+    Claim(Vec<u8>),
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Response {
+    Answer(Answer),
+    Claimed(ClaimedCertificate),
+    /// The node cannot answer yet, for this reason.
+    Later(String),
+    Rejected(String),
+}
+
+/// Sends a request to the node at `address`.
+pub async fn send(
+    address: &str,
+    secret: &BootstrapSecret,
+    request: &Request,
+) -> Result<Response, BootstrapError> {
+    let target = keyward_client::host_and_port(address);
+    let target = target.ok_or_else(|| io::Error::other("the address is not HOST:PORT"))?;
+    let request = serde_json::to_vec(request).map_err(io::Error::other)?;
+    let response = RealEnv.timeout(TIMEOUT, ask_with_secret(target, secret, &request)).await;
+    let response = response.ok_or_else(|| io::Error::from(io::ErrorKind::TimedOut))??;
+    Ok(serde_json::from_slice(&response).map_err(io::Error::other)?)
+}

@@ -1,0 +1,244 @@
+//! A node without a certificate: it asks its peers, answers them, and looks for an invitation.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
+use futures_util::future::join_all;
+use keyward_authority::Authority;
+use keyward_connection::{BootstrapSecret, PrivateKeyPem, Terminator, TlsFiles, TlsMode};
+use keyward_console::{Failure, pem};
+use keyward_env::{Env, RealEnv};
+use keyward_founding::{Answer, Peer, Question, Standing, Step, Terms};
+use keyward_listener::Listener;
+use keyward_model::Timestamp;
+use parking_lot::Mutex;
+
+use super::founder::Draft;
+use super::inputs::{self, FirstKeys};
+use super::invitation_file::InvitationFile;
+use super::messages::{self, Request, Response};
+use super::responder::{Responder, Role};
+use super::{BootstrapSection, Start};
+use crate::config::Config;
+use crate::notify;
+use crate::setup::entry::Entry;
+use crate::setup::preflight;
+use crate::setup::record::Record;
+
+/// The interval between rounds of questions.
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which the log repeats what the node waits for.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What the node shares with those who ask it.
+pub struct Waiting {
+    peer: Mutex<Peer<Record>>,
+    /// What the node waits for, and when the log has said so.
+    reason: Mutex<(String, Duration)>,
+}
+
+impl Waiting {
+    /// Runs `work`, which may write to the disk.
+    pub async fn with_peer<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&mut Peer<Record>) -> T + Send + 'static,
+    ) -> T {
+        let this = Arc::clone(self);
+        RealEnv.blocking(move || work(&mut this.peer.lock())).await
+    }
+
+    pub async fn answer(self: &Arc<Self>, question: Question) -> Result<Answer, String> {
+        self.with_peer(move |peer| peer.answer(&question)).await
+    }
+
+    pub fn reason(&self) -> String {
+        self.reason.lock().0.clone()
+    }
+
+    fn set_reason(&self, reason: String) {
+        let (mut known, now) = (self.reason.lock(), RealEnv.boot_now());
+        if known.0 != reason || now >= known.1 + LOG_INTERVAL {
+            tracing::warn!("this node is waiting for {reason}");
+            *known = (reason, now);
+        }
+    }
+
+    /// Records that the node has its certificate, and that it has yet to enter.
+    async fn admit(
+        self: &Arc<Self>,
+        entry: Entry,
+        invitation: Option<[u8; 32]>,
+    ) -> Result<Start, Failure> {
+        let admit = move |peer: &mut Peer<Record>| {
+            (peer.disk().entry, peer.disk().invitation) = (Some(entry), invitation);
+            peer.become_member(Vec::new()).map(|()| Box::new(peer.disk().clone()))
+        };
+        Ok(Start::AsMember(Some(self.with_peer(admit).await.map_err(Failure::new)?)))
+    }
+}
+
+/// Serves the health checks and the bootstrap protocol, until the node knows how it starts.
+pub async fn wait(
+    config: &Config,
+    section: &BootstrapSection,
+    mut record: Record,
+) -> Result<Start, Failure> {
+    let root = preflight::check_machine(config).await?;
+    if record.standing == Standing::Empty && config.tls.certificate.exists() {
+        tracing::warn!(
+            file = %config.tls.certificate.display(),
+            "this node has a certificate but no data, so it takes no part in a founding. For a new \
+             Region, remove the file"
+        );
+        record.standing = Standing::Late { promised: false };
+    }
+    let (key, standing) = (record.public_key()?, record.standing.clone());
+    let peer = Peer::new(config.address(), key, Terms::default(), standing, record);
+    let reason = Mutex::new(("the first answers of its peers".to_owned(), Duration::ZERO));
+    let waiting = Arc::new(Waiting { peer: Mutex::new(peer), reason });
+    let mut rounds = Rounds { config, section, waiting: &waiting, keys: None };
+    // The terms must be known before any peer can ask.
+    if let Err(reason) = rounds.read_files().await? {
+        waiting.set_reason(reason);
+    }
+
+    let tls = anonymous_terminator(config)?;
+    Responder::attach(section, Role::Waiting(Arc::clone(&waiting)), &tls)?;
+    let listener = Listener::bind(config.node.listen).await.map_err(Failure::from_error)?;
+    let peers = tls.serve(listener, TlsMode::Mutual, std::future::pending(), |_, _| async {});
+    let health = match config.observe.listen {
+        Some(address) => Some(Listener::bind(address).await.map_err(Failure::from_error)?),
+        None => None,
+    };
+    let health = async {
+        if let Some(listener) = health {
+            crate::observe::serve_routes(listener, health_routes(Arc::clone(&waiting))).await;
+        }
+    };
+    // Otherwise `systemctl start` would block until the last peer is started.
+    notify::send(notify::READY);
+    tokio::select! {
+        start = rounds.run(root) => start,
+        _ = futures_util::future::join(peers, health) => Err(Failure::new("the listeners stopped")),
+    }
+}
+
+/// Returns TLS for a node without a certificate. It only applies the limits of connections, and reads
+/// the headers of proxies.
+fn anonymous_terminator(config: &Config) -> Result<Terminator, Failure> {
+    let now = Timestamp(RealEnv.wall_now_ms());
+    let own = Authority::generate("bootstrap", &*RealEnv.entropy(), now);
+    let own = own.map_err(Failure::from_error)?;
+    let certificate = pem::encode("CERTIFICATE", own.certificate()).as_bytes().to_vec();
+    let key = pem::encode("PRIVATE KEY", &own.private_key());
+    let private_key = PrivateKeyPem::new(key.as_bytes().to_vec());
+    let files = TlsFiles { authority: certificate.clone(), certificate, private_key };
+    let tls = Terminator::new(&files).map_err(Failure::from_error)?;
+    tls.configure(config.limits, config.proxy.clone());
+    Ok(tls)
+}
+
+fn health_routes(waiting: Arc<Waiting>) -> Router {
+    let not_ready = move || {
+        let text = format!("not ready: waiting for {}\n", waiting.reason());
+        std::future::ready((StatusCode::SERVICE_UNAVAILABLE, text))
+    };
+    let alive = || std::future::ready("alive\n");
+    Router::new()
+        .route("/livez", get(alive).options(alive))
+        .route("/readyz", get(not_ready.clone()).options(not_ready))
+}
+
+struct Rounds<'a> {
+    config: &'a Config,
+    section: &'a BootstrapSection,
+    waiting: &'a Arc<Waiting>,
+    keys: Option<FirstKeys>,
+}
+
+impl Rounds<'_> {
+    /// Returns the secret, or what the node waits for instead. Reads the public keys once the secret
+    /// is there: a node that only waits for an invitation needs none.
+    async fn read_files(&mut self) -> Result<Result<BootstrapSecret, String>, Failure> {
+        let section = self.section;
+        if section.peers.is_empty() {
+            return Ok(Err("an invitation, because bootstrap.peers is empty".to_owned()));
+        }
+        let Some(file) = section.secret_file.as_deref() else {
+            return Ok(Err("an invitation, because bootstrap.secret_file is not set".to_owned()));
+        };
+        let missing = |file: &std::path::Path| Err(format!("{}, or an invitation", file.display()));
+        let Some(secret) = inputs::secret(Some(file))? else { return Ok(missing(file)) };
+        if self.keys.is_none() {
+            if let Some(file) = FirstKeys::missing_file(section) {
+                return Ok(missing(file));
+            }
+            self.keys = FirstKeys::read(section)?;
+            let terms = self.keys.as_ref().map(|keys| keys.terms(self.config, section));
+            self.waiting.with_peer(|peer| peer.set_terms(terms.unwrap_or_default())).await;
+        }
+        Ok(Ok(secret))
+    }
+
+    async fn ask_peers(&self, secret: &BootstrapSecret) -> Result<Step, Failure> {
+        let ask = |question: Question| async {
+            let peer = question.to.clone();
+            let answer = match messages::send(&peer, secret, &Request::Question(question)).await {
+                Ok(Response::Answer(answer)) => Ok(answer),
+                Ok(Response::Later(why) | Response::Rejected(why)) => Err(why),
+                Ok(Response::Claimed(_)) => Err("its answer is for another request".to_owned()),
+                Err(error) => Err(error.to_string()),
+            };
+            (peer, answer)
+        };
+        let questions = self.waiting.with_peer(|peer| peer.questions()).await;
+        let answers = BTreeMap::from_iter(join_all(questions.into_iter().map(ask)).await);
+        self.waiting.with_peer(move |peer| peer.conclude(&answers)).await.map_err(Failure::new)
+    }
+
+    async fn run(mut self, root: Option<String>) -> Result<Start, Failure> {
+        let mut invitation_file = InvitationFile::new(self.section.invitation_file.clone(), root);
+        loop {
+            let step = match self.read_files().await? {
+                Ok(secret) => self.ask_peers(&secret).await?,
+                Err(reason) => Step::Wait(reason),
+            };
+            let reason = match step {
+                Step::Wait(reason) => reason,
+                Step::Ask => continue,
+                Step::Found(peers) => {
+                    let keys = self.keys.ok_or_else(|| Failure::new("no operator key was read"))?;
+                    let draft = Draft::begin(self.config, self.section, self.waiting, keys, peers);
+                    return Ok(Start::AsFounder(Box::new(draft.await?)));
+                }
+                Step::Enter(admission) => {
+                    let invitation_key =
+                        self.waiting.with_peer(|peer| peer.disk().key.clone()).await;
+                    let own = self.config.address();
+                    let mut endpoints = self.section.peers.clone();
+                    endpoints.retain(|peer| *peer != own);
+                    endpoints.sort();
+                    tracing::info!("the Region is founded, and this node enters it");
+                    return self
+                        .waiting
+                        .admit(Entry { admission, invitation_key, endpoints }, None)
+                        .await;
+                }
+            };
+            if let Some((entry, invitation)) = invitation_file.join(self.config, self.waiting).await
+            {
+                tracing::info!("this node has used its invitation, and enters the Region");
+                return self.waiting.admit(entry, Some(invitation)).await;
+            }
+            self.waiting.set_reason(match invitation_file.problem() {
+                Some(problem) => format!("{reason}. The invitation file does not help: {problem}"),
+                None => reason,
+            });
+            RealEnv.sleep(ROUND_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Checks that a node could start on this machine, before it uses up an invitation or promises to a
+//! founder.
+
+use std::io::IsTerminal;
+use std::path::Path;
+
+use keyward_console::{AtomicFile, Failure};
+use keyward_env::{Env, RealEnv};
+use keyward_hsm::{ArenaConfig, Hsm, HsmConfig};
+
+use super::create_directory;
+use super::record::Record;
+use crate::config::Config;
+use crate::roots::{self, PassphraseOptions, RootSpec};
+
+/// Fails if the data directory holds anything but the record of a node that has not started yet.
+pub fn check_empty(config: &Config) -> Result<(), Failure> {
+    let data = config.node.data.display();
+    let mut holds = match config.data_entries() {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        found => found.map_err(|e| Failure::new(format!("cannot read {data}: {e}")))?,
+    };
+    // A killed process can leave the temporary file of a replacement behind.
+    holds.retain(|name| !name.ends_with(".new"));
+    if holds.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "{data} is not empty ({}): this machine has a node",
+        holds.join(", ")
+    ))
+    .next(
+        "`keyward server` starts it. If it is lost permanently, move the directory away and try \
+             again",
+    ))
+}
+
+/// Fails if another process has one of the node's addresses, or this machine does not have it.
+pub fn check_addresses(config: &Config) -> Result<(), Failure> {
+    let addresses = [Some(config.node.listen), config.observe.listen, config.aws.listen];
+    for address in addresses.into_iter().flatten() {
+        std::net::TcpListener::bind(address).map_err(|e| {
+            Failure::new(format!("cannot listen on {address}: {e}; is another process using it?"))
+        })?;
+    }
+    Ok(())
+}
+
+fn check_writable(file: &Path) -> Result<(), Failure> {
+    create_directory(file.parent().unwrap_or(Path::new("/")), 0o750)?;
+    let draft = AtomicFile::with_mode(file, 0o600);
+    draft.map(drop).map_err(|e| Failure::new(format!("cannot write {}: {e}", file.display())))
+}
+
+/// Checks the addresses, the directories, the root and the locked memory. Creates the root if it
+/// does not exist. Returns its id, unless opening it would ask for a passphrase once more.
+pub async fn check_machine(config: &Config) -> Result<Option<String>, Failure> {
+    keyward_hsm::harden_process().map_err(Failure::from_error)?;
+    check_addresses(config)?;
+    crate::aws_certificate::load(config)?;
+    let config = config.clone();
+    RealEnv.blocking(move || check_files(&config)).await
+}
+
+fn check_files(config: &Config) -> Result<Option<String>, Failure> {
+    let tls = &config.tls;
+    let mut files = vec![Record::path(config), tls.certificate.clone(), tls.private_key.clone()];
+    // An existing CA file may be the right one, and read-only.
+    let others = [Some(tls.authority.as_path()), config.root.new_file()].into_iter().flatten();
+    files.extend(others.filter(|file| !file.exists()).map(Path::to_owned));
+    let audit = config.audit_directory();
+    if !audit.starts_with(&config.node.data) {
+        files.push(audit.join("probe"));
+    }
+    files.iter().try_for_each(|file| check_writable(file))?;
+    let may_prompt =
+        matches!(config.root, RootSpec::Passphrase(PassphraseOptions { credential: None, .. }));
+    if may_prompt && std::io::stdin().is_terminal() {
+        return Ok(None);
+    }
+    let root = roots::open_first_root(config)?;
+    let id = root.identity().to_string();
+    let arena = ArenaConfig { allow_unlocked: config.hsm.allow_unlocked, ..ArenaConfig::default() };
+    let hsm = HsmConfig { cache_max_entries: config.hsm.cache_max_entries, arena };
+    Hsm::new(root, RealEnv.entropy(), &hsm).map_err(Failure::from_error)?;
+    Ok(Some(id))
+}

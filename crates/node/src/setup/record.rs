@@ -1,0 +1,161 @@
+//! What a node's disk knows about its way into the Region. Each step is written here before anybody
+//! depends on it, so that the node continues after a crash.
+//!
+//! The record is in the data directory. So a node that loses its data also loses its key.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use keyward_authority::{requested_key, signing_request, signing_request_for};
+use keyward_console::{AtomicFile, Failure, pem};
+use keyward_founding::{Disk, Key, Standing};
+use serde::{Deserialize, Serialize};
+use zeroize::{Zeroize, Zeroizing};
+
+use super::entry::Entry;
+use crate::config::Config;
+use crate::snapshot::file_rollback::FileRollback;
+
+const FILE: &str = "bootstrap.json";
+
+/// A private key: PKCS #8, DER. It is wiped when dropped.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct PrivateKey(pub Vec<u8>);
+
+impl Drop for PrivateKey {
+    fn drop(&mut self) {
+        self.0.zeroize();
+    }
+}
+
+/// The record of one node.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Record {
+    #[serde(skip)]
+    path: PathBuf,
+    pub standing: Standing,
+    /// The node's key. Empty once the node has entered.
+    pub key: PrivateKey,
+    /// SHA-256 of the certificate of the invitation that the node has used.
+    pub invitation: Option<[u8; 32]>,
+    /// What the node needs to enter. `None` before it has a certificate, and once it has entered.
+    pub entry: Option<Entry>,
+}
+
+/// Returns whether a node has ever started with this data directory.
+pub fn has_stores(config: &Config) -> bool {
+    ["log", "state"].iter().any(|store| config.node.data.join(store).exists())
+}
+
+impl Record {
+    pub fn path(config: &Config) -> PathBuf {
+        config.node.data.join(FILE)
+    }
+
+    /// Returns a record with a new key. It is not written yet.
+    pub fn new(config: &Config) -> Result<Self, Failure> {
+        let key = PrivateKey(signing_request().map_err(Failure::from_error)?.0.to_vec());
+        let path = Self::path(config);
+        Ok(Self { path, standing: Standing::Empty, key, invitation: None, entry: None })
+    }
+
+    pub fn load(config: &Config) -> Result<Option<Self>, Failure> {
+        let path = Self::path(config);
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => Zeroizing::new(bytes),
+            Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                return Ok(None);
+            }
+            Err(e) => return Err(Failure::new(format!("cannot read {}: {e}", path.display()))),
+        };
+        // The parser's message could quote the key.
+        let record: Self = serde_json::from_slice(&bytes).map_err(|_| {
+            Failure::new(format!("{} is damaged", path.display())).next(
+                "if this node is a voter, delete the file. Otherwise empty the data directory",
+            )
+        })?;
+        Ok(Some(Self { path, ..record }))
+    }
+
+    pub fn is_member(&self) -> bool {
+        matches!(self.standing, Standing::Member(_))
+    }
+
+    pub fn signing_request(&self) -> Result<Vec<u8>, Failure> {
+        signing_request_for(&self.key.0).map_err(Failure::from_error)
+    }
+
+    pub fn public_key(&self) -> Result<Key, Failure> {
+        requested_key(&self.signing_request()?).map_err(Failure::from_error)
+    }
+
+    pub fn write(&self) -> Result<(), Failure> {
+        let mut text = Zeroizing::new(Vec::with_capacity(64 * 1024));
+        serde_json::to_writer(&mut *text, self).map_err(Failure::from_error)?;
+        write_durably(&self.path, &text, 0o600)
+    }
+
+    /// Records that the node has entered, and forgets the private keys.
+    pub fn finish(&mut self) -> Result<(), Failure> {
+        (self.key, self.entry) = (PrivateKey::default(), None);
+        self.write()
+    }
+
+    /// Returns whether `tls.private_key` is this record's key, and not that of a lost node.
+    pub fn owns_tls_files(&self, config: &Config) -> bool {
+        let own = pem::encode("PRIVATE KEY", &self.key.0);
+        pem::read_private_key(&config.tls.private_key).is_ok_and(|key| *key == own.as_bytes())
+    }
+
+    /// Writes the node's key, its certificate and the CA file. Returns where the files of a lost
+    /// node were moved.
+    pub fn install(
+        &self,
+        config: &Config,
+        (authority, certificate): (&[u8], &[u8]),
+    ) -> Result<Vec<PathBuf>, Failure> {
+        let (tls, mut aside) = (&config.tls, Vec::new());
+        // The Region may have replaced its authority since a lost node joined.
+        let knows_authority = pem::authorities(&tls.authority)
+            .is_ok_and(|all| all.iter().any(|one| one == authority));
+        let mut files = vec![
+            (&tls.private_key, "PRIVATE KEY", &self.key.0[..], 0o600),
+            (&tls.certificate, "CERTIFICATE", certificate, 0o644),
+        ];
+        if !knows_authority {
+            files.push((&tls.authority, "CERTIFICATE", authority, 0o644));
+        }
+        if !self.owns_tls_files(config) {
+            let mut rollback = FileRollback::default();
+            for (path, ..) in &files {
+                aside.extend(rollback.move_aside(path)?);
+            }
+            rollback.commit();
+        }
+        for (path, label, der, mode) in files {
+            write_durably(path, pem::encode(label, der).as_bytes(), mode)?;
+        }
+        Ok(aside)
+    }
+}
+
+impl Disk for Record {
+    fn save(&mut self, standing: &Standing) -> Result<(), String> {
+        self.standing = standing.clone();
+        self.write().map_err(|failure| failure.to_string())
+    }
+}
+
+/// Replaces a file in one step. Also syncs the directories above it, which may be new.
+pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
+    let written = AtomicFile::with_mode(path, mode).and_then(|file| file.write(content));
+    let path = written
+        .and_then(|()| fs::canonicalize(path))
+        .map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))?;
+    for above in path.ancestors().skip(2) {
+        // This process cannot have created a directory that it may not read.
+        let _ = fs::File::open(above).and_then(|above| above.sync_all());
+    }
+    Ok(())
+}
