@@ -51,10 +51,11 @@ groups:
             Read the last lines of its log before each start. A node exits if it cannot write its data directory.
           manual: operate/nodes.md#restart
 
+      # At least one call in 10 s: in a quiet Region, the few retried calls of a restart are over 1%.
       - alert: KeywardCallsFailing
         expr: |-
-          sum by (kms_region) (rate(keyward_calls_total{
-            outcome=~"DependencyTimeoutException|KeyUnavailableException|KMSInternalException"}[2m]))
+          (sum by (kms_region) (rate(keyward_calls_total{
+            outcome=~"DependencyTimeoutException|KeyUnavailableException|KMSInternalException"}[2m])) > 0.1)
           / sum by (kms_region) (rate(keyward_calls_total[2m])) > 0.01
         for: 5m
         labels: { severity: critical }

@@ -777,7 +777,7 @@ tests:
       - series: keyward_calls_total{kms_region="good", instance="n1", outcome="ok"}
         values: 0+100x40
       - series: keyward_calls_total{kms_region="good", instance="n1", outcome="DependencyTimeoutException"}
-        values: 0x4 5x2 10x2 15x30
+        values: 0x4 3+3x9 30x30
     promql_expr_test:
       - expr: max_over_time(ALERTS{alertstate="firing"}[1h])
         eval_time: 30m

@@ -23,12 +23,13 @@ EXPRESSIONS += [(target["expr"], target["legendFormat"]) for panel in PANELS for
 
 
 def use(regions, directory):
-    """Does what gives a Region its remaining metrics: calls under a quota, and a snapshot. Returns such a call."""
+    """Gives a Region the metrics of a quota and a snapshot. Returns a function that tries a call under the quota."""
     regions.keyward("quota", "set", "--account", ACCOUNT, "--limit", "1000/s")
     key = json.loads(regions.keyward("key", "create", "--output", "json"))["KeyId"]
     (directory / "plain").write_text("a secret")
     regions.keyward("snapshot", "save", directory / "snapshot")
-    return lambda: regions.keyward("key", "encrypt", key, directory / "plain")
+    command, env = [regions.binary, "key", "encrypt", key, directory / "plain"], os.environ | regions.env[REGION]
+    return lambda: subprocess.call(command, env=env, stdout=subprocess.DEVNULL) == 0
 
 
 def test_the_configuration_is_valid_and_the_rules_pass_their_tests():
@@ -74,7 +75,7 @@ def test_the_dashboard_answers_in_order_for_one_region_and_with_units():
 def test_real_nodes_have_every_metric_and_label_of_the_rules_and_the_dashboard(binary, tmp_path):
     with Regions(binary) as regions:
         [node], encrypt = dev_nodes(regions, REGION), use(regions, tmp_path)
-        encrypt()
+        wait_until(encrypt)
         wanted = {name for text, _ in EXPRESSIONS for name in re.findall(r"\b(?:keyward|process)_\w+", text)}
         try:
             wait_until(lambda: wanted <= set(re.findall(r"^\w+", node.page(), re.MULTILINE)))
@@ -171,18 +172,20 @@ def test_drill_a_dead_link(watched):
 def test_drill_a_full_disk(binary, tmp_path_factory):
     """`keyward dev fault fill` takes no space. So this node has a small file system, in a namespace of its own."""
     node, disk = LoneNode(binary, tmp_path_factory.mktemp("node")), tmp_path_factory.mktemp("disk")
-    script = 'mount -t tmpfs -o size=256m tmpfs "$0" && cp -a "$1"/. "$0" && shift && exec "$@"'
+    script = 'mount -t tmpfs -o size=16m tmpfs "$0" && cp -a "$1"/. "$0" && shift && exec "$@"'
     wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, disk, node.directory / "data/audit"]
     with (
-        node.running(*wrapper, KEYWARD_AUDIT_DIRECTORY=str(disk)) as process,
+        node.running(*wrapper, KEYWARD_AUDIT_DIRECTORY=str(disk), KEYWARD_AUDIT_SEGMENT_BYTES="4096") as process,
         Prometheus(tmp_path_factory.mktemp("prometheus"), {"lone": [node]}) as prometheus,
     ):
         filler = f"/proc/{process.pid}/root{disk}/filler"
 
         def fill():
             with pytest.raises(OSError, match="No space left"), open(filler, "wb", buffering=0) as file:
-                file.writelines(bytes(1 << 20) for _ in range(257))
-            wait_until(lambda: node.call("cluster", "status", "--check", "--timeout", "1").returncode == 6)
+                file.writelines(bytes(1 << 20) for _ in range(17))
+            # These calls use up the space that the trail has reserved.
+            wait_until(lambda: node.call("cluster", "status").returncode and node.value("keyward_audit_failing"))
+            assert node.call("cluster", "status", "--check").returncode == 6
 
         names = ["KeywardDiskLow", "KeywardDiskFull", "KeywardAuditFailing", "KeywardRegionNotServing"]
         prometheus.firing = only_audit_disks(prometheus.firing)
@@ -216,7 +219,10 @@ def test_health_checks_and_a_rolling_restart_page_nobody(binary, tmp_path):
                 wait_until(lambda: not subprocess.call([binary, "cluster", "status", "--check"], env=os.environ | env))
             # The disk of the machine that runs the tests may be full.
             pages = 'ALERTS{severity="critical", alertname!="KeywardDiskFull", hurried="", alertstate=~"%s"}'
-            wait_until(lambda: not prometheus.query(pages % "pending|firing"))
+            try:
+                wait_until(lambda: not prometheus.query(pages % "pending|firing"))
+            finally:
+                print(prometheus.query(pages % "pending|firing"))
             assert prometheus.query(f"max_over_time({pages % 'firing'}[1h])") == []
             assert prometheus.query(f"max_over_time({pages % 'pending'}[1h])"), "the rules have seen the restarts"
             rules = [rule for group in prometheus.api("rules")["groups"] for rule in group["rules"]]
@@ -254,8 +260,9 @@ def test_every_query_of_the_dashboard_returns_numbers(watched, tmp_path):
             query = target["expr"].replace("$region", REGION).replace("$__rate_interval", "1m")
 
             def numbers(query=query):
+                encrypt()
                 rows = prometheus.query(query)
-                return rows if rows and all(math.isfinite(float(row["value"][1])) for row in rows) else encrypt() and []
+                return all(math.isfinite(float(row["value"][1])) for row in rows) and rows
 
             print(query)
             rows = wait_until(numbers)
