@@ -113,7 +113,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if query:
             after = query.get("continuation-token", "")
             names = sorted(one for one in objects if one.startswith(query["prefix"]) and one > after)
-            item = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2020-01-01T00:00:00.000Z</LastModified></Contents>"
+            item = (
+                "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2020-01-01T00:00:00.000Z</LastModified></Contents>"
+            )
             page = "".join(item.format(escape(one), len(objects[one])) for one in names[:2])
             page += f"<IsTruncated>{str(len(names) > 2).lower()}</IsTruncated>"
             page += "".join(f"<NextContinuationToken>{escape(one)}</NextContinuationToken>" for one in names[1:2])

@@ -40,6 +40,7 @@ def client(job):
         region_name=job.env.get("KEYWARD_BACKUP_S3_REGION", "us-east-1"),
         aws_access_key_id=job.env["AWS_ACCESS_KEY_ID"],
         aws_secret_access_key=job.env["AWS_SECRET_ACCESS_KEY"],
+        verify=job.env.get("KEYWARD_BACKUP_S3_CA"),
         config=botocore.config.Config(retries={"total_max_attempts": 1}),
     )
 
@@ -66,6 +67,7 @@ def test_keyward_s3_in_another_region(s3_regions, job):
     other = s3_regions.env[OTHER_REGION]
     job.env |= {name: other[name] for name in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]}
     job.env |= {"KEYWARD_BACKUP_S3_ENDPOINT": other["AWS_ENDPOINT_URL_S3"], "KEYWARD_BACKUP_S3_REGION": OTHER_REGION}
+    job.env["KEYWARD_BACKUP_S3_CA"] = other["AWS_CA_BUNDLE"]
     client(job).create_bucket(Bucket="scheduled-backups")
     check_real_store(job, "scheduled-backups")
 
@@ -125,6 +127,7 @@ def test_a_snapshot_that_was_not_stored_deletes_nothing_and_is_not_the_last_back
 
     job("run")
     before = job.snapshots()
+    wait_until(lambda: job.trails("--online")["node-1"]["NotCopied"] > 0)
     store.faults["PUT"] += [(403, "<Error><Code>AccessDenied</Code><Message>quota</Message></Error>")]
     assert "no snapshot was stored" in job.fails("run", "--keep-snapshots", 1)
     assert job.snapshots() == before and reports() == 1

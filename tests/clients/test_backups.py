@@ -1,6 +1,5 @@
 """`keyward backup` with a directory, and the backup identity."""
 
-import datetime
 import fcntl
 import gzip
 import json
@@ -8,7 +7,6 @@ import os
 import re
 import shutil
 import subprocess
-import time
 import tomllib
 import urllib.request
 
@@ -17,12 +15,23 @@ import pytest
 from backup_support import Job
 from parity import actions
 from stubs import access_messages, access_services, channels
-from support import ACCOUNT, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Regions, wait_until
+from support import ACCOUNT, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Regions, run, wait_until
 
 OPEN_TO_BACKUP = {
     *["SaveSnapshot", "RecordBackup", "GetAuditHeads", "QueryAuditTrail", "VerifyAuditTrail"],
     *["RenewCertificate", "GetCaCertificate"],
 }
+# A library that sets the wall clock of a process 45 minutes ahead.
+LATER = """
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (clock == CLOCK_REALTIME) time->tv_sec += 2700;
+    return result;
+}
+"""
 
 
 @pytest.fixture(scope="module")
@@ -90,7 +99,9 @@ def test_each_run_adds_a_snapshot_and_exactly_the_new_records(regions, job):
     assert job("fetch", "--snapshot", "older", "--name", older)["Name"] == older
     assert "already exists" in job.fails("fetch", "--snapshot", "newest")
     assert "no snapshot ../manifest.json" in job.fails("fetch", "--snapshot", "other", "--name", "../manifest.json")
-    regions.keyward("snapshot", "verify", job.directory / "newest", "--config", node_directory(regions) / "keyward.toml")
+    regions.keyward(
+        "snapshot", "verify", job.directory / "newest", "--config", node_directory(regions) / "keyward.toml"
+    )
     found = job.call("audit", "query", "--directory", "trails/node-1", "--key-id", key)
     assert [json.loads(line)["eventName"] for line in found.stdout.splitlines()] == ["CreateKey"]
 
@@ -215,7 +226,10 @@ DAMAGE = {
     "manifest": (lambda job: (job.store / "manifest.json").write_text("{"), "no usable manifest"),
     "cut snapshot": (lambda job: os.truncate(newest_snapshot(job), 3000), ".snapshot: "),
     "changed snapshot": (lambda job: flip_bit(newest_snapshot(job)), "signature"),
-    "old snapshot": (lambda job: shutil.copy(min((job.store / "snapshots").iterdir()), newest_snapshot(job)), "renamed"),
+    "old snapshot": (
+        lambda job: shutil.copy(min((job.store / "snapshots").iterdir()), newest_snapshot(job)),
+        "renamed",
+    ),
 }
 
 
@@ -239,7 +253,9 @@ def test_verify_compares_with_the_authority_and_the_heads_that_it_is_given(regio
     stored("run", "--to", "other", "--no-renew", **other)
     shutil.rmtree(stored.store / "audit")
     shutil.copytree(stored.directory / "other/audit", stored.store / "audit")
-    manifest, forged = (json.loads((stored.directory / name / "manifest.json").read_text()) for name in ["store", "other"])
+    manifest, forged = (
+        json.loads((stored.directory / name / "manifest.json").read_text()) for name in ["store", "other"]
+    )
     (stored.store / "manifest.json").write_text(json.dumps(manifest | {"Trails": forged["Trails"]}))
     stored("verify")
     assert "the chain was rewritten" in stored.fails("verify", "--online")
@@ -264,6 +280,18 @@ def test_a_directory_that_cannot_be_used_gets_a_clear_error(stored):
     assert not draft.exists()
 
 
+def test_the_audit_trail_is_copied_although_no_snapshot_can_be_taken(regions, stored):
+    job, obstacle = stored, node_directory(regions) / "data/.snapshot"
+    before = job.trails()["node-1"]["Last"]
+    wait_until(lambda: job.trails("--online")["node-1"]["NotCopied"] > 0)
+    obstacle.mkdir()
+    try:
+        assert "no snapshot was taken" in job.fails("run", "--keep-snapshots", 1)
+    finally:
+        obstacle.rmdir()
+    assert len(job.snapshots()) == 3 and job.trails()["node-1"]["Last"] > before
+
+
 def test_every_repeats_after_a_failure_and_stops_on_a_signal(job):
     volume, log = job.directory / "volume", job.directory / "log"
     with log.open("w") as output:
@@ -278,24 +306,18 @@ def test_every_repeats_after_a_failure_and_stops_on_a_signal(job):
         assert process.wait() == 0
 
 
-def test_a_run_renews_a_certificate_that_is_due_even_if_the_store_fails(binary, tmp_path):
-    with Regions(binary, names=[REGION]) as regions:
-        job, certificate = Job(regions, tmp_path), tmp_path / "backup.pem"
-        assert job("run")["Renewed"] is False
-
-        def is_due():
-            """Gets a certificate for 6 minutes, from a node whose clock is 4 minutes and 10 seconds behind."""
-            renewed = json.loads(job.call("certificate", "renew", "--force", "--valid", 360).stdout)["Certificates"]
-            return datetime.datetime.fromisoformat(renewed[0]["NotAfter"]).timestamp() - time.time() < 120
-
-        regions.fault("skew", REGION, "--by=-250s")
-        wait_until(is_due)
-        due = certificate.read_text()
-        job("run", "--no-renew")
-        assert certificate.read_text() == due
-        job.fails("run", "--to", "missing/store")
-        assert certificate.read_text() != due
-        assert job("run")["Renewed"] is True
+def test_a_run_renews_a_certificate_that_is_due_even_if_the_store_fails(job, tmp_path):
+    (tmp_path / "later.c").write_text(LATER)
+    run("cc", "-shared", "-fPIC", "-o", "later.so", "later.c", cwd=tmp_path)
+    later, certificate = {"LD_PRELOAD": str(tmp_path / "later.so")}, tmp_path / "backup.pem"
+    assert job.call("certificate", "renew", "--force", "--valid", 3600).returncode == 0
+    first = certificate.read_text()
+    assert job("run")["Renewed"] is False
+    job.fails("run", "--to", "missing/store", "--no-renew", **later)
+    assert certificate.read_text() == first
+    job.fails("run", "--to", "missing/store", **later)
+    assert certificate.read_text() != first
+    assert job("run", **later)["Renewed"] is True
 
 
 def test_the_trail_outlives_its_node_and_a_node_that_is_down_stops_nothing_else(binary, tmp_path):
@@ -327,7 +349,7 @@ def test_the_trail_outlives_its_node_and_a_node_that_is_down_stops_nothing_else(
     assert (signers[0], signers[-1]) == ("manifest", "--ca")
 
 
-def test_records_that_a_node_removed_first_are_reported_and_the_last_backup_survives_a_restart(binary, tmp_path):
+def test_the_last_backup_survives_a_restart_and_records_that_a_node_lost_are_reported(binary, tmp_path):
     with Regions(binary, names=[REGION]) as regions:
         job = Job(regions, tmp_path)
         job("run")
@@ -349,6 +371,21 @@ def test_records_that_a_node_removed_first_are_reported_and_the_last_backup_surv
         job("run")
         trails = job.trails()
         assert trails["node-1"]["Last"] == last and trails["node-1.2"]["First"] > last + 1
+
+        # A record that was changed on the node is reported, and does not stop the copy.
+        regions.keyward("alias", "list")
+
+        def find_record():
+            files = audit.glob("audit-*.jsonl")
+            return next((file for file in files if b'"ListAliases"' in file.read_bytes()), None)
+
+        segment = wait_until(find_record)
+        with segment.open("r+b") as file:
+            file.seek(segment.read_bytes().rindex(b'"ListAliases"') + 1)
+            file.write(b"M")
+        assert "the audit chain of node 1 is broken" in job.fails("run")
+        job("run")
+        assert "node-1.2/" in job.fails("verify")
 
 
 def test_the_two_person_rule_guards_the_creation_of_the_identity_and_not_its_work(binary, tmp_path):

@@ -57,7 +57,9 @@ impl SegmentCopy {
     /// Returns the first record of the file with this name, if that is the name of a copy.
     #[must_use]
     pub fn first_in_name(name: &str) -> Option<u64> {
-        segment::first_sequences(&[name.to_owned()]).pop().filter(|first| Self::name(*first) == name)
+        segment::first_sequences(&[name.to_owned()])
+            .pop()
+            .filter(|first| Self::name(*first) == name)
     }
 
     /// Returns the last record of a file, unless the file is damaged.

@@ -41,6 +41,12 @@ async fn new_formats_are_rejected_until_the_upgrade_is_finalized() {
         kms.cluster.set_recovery_key(call, &[], None)
     });
     assert_names_the_command(&set_recovery_key.await.unwrap_err());
+    let kinds = ["backup".to_owned()];
+    let create_backup_identity = kms.operate("CreatePrincipal", &operator, TIMEOUT, |call| {
+        let arn = "arn:aws:iam::111122223333:user/backup";
+        kms.identities.create_principal(call, arn, &kinds, None, None)
+    });
+    assert_names_the_command(&create_backup_identity.await.unwrap_err());
     let certificate = (vec![2], Timestamp(i64::MAX));
     let (arn, renewed) = (USER.parse().unwrap(), before.clone());
     let renewal = Command::RenewCertificate { arn, renewed, certificate, lifetime_seconds: None };
