@@ -30,6 +30,7 @@ printf '%s\n' root:x:0: keyward:x:65532: >"$root/etc/group"
 printf '%s\n' 'passwd: files' 'group: files' 'hosts: files dns' >"$root/etc/nsswitch.conf"
 # A tmpfs takes the mode of the directory that it covers, but not its owner.
 chmod 1777 "$root/tmp" "$root/var/lib/keyward"
-chmod 750 "$root/etc/keyward"
+# Pods mount their secrets below it, and may run as any user.
+chmod 755 "$root/etc/keyward"
 # A new volume takes both. image.py sets the owner without root.
 [ "$(id -u)" != 0 ] || chown 65532:65532 "$root"/{etc,var/lib}/keyward

@@ -74,7 +74,11 @@ def fields(root: pathlib.Path, file: pathlib.Path, rust_type: str, path: str, is
         suffix = {"Vec": "[]", "BTreeMap": ".*"}.get(found[1], "")
         yield from fields(root, file, found[2], path + suffix, is_input)
         return
+    rust_type = rust_type.removeprefix("crate::")
     file, item = find(root, file, rust_type) if rust_type.isidentifier() else (file, None)
+    if item and item.serde("try_from") == ["Vec<String>"]:
+        yield f"{path}[] string"
+        return
     if item is None or not item.members or item.serde("try_from"):
         yield f"{path} " + next((kind for rust, kind in SCALARS.items() if re.fullmatch(rust, rust_type)), "string")
         return

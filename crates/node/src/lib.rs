@@ -1,6 +1,6 @@
 //! A node on its host: how it is configured, set up, started, backed up and repaired.
 //!
-//! * [`Config`] is its configuration file, and [`RootSpec`] one of its root keys.
+//! * [`Config`] is its configuration, from a file and variables (`config/`), and [`RootSpec`] one of its root keys.
 //! * [`run`] starts it, and runs it until shutdown.
 //! * [`init`] creates a Region, and [`join`] adds a node to one.
 //! * [`recover`], [`recover_operator`], [`readdress`] and [`SnapshotCommand`] are for disasters.

@@ -1,0 +1,71 @@
+{{- $restore := .Values.restore }}
+{{- $name := include "keyward.name" . }}
+{{- if $restore.keySecret }}
+# The volume of the first pod. The StatefulSet finds it by its name.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-{{ $name }}-0
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "keyward.nodeLabels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
+spec: {{- include "keyward.claim" .Values.storage | nindent 2 }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {{- include "keyward.metadata" (list . "-restore") | nindent 2 }}
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels: {{- include "keyward.labels" . | nindent 8 }}
+        app.kubernetes.io/component: restore
+    spec:
+      {{- include "keyward.pod" . | nindent 6 }}
+      restartPolicy: Never
+      initContainers:
+        - name: fetch
+          {{- include "keyward.container" . | nindent 10 }}
+          args:
+            - backup
+            - fetch
+            - --snapshot=/tmp/snapshot
+            {{- with $restore.snapshot }}
+            - {{ print "--name=" . | quote }}
+            {{- end }}
+          env: {{- include "keyward.storeVariables" . | nindent 12 }}
+          resources: {{ toJson .Values.backup.resources }}
+          volumeMounts: {{- include "keyward.storeMounts" . | nindent 12 }}
+      containers:
+        - name: restore
+          {{- include "keyward.container" . | nindent 10 }}
+          args:
+            - snapshot
+            - restore
+            - /tmp/snapshot
+            # No operator's key may stay on a node's volume. The operators of the snapshot keep theirs.
+            - --operator-out=/run/discarded
+            {{- range $restore.keyFiles }}
+            - {{ print "--recovery-key=/etc/keyward/recovery/" . | quote }}
+            {{- end }}
+            {{- with $restore.caFile }}
+            - {{ print "--ca=/etc/keyward/recovery/" . | quote }}
+            {{- end }}
+          env:
+            - {name: POD_NAME, value: {{ $name }}-0}
+            {{- include "keyward.settings" . | trim | nindent 12 }}
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/keyward}
+            - {name: work, mountPath: /tmp}
+            - {name: discarded, mountPath: /run/discarded}
+            {{- include "keyward.mount" "recovery" | nindent 12 }}
+            {{- include "keyward.rootMounts" . | indent 12 }}
+      volumes:
+        - name: data
+          persistentVolumeClaim: {claimName: data-{{ $name }}-0}
+        - {name: discarded, emptyDir: {medium: Memory}}
+        {{- include "keyward.secretVolume" (concat (list "recovery" $restore.keySecret) $restore.keyFiles (list $restore.caFile) | compact) | nindent 8 }}
+        {{- include "keyward.storeVolumes" . | nindent 8 }}
+        {{- include "keyward.rootVolumes" . | indent 8 }}
+{{- end }}

@@ -1,0 +1,110 @@
+# docs/operate/kubernetes.md explains these values.
+
+# Required: the Region's name, such as eu-west-1. It cannot be changed later.
+region: ""
+# The account of the first operator and of the backup job.
+account: "111122223333"
+# The number of nodes. Raising it later needs invitations. Before you lower it, remove the nodes from the Region.
+replicas: 3
+
+# Required: the public part of a recovery key (--set-file recoveryKey=recovery.key.pub). It is read when the Region is founded.
+recoveryKey: ""
+# true: found the Region without one. Its backups are then lost together with the nodes' volumes.
+withoutRecoveryKey: false
+
+image:
+  repository: keyward
+  tag: ""               # default: the chart's appVersion
+  digest: ""            # sha256:..., instead of the tag
+  pullPolicy: IfNotPresent
+  pullSecrets: []       # names of Secrets
+
+bootstrap:
+  # Whether nodes that are all empty found a Region. Set it to false once yours exists. That restarts no pod.
+  found: true
+  # A Secret with bootstrap.secret, operator.pub and backup.pub, as `keyward cluster prepare` writes them.
+  # Default: the chart generates them and their private keys, which needs `helm install` and not `helm template`.
+  existingSecret: ""
+  # A Secret with an invitation under the name of each pod that waits for one. Default: NAME-invitations. It need not exist.
+  invitationSecret: ""
+
+root:
+  # A Secret with the key `passphrase`. With it, a copy of a node's volume opens nothing.
+  # Default: each node's root key is a file on its volume. This is read at a node's first start.
+  passphraseSecret: ""
+
+# `preferred`: keys are in locked memory if the container's limit allows it. `required`: otherwise a node does not start.
+lockedMemory: preferred
+
+# The one address of the Region.
+service:
+  type: ClusterIP
+  awsPort: 443
+  grpcPort: 7100
+  annotations: {}
+clusterDomain: cluster.local
+# Further host names and addresses for the nodes' certificates, such as that of a load balancer.
+names: []
+# A Secret of type kubernetes.io/tls for the AWS port. Default: the node's certificate, from the Region's authority.
+certificateSecret: ""
+
+# How long a stopping node goes on serving after it has turned unready.
+drainSeconds: 10
+# Any setting of keyward.toml, such as {audit: {keep_days: 90}}. These override the chart's own.
+settings: {}
+
+storage:
+  size: 20Gi
+  className: ""         # default: the cluster's
+
+backup:
+  enabled: true
+  schedule: "0 * * * *"
+  # null: the default of `keyward backup run`.
+  keepSnapshots: null
+  keepSnapshotDays: null
+  keepAuditDays: null
+  # A Secret with backup.key. Required with bootstrap.existingSecret, and may be the same one.
+  keySecret: ""
+  # The store is a volume, unless s3.url is set.
+  volume:
+    existingClaim: ""
+    size: 50Gi
+    className: ""
+  s3:
+    url: ""             # s3://BUCKET/PREFIX
+    endpoint: ""        # such as https://s3.eu-west-1.amazonaws.com
+    region: us-east-1
+    credentialsSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    caSecret: ""        # a Secret with ca.crt; default: the public authorities
+    allowHttp: false
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
+# With keySecret, no node runs, and a Job restores a snapshot from the backup store to the volume of the first pod.
+restore:
+  keySecret: ""
+  keyFiles: [recovery.key] # the Secret's keys with the recovery key, or with its shares
+  caFile: ""            # the Secret's key with the Region's CA file, if the recovery key is not pinned
+  snapshot: ""          # a name from `keyward backup list`; default: the newest
+
+resources:
+  requests: {cpu: 500m, memory: 512Mi}
+# `required`: two nodes never share a machine, so a pod stays Pending if there are too few.
+antiAffinity: preferred
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+# Set the three ids to null where the platform assigns them.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+# For the nodes and the restore, such as for the PIN of a PKCS#11 root.
+extraVolumes: []
+extraVolumeMounts: []

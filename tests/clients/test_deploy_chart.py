@@ -1,0 +1,316 @@
+"""The Helm chart (docs/operate/kubernetes.md), against a real API server, with its pods under runc."""
+
+import contextlib
+import json
+import os
+import pathlib
+import re
+import subprocess
+import tomllib
+
+import boto3
+import pytest
+from kubernetes_support import ControlPlane, Kubelet, Namespace, inside, server
+from programs import program
+from support import ACCOUNT, REGION, ROOT, TIMEOUT_SECONDS, run, wait_until
+
+CHART = ROOT / "deploy/helm/keyward"
+NODES = ["keyward-0", "keyward-1", "keyward-2"]
+WITHOUT_KEY = f"region={REGION},withoutRecoveryKey=true"
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="runc and network namespaces need root")
+
+
+def test_the_chart_has_the_version_of_the_binary():
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    assert re.findall(r"^(?:appV|v)ersion: (.*)", (CHART / "Chart.yaml").read_text(), re.MULTILINE) == [version] * 2
+
+
+@pytest.fixture(scope="module")
+def plane(tmp_path_factory):
+    with contextlib.ExitStack() as stack:
+        yield ControlPlane(tmp_path_factory.mktemp("plane"), stack)
+
+
+@pytest.fixture
+def namespace(plane):
+    return Namespace(plane)
+
+
+@pytest.fixture(scope="module")
+def bundle(binary, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("image")
+    run(ROOT / "deploy/package/image.py", pathlib.Path(binary).parent, directory)
+    run(program("umoci"), "unpack", "--image", f"{directory}/image:latest", directory / "bundle")
+    return directory / "bundle"
+
+
+class Release:
+    """The release `keyward`, and its operator, who reaches the first pod as `kubectl port-forward` does."""
+
+    def __init__(self, binary, namespace, kubelet, directory):
+        self.binary, self.namespace, self.kubelet, self.directory = binary, namespace, kubelet, directory
+        self.variables = {"KEYWARD_ENDPOINTS": "localhost:7100"}
+
+    def offline(self, *arguments):
+        return run(self.binary, *arguments, cwd=self.directory, env=self.variables)
+
+    def keyward(self, *arguments):
+        with inside(self.kubelet.networks[NODES[0]]):
+            return json.loads(self.offline("--output", "json", *arguments))
+
+    def write(self, name, content):
+        path = self.directory / name
+        path.touch(0o600)
+        path.write_bytes(content)
+        return path
+
+    def claim(self, *options):
+        self.keyward("cluster", "claim", "--secret-file=bootstrap.secret", "--key=operator.key", "--out=.", *options)
+        files = {"CA": "ca.pem", "OPERATOR_CERT": "certificate.pem", "OPERATOR_KEY": "operator.key"}
+        self.variables |= {f"KEYWARD_{name}": file for name, file in files.items()}
+
+    def upgrade(self, values):
+        self.namespace.helm("upgrade", "keyward", CHART, "--reuse-values", "--set", values)
+
+    def start(self, *names):
+        for name in names:
+            self.kubelet.start(self.namespace.pod(name))
+
+    def wait(self, *names, status=200):
+        """Waits until the pods are alive, and their readiness probes have this status. Returns the last body."""
+        for pod in map(self.namespace.pod, names):
+            wait_until(lambda pod=pod: self.kubelet.probe(pod, "readiness")[0] == status)
+            assert [self.kubelet.probe(pod, kind)[0] for kind in ["startup", "liveness"]] == [200, 200]
+        return self.kubelet.probe(pod, "readiness")[1]
+
+    def invite(self, name):
+        invitation = self.write("invitation", self.keyward("cluster", "invite")["Token"].encode())
+        self.namespace.kubectl("delete", "secret", "keyward-invitations", "--ignore-not-found")
+        self.namespace.create_secret("keyward-invitations", **{name: invitation})
+        self.kubelet.sync_volumes(self.namespace.pod(name))
+        self.wait(name)
+
+    def access_key(self):
+        arn = f"arn:aws:iam::{ACCOUNT}:user/app"
+        self.keyward("principal", "create", arn, "--kind=administrator", "--kind=user", "--out=app")
+        return self.keyward("access-key", "create", arn)
+
+    def kms(self, key, name, operation, authority="ca.pem", **parameters):
+        client = boto3.client(
+            "kms",
+            REGION,
+            endpoint_url="https://localhost:7443",
+            verify=str(self.directory / authority),
+            aws_access_key_id=key["AccessKeyId"],
+            aws_secret_access_key=key["SecretAccessKey"],
+        )
+        with inside(self.kubelet.networks[name]):
+            return getattr(client, operation)(**parameters)
+
+    def run_job(self, name):
+        return self.kubelet.complete(self.namespace.pod_of_job(name))
+
+    def back_up(self, job):
+        self.namespace.kubectl("create", "job", job, "--from=cronjob/keyward-backup")
+        return self.run_job(job)
+
+
+@pytest.fixture
+def release(binary, namespace, bundle, tmp_path):
+    (tmp_path / "operator").mkdir()
+    with contextlib.ExitStack() as stack:
+        yield Release(binary, namespace, Kubelet(namespace, bundle, tmp_path, stack), tmp_path / "operator")
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("values", "advice"),
+    [
+        ("replicas=3", "--set region="),
+        (f"region={REGION}", "keyward recovery-key create"),
+        (f"region={REGION},recoveryKey=keyward-recovery-key-1.AAAA", "keep that offline"),
+        (f"region={REGION},recoveryKey=recovery.key.pub", "--set-file"),
+        (f"{WITHOUT_KEY},replica=3", "replica"),
+        (f"{WITHOUT_KEY},replicas=10", "replicas"),
+        (f"{WITHOUT_KEY},backup.s3.url=s3://a/b", "backup.s3.endpoint"),
+        (f"{WITHOUT_KEY},bootstrap.existingSecret=a", "backup.keySecret"),
+        (f"{WITHOUT_KEY},backup.keySecret=a", "bootstrap.existingSecret"),
+        (f"{WITHOUT_KEY},restore.keySecret=a", "bootstrap.found=false"),
+        (f"{WITHOUT_KEY},settings.node.drain_seconds=99", "drainSeconds"),
+    ],
+)
+def test_bad_values_get_advice(tmp_path, values, advice):
+    command = [program("helm"), "template", "keyward", CHART, "--set", values]
+    variables = {"KUBECONFIG": os.devnull, "HOME": str(tmp_path)}
+    result = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    assert result.returncode == 1
+    assert advice in result.stderr
+
+
+@pytest.mark.integration
+def test_upgrade_rollback_and_reinstall_keep_the_secrets(namespace):
+    def secrets():
+        return {name: namespace.secret(f"keyward-{name}") for name in ["bootstrap", "operator", "backup"]}
+
+    def template():
+        return namespace.get("statefulsets", "keyward")["spec"]["template"]
+
+    install = ["install", "keyward", CHART, "--set", WITHOUT_KEY]
+    upgrade = ["upgrade", "keyward", CHART, "--reuse-values", "--set"]
+    assert "WARNING: the Region is founded without a recovery key" in namespace.helm(*install)
+    first, first_template = secrets(), template()
+    # No pod is ready, and yet all exist: they start in parallel, and meet the `restricted` standard.
+    for pod in map(namespace.pod, NODES):
+        sources = [volume["secret"] for volume in pod["spec"]["volumes"] if "secret" in volume]
+        mounted = [content for one in sources for content in (namespace.secret(one["secretName"]) or {}).values()]
+        assert mounted
+        assert not any(b"PRIVATE KEY" in content for content in mounted)
+    wait_until(lambda: namespace.get("poddisruptionbudgets", "keyward")["status"]["desiredHealthy"] == 2)
+
+    namespace.helm(*upgrade, "bootstrap.found=false")
+    assert (secrets(), template()) == (first, first_template)
+    namespace.helm(*upgrade, "drainSeconds=60,antiAffinity=required")
+    assert template()["spec"]["terminationGracePeriodSeconds"] == 80
+    namespace.helm("rollback", "keyward", "2")
+    assert (secrets(), template()) == (first, first_template)
+
+    namespace.kubectl("delete", "secret", "keyward-operator")
+    namespace.helm(*upgrade, "replicas=4")
+    namespace.pod("keyward-3")
+    assert secrets() == {**first, "operator": None}
+    namespace.helm("uninstall", "keyward")
+    namespace.helm(*install)
+    assert secrets() == {**first, "operator": None}
+    assert "deletionTimestamp" not in namespace.get("persistentvolumeclaims", "keyward-backups")["metadata"]
+
+
+@needs_root
+@pytest.mark.integration
+def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
+    kubelet = release.kubelet
+    release.offline("recovery-key", "create", "recovery.key")
+    public = f"recoveryKey={release.directory}/recovery.key.pub"
+    namespace.helm("install", "keyward", CHART, "--set", f"region={REGION},drainSeconds=0", "--set-file", public)
+    release.start(*reversed(NODES))
+    release.wait(*NODES)
+    assert "not locked" in kubelet.running[NODES[0]].log.read_text()
+    release.run_job("keyward-first-backup")
+
+    release.write("bootstrap.secret", namespace.secret("keyward-bootstrap")["bootstrap.secret"])
+    release.write("operator.key", namespace.secret("keyward-operator")["operator.key"])
+    release.claim("--recovery-key=recovery.key")
+    app = release.access_key()
+    key = release.kms(app, NODES[0], "create_key")["KeyMetadata"]["KeyId"]
+    blob = release.kms(app, NODES[1], "encrypt", KeyId=key, Plaintext=b"kept")["CiphertextBlob"]
+
+    def assert_served(*names):
+        for name in names:
+            assert release.kms(app, name, "decrypt", CiphertextBlob=blob)["Plaintext"] == b"kept"
+
+    # All addresses change, and all files get the group's modes.
+    kubelet.stop(*NODES)
+    release.start(*NODES)
+    release.wait(*NODES)
+    assert kubelet.claim("data-keyward-0/root.key").stat().st_mode & 0o777 == 0o660
+    assert_served(*NODES)
+
+    # A lost volume: the bootstrap secret admits nobody.
+    kubelet.stop(NODES[2])
+    kubelet.lose_volume(NODES[2])
+    nodes = release.keyward("cluster", "status")["Nodes"]
+    lost = next(node["Node"] for node in nodes if node["Address"].startswith(NODES[2]))
+    release.wait(*NODES[:2])
+    release.keyward("cluster", "remove", str(lost))
+    release.keyward("cluster", "ca", "--out=ca.pem")
+    release.start(NODES[2])
+    wait_until(lambda: "invitation" in release.wait(NODES[2], status=503))
+    release.invite(NODES[2])
+    release.upgrade("replicas=4,bootstrap.found=false")
+    release.start("keyward-3")
+    release.invite("keyward-3")
+    assert_served(NODES[2], "keyward-3")
+    release.back_up("scheduled")
+    run(release.binary, "backup", "verify", "--from", kubelet.claim("keyward-backups") / REGION)
+
+    # All volumes are lost. The empty pods found nothing.
+    kubelet.stop(*NODES, "keyward-3")
+    for name in [*NODES, "keyward-3"]:
+        kubelet.lose_volume(name)
+    release.upgrade("replicas=3")
+    release.start(*NODES)
+    for name in NODES:
+        wait_until(lambda name=name: "invitation" in release.wait(name, status=503))
+    kubelet.stop(*NODES)
+
+    namespace.kubectl("scale", "statefulset", "keyward", "--replicas=0")
+    namespace.kubectl("delete", "pvc", "-l", "app.kubernetes.io/instance=keyward,app.kubernetes.io/component=node")
+    run("rm", "-r", *map(kubelet.claim, [f"data-{name}" for name in NODES]))
+    namespace.create_secret("recovery", **{"recovery.key": release.directory / "recovery.key"})
+    release.upgrade("restore.keySecret=recovery")
+    release.run_job("keyward-restore")
+    assert not list(kubelet.claim("data-keyward-0").rglob("operator*.key"))
+    release.upgrade("restore.keySecret=")
+    release.start(*NODES)
+    release.wait(NODES[0])
+    (release.directory / "certificate.pem").unlink()
+    release.claim()
+    for name in NODES[1:]:
+        release.invite(name)
+    assert_served(*NODES)
+    release.back_up("after-restore")
+
+
+@needs_root
+@pytest.mark.integration
+def test_existing_secrets_a_passphrase_a_company_certificate_and_s3(release, namespace, tmp_path):
+    kubelet, files = release.kubelet, release.directory
+    release.offline("cluster", "prepare", ".")
+    names = ["bootstrap.secret", "operator.pub", "backup.pub", "backup.key"]
+    namespace.create_secret("prepared", **{name: files / name for name in names})
+    namespace.create_secret("root", passphrase=release.write("passphrase", b"correct horse battery staple"))
+    request = ["-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=kms", "-addext", "subjectAltName=DNS:localhost"]
+    request += ["-addext", "basicConstraints=critical,CA:FALSE"]
+    run("openssl", "req", *request, "-keyout", "tls.key", "-out", "tls.crt", cwd=files)
+    namespace.create_secret("company", **{name: files / name for name in ["tls.crt", "tls.key"]})
+    credentials = {"AWS_ACCESS_KEY_ID": "AKIATHEBACKUPJOB", "AWS_SECRET_ACCESS_KEY": "the-secret-of-the-store"}
+    namespace.create_secret("store", **{name: release.write(name, text.encode()) for name, text in credentials.items()})
+    s3 = {"url": "s3://bucket/kms", "endpoint": f"http://{kubelet.HUB_ADDRESS}:9000", "credentialsSecret": "store"}
+    values = {
+        "region": REGION,
+        "replicas": 1,
+        "drainSeconds": 0,
+        "recoveryKey": (files / "recovery.key.pub").read_text(),
+        "bootstrap": {"existingSecret": "prepared"},
+        "root": {"passphraseSecret": "root"},
+        "certificateSecret": "company",
+        "lockedMemory": "required",
+        "backup": {"keySecret": "prepared", "keepSnapshots": 2, "s3": {**s3, "allowHttp": True}},
+        "settings": {"audit": {"keep_bytes": 100_000_000_000}, "observe": {"log_format": "json"}, "timers": "quick"},
+        # As on platforms that assign the ids: only a supplementary group has access to the secrets.
+        "podSecurityContext": {"runAsUser": 70001, "runAsGroup": 70002, "fsGroup": 70003},
+    }
+    namespace.helm("install", "keyward", CHART, "--values", release.write("values.json", json.dumps(values).encode()))
+    assert not namespace.secret("keyward-operator")
+
+    refused = kubelet.start(namespace.pod(NODES[0]))
+    assert refused.process.wait(TIMEOUT_SECONDS) == 1
+    assert "allow_unlocked" in refused.log.read_text()
+    del kubelet.running[NODES[0]]
+    kubelet.locked_bytes = 8 << 20
+    release.start(NODES[0])
+    release.wait(NODES[0])
+    assert "not locked" not in kubelet.running[NODES[0]].log.read_text()
+    assert not kubelet.claim("data-keyward-0/root.key").exists()
+    assert not list((tmp_path / namespace.pod(NODES[0])["metadata"]["uid"]).rglob("backup.key"))
+    release.claim()
+    assert release.kms(release.access_key(), NODES[0], "generate_random", "tls.crt", NumberOfBytes=8)["Plaintext"]
+
+    (tmp_path / "s3/bucket").mkdir(parents=True)
+    store = [program("rclone"), "serve", "s3", tmp_path / "s3", "--config=", f"--addr={kubelet.HUB_ADDRESS}:9000"]
+    store += ["--auth-key", ",".join(credentials.values())]
+    with contextlib.ExitStack() as stack:
+        with inside(kubelet.hub):
+            stack.enter_context(server(tmp_path / "rclone.log", *store))
+            wait_until(lambda: "Starting s3 server" in (tmp_path / "rclone.log").read_text())
+        release.back_up("scheduled")
+    run(release.binary, "backup", "verify", "--from", tmp_path / "s3/bucket/kms")
