@@ -50,6 +50,21 @@ def test_a_new_region_has_all_gauges_and_raises_no_alarm(regions):
         assert node.series("keyward_node_info") == {f'region="{name}",member="1"': 1}
 
 
+def test_a_link_without_a_first_response_is_not_late_yet(regions):
+    [node] = dev_nodes(regions, REGION)
+    started = wait_until(lambda: node.value("process_start_time_seconds"))
+    regions.fault("cut", REGION, OTHER_REGION)
+    regions.fault("kill", REGION)
+    try:
+        wait_until(lambda: node.value("process_start_time_seconds") not in (None, started))
+        wait_until(lambda: node.value("keyward_raft_is_leader"))
+        alarm, lines = node.value("keyward_region_alarm", region=OTHER_REGION), node.lines("replication lag")
+        silent = wait_until(lambda: node.value("keyward_region_last_contact_seconds", region=OTHER_REGION))
+        assert (alarm, lines) == (0, []) or silent > 60
+    finally:
+        regions.fault("heal")
+
+
 def test_each_failed_authentication_counts_once_for_its_reason(regions, monkeypatch, tmp_path):
     [node], env = dev_nodes(regions, REGION), regions.env[REGION]
     url, arn = env["AWS_ENDPOINT_URL_KMS"], f"arn:aws:iam::{ACCOUNT}:user/suspect"
