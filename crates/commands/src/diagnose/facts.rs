@@ -1,0 +1,64 @@
+//! What `keyward diagnose` asks a Region. No response has a secret.
+
+use keyward_client::{CallError, Client, Retry};
+use keyward_env::{Env, RealEnv};
+use keyward_proto::v1;
+
+use crate::principals::all_principals;
+
+/// A response, or why there is none.
+pub type Fact<T> = Result<T, CallError>;
+
+/// The responses of a Region.
+pub struct Facts {
+    /// The time of the Region's clocks, or of this machine's if the Region does not respond. In
+    /// seconds since 1970.
+    pub now: i64,
+    pub status: Fact<v1::ClusterStatusResponse>,
+    pub roots: Fact<v1::ListRootsResponse>,
+    pub principals: Fact<Vec<v1::Principal>>,
+    pub authorities: Fact<Vec<v1::OutsideAuthority>>,
+    pub links: Fact<v1::DescribeRegionsResponse>,
+    pub budgets: Fact<Vec<v1::Budget>>,
+    pub backup: Fact<Option<v1::BackupRecord>>,
+    pub recovery_key: Fact<Option<v1::RecoveryKey>>,
+}
+
+macro_rules! ask {
+    ($client:expr, $service:ident.$method:ident, $request:expr) => {
+        $client.$service(Retry::Safe, $request, |mut c, r| async move { c.$method(r).await })
+    };
+}
+
+impl Facts {
+    /// Asks all questions at once, so that a Region without a majority takes only one timeout.
+    pub async fn gather(client: &Client) -> Self {
+        let (status, roots, principals, authorities, links, budgets, backup, recovery_key) = tokio::join!(
+            ask!(client, operator.cluster_status, v1::ClusterStatusRequest {}),
+            ask!(client, operator.list_roots, v1::ListRootsRequest {}),
+            all_principals(client),
+            ask!(client, operator.list_authorities, v1::ListAuthoritiesRequest {}),
+            ask!(client, region.describe_regions, v1::DescribeRegionsRequest::default()),
+            ask!(client, quota.list_budgets, v1::ListBudgetsRequest::default()),
+            ask!(client, snapshot.get_last_backup, v1::GetLastBackupRequest {}),
+            ask!(client, snapshot.get_recovery_key, v1::GetRecoveryKeyRequest {}),
+        );
+        // Moving a development Region's time ahead does not age its certificates or backups.
+        let clock = |status: &v1::ClusterStatusResponse| {
+            Some(status.time?.seconds - status.clock_offset_ms / 1000)
+        };
+        let time = status.as_ref().ok().and_then(clock);
+        Self {
+            now: time.unwrap_or_else(|| RealEnv.wall_now_ms() / 1000),
+            status,
+            roots,
+            principals,
+            authorities: authorities.map(|response| response.authorities),
+            links,
+            budgets: budgets.map(|response| response.budgets),
+            backup: backup.map(|response| response.last),
+            recovery_key: recovery_key.map(|response| response.recovery_key),
+        }
+    }
+}
+
