@@ -72,6 +72,9 @@ pub enum NotServing {
     /// This node has no lease: it does not reach a majority, or it has just started.
     #[error("this node has no serving lease: it does not reach a majority of the Region's nodes")]
     NoLease,
+    /// This node has no lease, and needs no other node to get one.
+    #[error("this node has no serving lease: it is starting, stopping or overloaded")]
+    NoLeaseAlone,
     /// This node has a lease, but it has not applied a change that calls must see.
     #[error("this node has not received the latest acknowledged change yet")]
     Behind,
@@ -384,12 +387,15 @@ impl<E: Env> Node<E> {
                 let now = self.env.boot_now();
                 let left = end.saturating_sub(now);
                 let wait = match rejection {
-                    NotServing::NoLease => left.min(self.leases.cell().wait_left(now)),
+                    NotServing::NoLease | NotServing::NoLeaseAlone => {
+                        left.min(self.leases.cell().wait_left(now))
+                    }
                     NotServing::NoTime => left.min(POLL_INTERVAL),
                     NotServing::Behind => left,
                 };
                 if wait.is_zero() || self.stopped.load(Ordering::SeqCst) {
-                    return Err(rejection);
+                    let is_alone = rejection == NotServing::NoLease && self.members().len() == 1;
+                    return Err(if is_alone { NotServing::NoLeaseAlone } else { rejection });
                 }
                 self.env.timeout(wait.min(POLL_INTERVAL_MAX), changed).await;
             }
