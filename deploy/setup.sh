@@ -36,6 +36,8 @@ if [ "${1:-build}" = containers ]; then
     need systemd-container command -v systemd-nspawn
     need iproute2 command -v ip
     need procps command -v pgrep
+    need nginx test -x /usr/sbin/nginx
+    need libnginx-mod-stream test -f /usr/lib/nginx/modules/ngx_stream_module.so
 fi
 if [ "${1:-build}" = lint ]; then
     need git git --version
@@ -55,6 +57,9 @@ if [ "${1:-build}" = test ]; then
     need jq jq --version
     need openssl openssl version
     need xxd command -v xxd
+    # The configurations in deploy/.
+    need haproxy test -x /usr/sbin/haproxy
+    need prometheus command -v promtool
     # .ci/run copies the sources.
     need rsync command -v rsync
     # Opens the report of a drill.
@@ -72,3 +77,9 @@ sudo=""
 $sudo apt-get update -qq
 # shellcheck disable=SC2086
 DEBIAN_FRONTEND=noninteractive $sudo apt-get install -y -qq --no-install-recommends $missing
+# Debian starts the servers that it installs. The tests start their own, on loopback.
+for package in $missing; do
+    case $package in
+    haproxy | nginx | prometheus) [ ! -d /run/systemd/system ] || $sudo systemctl disable --now "$package" ;;
+    esac
+done
