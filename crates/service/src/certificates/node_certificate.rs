@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_authority::{Subject, subject_of};
+use keyward_authority::{CERTIFICATE_BACKDATED_MS, Subject, subject_of};
 use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
 use keyward_state::{Command, NodeCertificate, State};
@@ -156,7 +156,12 @@ impl<E: Env> Certificates<E> {
         let lifetime_ms = i64::try_from(credentials.lifetime().as_millis()).unwrap_or(i64::MAX);
         let has_other_hosts = !hosts.iter().all(|host| is_valid_at(&certificate.hosts, host))
             || !certificate.hosts.iter().all(|host| is_valid_at(&hosts, host));
-        if has_other_hosts || certificate.is_due(now, lifetime_ms) {
+        let is_due = certificate.is_due(now, lifetime_ms);
+        if has_other_hosts || is_due {
+            // A reload prefers the certificate that begins later, and must not lose the new names.
+            let last_issue = Timestamp(certificate.not_before.0 + CERTIFICATE_BACKDATED_MS);
+            let issue = self.time_of_issue(state);
+            let issue = if is_due { issue } else { issue.max(last_issue) };
             let authority = self.authority(state).await?;
             let failed = |why: &dyn std::fmt::Display| {
                 internal_error("failed to issue a certificate for this node", why)
@@ -169,7 +174,7 @@ impl<E: Env> Certificates<E> {
                     &hosts,
                     Timestamp(now.0 + lifetime_ms),
                     &*self.host.entropy,
-                    self.time_of_issue(state),
+                    issue,
                 )
                 .map_err(|e| failed(&e))?;
             let chain = self.chain(state, &authority, issued.certificate).await?;
