@@ -117,7 +117,9 @@ pub(super) fn reject_production(directory: &Path) -> Result<(), Failure> {
     let absolute = absolute.map_err(io_failure("find", directory))?;
     let children =
         fs::read_dir(&absolute).into_iter().flatten().flatten().map(|child| child.path());
-    let near = absolute.ancestors().map(Path::to_owned).chain(children);
+    // A directory that `dev up` has used may hold a copy of a node's data, for a restore.
+    let is_new = !absolute.join(RUNNING).exists();
+    let near = absolute.ancestors().map(Path::to_owned).chain(children.filter(|_| is_new));
     let stores = near.flat_map(|data| STORES.map(|name| data.join(name)));
     let own = ["keyward.toml", "root.key", "node.key"].map(|name| absolute.join(name));
     let Some(found): Option<PathBuf> = stores.chain(own).find(|path| path.exists()) else {
