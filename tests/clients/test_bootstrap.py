@@ -344,6 +344,7 @@ def test_a_claim_needs_the_secret_and_the_key_and_ends_with_a_revocation(site):
     assert "has no bootstrap secret" in site.fails(site.claim_line("operator", "none", secret="secret"), {})
 
 
+@pytest.mark.integration
 def test_claims_renew_the_certificate(site):
     (node,) = site.add(1)
     library = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))
@@ -359,6 +360,7 @@ def test_claims_renew_the_certificate(site):
     assert expiries[0] < expiries[1] < expiries[2]
 
 
+@pytest.mark.integration
 def test_members_find_each_other_after_all_addresses_have_changed(site):
     hosts, switch = site.directory / "hosts", site.directory / "nsswitch.conf"
     switch.write_text("hosts: files\n")

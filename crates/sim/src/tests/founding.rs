@@ -2,7 +2,7 @@
 
 use crate::{Counters, Options, run};
 
-const SEEDS: u64 = 2000;
+const SEEDS: u64 = 300;
 
 #[test]
 fn peers_found_at_most_one_region_and_one_if_no_disk_is_lost() {

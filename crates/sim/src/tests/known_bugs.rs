@@ -100,7 +100,7 @@ impl Case {
 
 /// The bugs that must be found.
 const FOUND: &[Case] = &[
-    founding(Bug::FoundingByMajority, "A SECOND REGION"),
+    founding(Bug::FoundingByMajority, "A FOUNDING WITHOUT EVERY PEER"),
     founding(Bug::PromiseNotSaved, "NO WHOLE REGION"),
     founding(Bug::SecretAdmitsAnyKey, "THE SECRET ADMITTED"),
     case(Bug::FenceNotAwaited, "STALE"),
