@@ -58,17 +58,6 @@ async fn a_slow_faulty_or_removed_token_does_not_delay_calls_with_unsealed_keys(
     let client = region.client(&[2]);
     let blob = encrypt(&client, &key).await.expect("a ciphertext").ciphertext_blob;
 
-    // The token is slow. Three probes respond late, but correctly, and no call waits for them.
-    let load = Load::start(vec![region.client(&[2])], &key, Duration::from_millis(1));
-    set_fault("slow");
-    RealEnv.sleep(Duration::from_secs(4)).await;
-    let calls = load.stop_expecting_success().await;
-    assert!(calls.slowest < CALL_TIME_MAX, "a call took {:?}", calls.slowest);
-    assert!(ready(&region, 2).0, "a node with a slow root is ready: {}", ready(&region, 2).1);
-    // A new domain key waits for the token, and is created.
-    region.run_ok(&["--timeout", "60", "cluster", "rotate-domain-key"]);
-    set_fault("none");
-
     for fault in ["wrong", "removed"] {
         set_fault(fault);
         let began = RealEnv.boot_now();
@@ -89,4 +78,15 @@ async fn a_slow_faulty_or_removed_token_does_not_delay_calls_with_unsealed_keys(
         })
         .await;
     }
+
+    // The token is slow. Three probes respond late, but correctly, and no call waits for them.
+    // This comes last, because a slow probe would shorten the grace period of the next fault.
+    let load = Load::start(vec![region.client(&[2])], &key, Duration::from_millis(1));
+    set_fault("slow");
+    RealEnv.sleep(Duration::from_secs(4)).await;
+    let calls = load.stop_expecting_success().await;
+    assert!(calls.slowest < CALL_TIME_MAX, "a call took {:?}", calls.slowest);
+    assert!(ready(&region, 2).0, "a node with a slow root is ready: {}", ready(&region, 2).1);
+    // A new domain key waits for the token, and is created.
+    region.run_ok(&["--timeout", "60", "cluster", "rotate-domain-key"]);
 }
