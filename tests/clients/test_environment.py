@@ -153,9 +153,9 @@ def test_an_empty_variable_is_an_empty_list_or_is_not_set(effective):
         ("KEYWARD_OBSERVE_USAGE_BY", "key,colour", "`colour`"),
         ("KEYWARD_TIMERS", "slow", "`quick`"),
         ("KEYWARD_ROOT_PROVIDER", "tpm", "`pkcs11`"),
-        ("KEYWARD_ROOT_PIN_FILE", "pin", "unknown field `pin_file`"),
-        ("KEYWARD_AWS_LISTN", "127.0.0.1:1", "`listen`"),
-        ("KEYWARD_AWS_PORT", "7443", "`listen`"),
+        ("KEYWARD_ROOT_PAHT", "root.key", "KEYWARD_ROOT_PATH"),
+        ("KEYWARD_AWS_LISTN", "127.0.0.1:1", "KEYWARD_AWS_LISTEN"),
+        ("KEYWARD_AUDIT_KEEP_DAY", "1", "KEYWARD_AUDIT_KEEP_DAYS"),
         ("KEYWARD_AUDT_SYNC", "always", "KEYWARD_AUDIT_SYNC"),
         ("KEYWARD_TSL_AUTHORITY", "ca.pem", "KEYWARD_TLS_AUTHORITY"),
         ("KEYWARD_TIMER", "quick", "KEYWARD_TIMERS"),
@@ -170,6 +170,13 @@ def test_an_error_names_the_variable(keyward, name, value, cause):
         assert cause in result.stderr
 
 
+@pytest.mark.parametrize("name", ["NODE_NAME", "NODE_IP", "AWS_PORT", "ROOT_PIN_FILE", "BOOTSTRAP_SERVERS"])
+def test_a_variable_that_resembles_no_setting_only_gets_a_warning(keyward, name):
+    result = keyward("config", "check", file=BASE, **{f"KEYWARD_{name}": "7"})
+    assert result.stderr.startswith(f"warning: KEYWARD_{name} is no setting, and is ignored")
+    assert result.stdout == keyward("config", "check", file=BASE).stdout != ""
+
+
 @pytest.mark.parametrize("name", variables(BASE))
 def test_without_a_file_an_error_names_the_missing_variable(keyward, name):
     rest = {other: value for other, value in variables(BASE).items() if other != name}
@@ -180,10 +187,10 @@ def test_a_named_file_must_exist(keyward):
     assert "typo.toml: No such file" in keyward("server", "--config", "typo.toml", **variables(BASE)).stderr
 
 
-def test_the_variables_of_kubernetes_and_of_other_commands_are_no_settings(effective):
+def test_the_variables_of_kubernetes_and_of_other_commands_are_no_settings(effective, keyward):
     others = set(re.findall(r"from \$(\w+)", (SURFACE / "commands.txt").read_text()))
     others -= {f"KEYWARD_{name}" for name in ["LISTEN", "ADVERTISE", "DATA", "OBSERVE", "LOG", "LOG_FORMAT"]}
-    others |= {"KEYWARD_KEY_ID", "KEYWARD_BACKUP_STORE", "KEYWARD_REGION", "KEYWARD_VERSION", "KEYWARD_NODE1_URL"}
+    others |= {"KEYWARD_KEY_ID", "KEYWARD_BACKUP_STORE", "KEYWARD_REGION", "KEYWARD_VERSION", "KEYWARD_NODE1_ID"}
     environment = {**dict.fromkeys(others, "1"), "KEYWARD_OUTPUT": "json"}
     for service in ["KEYWARD", "KEYWARD_AWS", "KEYWARD_NODE", "KEYWARD_NODES", "KEYWARD_PROXY_EU", "KEYWARD_ROOT"]:
         links = {"SERVICE_HOST": "10.0.0.7", "SERVICE_PORT": "443", "SERVICE_PORT_AWS": "443"}
@@ -191,6 +198,7 @@ def test_the_variables_of_kubernetes_and_of_other_commands_are_no_settings(effec
         links |= {"PORT_443_TCP_PORT": "443", "PORT_443_TCP_ADDR": "10.0.0.7"}
         environment |= {f"{service}_{name}": value for name, value in links.items()}
     assert effective(**environment) == effective() is not None
+    assert "warning" not in keyward("config", "check", file=BASE, **environment).stderr
 
 
 @pytest.mark.parametrize("name", ["KEYWARD_DATA", "KEYWARD_NODE_DATA"])

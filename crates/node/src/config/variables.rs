@@ -5,6 +5,7 @@
 
 use std::ffi::OsString;
 
+use keyward_console::output::errln;
 use serde::de::{self, Deserialize, Visitor};
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
@@ -107,22 +108,32 @@ pub fn name_of(section: Option<&str>, key: &str) -> String {
     format!("{PREFIX}{section}{key}").to_uppercase()
 }
 
-/// Returns whether two words differ in at most `letters` letters at one place.
-fn is_similar(a: &str, b: &str, letters: usize) -> bool {
-    let same = |(a, b): &(u8, u8)| a == b;
-    let start = a.bytes().zip(b.bytes()).take_while(same).count();
-    let end = a.bytes().skip(start).rev().zip(b.bytes().skip(start).rev()).take_while(same).count();
-    a.len().max(b.len()) - start - end <= letters
+/// Returns whether a word is a slip of the pen for `right`: one letter is wrong, missing or added, or
+/// two are swapped. `ip` is no slip for `id`, and `node1` is none for `node`.
+fn is_slip(word: &str, right: &str) -> bool {
+    let (word, right) = (word.as_bytes(), right.as_bytes());
+    let start = word.iter().zip(right).take_while(|(a, b)| a == b).count();
+    let ends = word[start..].iter().rev().zip(right[start..].iter().rev());
+    let end = ends.take_while(|(a, b)| a == b).count();
+    let differences = (&word[start..word.len() - end], &right[start..right.len() - end]);
+    right.len() > 2
+        && match differences {
+            ([], [_]) => true,
+            ([letter], [] | [_]) => !letter.is_ascii_digit(),
+            ([a, b], [c, d]) => (a, b) == (d, c),
+            _ => false,
+        }
+}
+
+fn did_you_mean(variable: &str) -> String {
+    format!("there is no such setting; did you mean {variable}?")
 }
 
 /// Returns the variable that was probably meant by one that names no section.
 fn correction(name: &str) -> Option<String> {
     let rest = name.strip_prefix(PREFIX)?.to_lowercase();
     let Some((word, key)) = rest.split_once('_') else {
-        return TOP_LEVEL
-            .iter()
-            .find(|key| is_similar(key, &rest, 1))
-            .map(|key| name_of(None, key));
+        return TOP_LEVEL.iter().find(|key| is_slip(&rest, key)).map(|key| name_of(None, key));
     };
     let has_key = |section| {
         let mut table = DeTable::new();
@@ -133,7 +144,7 @@ fn correction(name: &str) -> Option<String> {
         table.insert(at(0, key.into()), at(0, DeValue::String("".into())));
         !objection(Some(section), &table).is_some_and(|why| why.starts_with("unknown field"))
     };
-    let section = sections().find(|section| is_similar(section, word, 2) && has_key(section))?;
+    let section = sections().find(|section| is_slip(word, section) && has_key(section))?;
     Some(name_of(Some(section), key))
 }
 
@@ -166,8 +177,7 @@ pub fn select(
             }
             None => {
                 if let Some(meant) = correction(&name) {
-                    let why = format!("there is no such setting; did you mean {meant}?");
-                    return Err(Invalid { name, why });
+                    return Err(Invalid { name, why: did_you_mean(&meant) });
                 }
             }
         }
@@ -207,7 +217,18 @@ impl Variable {
         self.section.map_or_else(|| self.key.clone(), |section| format!("{section}.{}", self.key))
     }
 
-    /// Returns the value with the setting's type, or nothing for an empty value that is no list.
+    /// Handles a key that its section lacks. The variable may be one of the user's own, such as
+    /// `KEYWARD_NODE_NAME`, and those must not stop a start. `why` quotes the keys that exist.
+    fn reject_or_ignore(&self, why: &str) -> Result<(), String> {
+        let mut keys = why.split('`').skip(3).step_by(2);
+        if let Some(meant) = keys.find(|key| is_slip(&self.key, key)) {
+            return Err(did_you_mean(&name_of(self.section, meant)));
+        }
+        errln!("warning: {} is no setting, and is ignored: {why}", self.name);
+        Ok(())
+    }
+
+    /// Returns the value with the setting's type, or nothing if the variable does not count.
     fn typed<'a>(
         &'a self,
         tag: Option<&Spanned<DeValue<'a>>>,
@@ -228,7 +249,9 @@ impl Variable {
         };
         let readings = match objection_to(&text(&self.value)) {
             Some(why) if why.ends_with("expected a sequence") => [list(&text), list(&scalar)],
-            Some(why) if why.starts_with("unknown field") => return Err(why),
+            Some(why) if why.starts_with("unknown field") => {
+                return self.reject_or_ignore(&why).map(|()| None);
+            }
             _ if self.value.is_empty() => return Ok(None),
             _ => [text(&self.value), scalar(&self.value)],
         };
