@@ -76,11 +76,11 @@ class Container:
         return self
 
     def __exit__(self, *_):
-        subprocess.run([*self.runc, "delete", "--force", self.name], capture_output=True)
+        subprocess.run([*self.runc, "delete", "--force", self.name], check=False, capture_output=True)
         self.process.wait(TIMEOUT_SECONDS)
 
     def execute(self, *command):
-        return subprocess.run([*self.runc, "exec", self.name, *command], capture_output=True, text=True)
+        return subprocess.run([*self.runc, "exec", self.name, *command], check=False, capture_output=True, text=True)
 
     def wait_healthy(self, check):
         wait_until(lambda: self.process.poll() is not None or self.execute(*check).returncode == 0)
@@ -135,7 +135,9 @@ class Machine:
         shutil.rmtree(self.root)
 
     def _children(self):
-        return subprocess.run(["pgrep", "-P", str(self.process.pid)], capture_output=True, text=True).stdout.split()
+        return subprocess.run(
+            ["pgrep", "-P", str(self.process.pid)], check=False, capture_output=True, text=True
+        ).stdout.split()
 
     def _find_init(self):
         assert self.process.poll() is None, self.log.read_text()
@@ -151,7 +153,7 @@ class Machine:
         command += ["env", "--chdir=/root", "bash", "-euo", "pipefail", "-c", script]
         variables = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root"}
         options = {"stdin": subprocess.DEVNULL, "timeout": 5 * TIMEOUT_SECONDS}
-        return subprocess.run(command, env=variables, capture_output=True, text=True, **options)
+        return subprocess.run(command, env=variables, check=False, capture_output=True, text=True, **options)
 
     def run(self, script):
         """Runs a script that must succeed, and returns its output."""

@@ -96,6 +96,8 @@ def test_a_node_outlives_an_upgrade_and_a_purge_and_is_restored_without_chown(ma
     machine.run(f"systemctl enable --now keyward\n{USER}{CREATE_KEY}")
     assert machine.run("stat -c %U /etc/keyward/{operator,recovery}.key").split() == ["root", "root"]
     process = unit(machine, "MainPID")
+    # After 15 s, a node generates RSA keys at idle priority. The unit's filter of system calls must not kill it.
+    wait_until(lambda: int(machine.run(f"ps -o etimes= -p {process}")) > 20)
     assert "no node was restarted" in machine.run("dpkg --install /mnt/keyward_*-2_*.deb; systemctl reload keyward")
     assert (unit(machine, "MainPID"), machine.run(DECRYPT)) == (process, "secret")
 

@@ -49,7 +49,9 @@ class Dev:
         return run(self.binary, *arguments, env={**os.environ, **self.variables()})
 
     def fails(self, *arguments):
-        result = subprocess.run([self.binary, *arguments], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        result = subprocess.run(
+            [self.binary, *arguments], check=False, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+        )
         assert result.returncode != 0, result.stdout
         return result.stderr
 
@@ -237,7 +239,10 @@ def test_the_certificates_of_the_callers_are_renewed(dev, monkeypatch, nodes):
     files = [dev.data / "pki/dev.pem", dev.data / "pki/operator.pem"]
 
     def are_valid():
-        return [subprocess.run(["openssl", "x509", "-checkend", "0", "-in", file]).returncode == 0 for file in files]
+        return [
+            subprocess.run(["openssl", "x509", "-checkend", "0", "-in", file], check=False).returncode == 0
+            for file in files
+        ]
 
     assert are_valid() == [False, False]
     dev.up()

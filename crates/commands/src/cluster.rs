@@ -61,7 +61,7 @@ of the certificate's lifetime is over. Then it renews the certificate.")]
     #[command(after_help = "Example:
   systemctl stop keyward
   keyward cluster recover-operator --config /etc/keyward/keyward.toml --out /root/keyward-operator
-  chown -R keyward: /var/lib/keyward && systemctl start keyward")]
+  systemctl start keyward")]
     RecoverOperator(RecoverOperatorArgs),
     /// Set the addresses of the nodes after all of them have changed. Run this on each host, with
     /// all nodes stopped. If only one node has moved, it reports its new address by itself

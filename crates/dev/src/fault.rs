@@ -374,7 +374,9 @@ pub fn run(directory: &Path, command: FaultCommand, format: Format) -> Result<()
                 faults.destroyed.insert(name.clone());
                 faults.down.insert(name);
             }
-            format!("{target} has lost its disk and its root, and is down until `keyward dev fault heal`")
+            format!(
+                "{target} has lost its disk and its root, and is down until `keyward dev fault heal`"
+            )
         }
         FaultCommand::Restart { target } => {
             for name in target_nodes(&config, &target)? {

@@ -431,7 +431,7 @@ async fn bring_up(
         dev_region.bootstrap(&authority).await?;
     }
     dev_region.wait_serving(RealEnv.boot_now() + READY_TIMEOUT).await?;
-    dev_region.wait_certificates().await;
+    dev_region.wait_certificates().await?;
     s3.start(std::slice::from_ref(dev_region)).await?;
     start.published.open(dev_region);
     start.claim.set_started();

@@ -9,7 +9,7 @@ use keyward_client::{Client, ClientConfig, Retry};
 use keyward_console::output::errln;
 use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
-use keyward_model::{AccountId, ErrorCode, Region, Timestamp};
+use keyward_model::{AccountId, Region, Timestamp};
 use keyward_node::{
     AuditSection, AwsSection, CALLER_CERTIFICATE_DAYS, CallerFiles, Config, ConfigSource,
     Development, FileOptions, HsmSection, NodeSection, ObserveSection, RegionsSection, RootSpec,
@@ -19,7 +19,7 @@ use keyward_proto::v1;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{AWS_OFFSET, OBSERVE_OFFSET, POLL_INTERVAL, READY_TIMEOUT, directory, retry};
+use super::{AWS_OFFSET, OBSERVE_OFFSET, POLL_INTERVAL, READY_TIMEOUT, directory};
 
 /// The name of the file that marks an excluded node, in its directory.
 pub(super) const EXCLUDED_FILE: &str = "excluded";
@@ -284,7 +284,6 @@ impl DevRegion {
         Ok(Development {
             wrap_transport: None,
             fixed_access_key: fixed_credentials.then(|| user.arn.clone()),
-            // The operator is last: `wait_certificates` tests its certificate.
             callers: vec![user, operator],
         })
     }
@@ -521,21 +520,18 @@ impl DevRegion {
 
     /// Waits until the leader has replaced the callers' certificates, if they have expired. Only
     /// warns if it does not: access keys still work.
-    pub(super) async fn wait_certificates(&self) {
+    pub(super) async fn wait_certificates(&self) -> Result<(), Failure> {
         let end = RealEnv.boot_now() + READY_TIMEOUT;
-        loop {
-            let Err(failure) = self.status(READY_TIMEOUT).await else { return };
-            // A disabled or revoked operator is rejected with the same code.
-            let has_expired = retry::has_code(&failure, ErrorCode::UnrecognizedClientException)
-                && failure.to_string().contains("has expired");
-            if !has_expired && !retry::is_transient(&failure) {
-                return;
+        for caller in self.development(false)?.callers {
+            while caller.expiry().await.is_some_and(|ends| ends.0 <= RealEnv.wall_now_ms()) {
+                if RealEnv.boot_now() >= end {
+                    errln!("warning: {} has expired: see the log", caller.certificate.display());
+                    break;
+                }
+                RealEnv.sleep(POLL_INTERVAL).await;
             }
-            if RealEnv.boot_now() >= end {
-                return errln!("warning: the operator's certificate does not work: {failure}");
-            }
-            RealEnv.sleep(POLL_INTERVAL * 4).await;
         }
+        Ok(())
     }
 
     /// Waits until every node has `count` access keys, including those of linked Regions. With

@@ -318,7 +318,7 @@ impl Supervisor {
         }
         for dev_region in &self.dev_regions {
             dev_region.wait_serving(RealEnv.boot_now() + READY_TIMEOUT).await?;
-            dev_region.wait_certificates().await;
+            dev_region.wait_certificates().await?;
         }
         Ok(())
     }

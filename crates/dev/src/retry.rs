@@ -14,7 +14,7 @@ pub(super) fn has_code(failure: &Failure, code: ErrorCode) -> bool {
     failure.code() == Some(code.name())
 }
 
-pub(super) fn is_transient(failure: &Failure) -> bool {
+fn is_transient(failure: &Failure) -> bool {
     failure.exit() == Exit::Unknown
         || failure.to_json()["Error"]["Retryable"] == true
         // A new node has answered too slowly, or the previous one is still being added.

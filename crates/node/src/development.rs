@@ -32,7 +32,7 @@ pub struct Development {
     pub wrap_transport: Option<WrapTransport>,
     /// The principal for which the fixed access key signs, if the node accepts it.
     pub fixed_access_key: Option<PrincipalArn>,
-    /// The callers whose certificates the node renews while it leads, in this order.
+    /// The callers whose certificates the node renews while it leads.
     pub callers: Vec<CallerFiles>,
 }
 
@@ -45,6 +45,15 @@ pub struct CallerFiles {
     pub certificate: PathBuf,
     /// Its private key, which stays.
     pub private_key: PathBuf,
+}
+
+impl CallerFiles {
+    /// Returns when the certificate expires. The file is missing until the principal is created.
+    pub async fn expiry(&self) -> Option<Timestamp> {
+        let path = self.certificate.clone();
+        let chain = RealEnv.blocking(move || pem::read_chain(&path)).await.ok()?;
+        keyward_connection::validity_of(&chain).map(|(_, ends)| ends)
+    }
 }
 
 impl Development {
@@ -88,12 +97,7 @@ async fn renew_certificates(kms: Arc<Kms<RealEnv>>, callers: Vec<CallerFiles>) {
 }
 
 async fn renew_if_due(kms: &Kms<RealEnv>, caller: &CallerFiles) -> Result<(), Failure> {
-    let path = caller.certificate.clone();
-    let chain = RealEnv.blocking(move || pem::read_chain(&path)).await.ok();
-    // The file is missing until the principal is created.
-    let Some((_, ends)) = chain.and_then(|chain| keyward_connection::validity_of(&chain)) else {
-        return Ok(());
-    };
+    let Some(ends) = caller.expiry().await else { return Ok(()) };
     let third = i64::from(CALLER_CERTIFICATE_DAYS) * Timestamp::DAY_MS / 3;
     if kms.node().wall_now().0 < ends.0 - third {
         return Ok(());
