@@ -30,19 +30,28 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// `stored` is the snapshot of this run. It always stays, whatever the clocks have said.
+    /// Only snapshots from before `taken_ms`, the time of this run's, count and are deleted. S3 has
+    /// no lock, so two runs would otherwise delete each other's.
     pub async fn delete_snapshots(
         &self,
         store: &Store,
         manifest: &Manifest,
-        (stored, now_ms): (&str, i64),
+        (taken_ms, now_ms): (i64, i64),
         report: &mut Report,
     ) -> Result<(), Failure> {
         if self.keep_snapshots.is_none() && self.keep_snapshot_days.is_none() {
             return Ok(());
         }
         let mut others = layout::snapshots(store).await?;
-        others.retain(|other| other.is_of(&manifest.region_id) && other.object.name != stored);
+        others.retain(|other| other.is_of(&manifest.region_id));
+        if let Some(later) = others.last().filter(|newest| newest.taken_ms > taken_ms) {
+            report.warnings.push(format!(
+                "{} has a later time than this run's snapshot, so `keyward backup fetch` takes it. \
+                 Unless another run has just stored it, a clock was wrong: move it away",
+                store.url(&later.object.name)
+            ));
+        }
+        others.retain(|other| other.taken_ms < taken_ms);
         let kept = self.keep_snapshots.map_or(0, |count| count as usize - 1);
         others.truncate(others.len().saturating_sub(kept));
         let since =

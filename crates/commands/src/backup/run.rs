@@ -179,9 +179,10 @@ async fn run_once(connect: &ConnectArgs, args: &RunArgs) -> Result<(), Failure> 
     report.is_renewed = report.note("the credentials were not renewed", renewal) == Some(true);
     if let (Some(stored), Some(members), true) = (&stored, &members, report.problems.is_empty()) {
         // One clock that is ahead deletes nothing.
-        let (now, keep) = (stored.header.taken_ms.min(RealEnv.wall_now_ms()), &args.retention);
+        let taken = stored.header.taken_ms;
+        let (now, keep) = (taken.min(RealEnv.wall_now_ms()), &args.retention);
         let delete = async {
-            keep.delete_snapshots(&store, &manifest, (&stored.name, now), &mut report).await?;
+            keep.delete_snapshots(&store, &manifest, (taken, now), &mut report).await?;
             keep.delete_audit_files(&store, &mut manifest, (members, now), &mut report).await
         };
         let deleted = delete.await;

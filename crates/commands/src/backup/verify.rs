@@ -52,14 +52,17 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
     for (number, snapshot) in (1..).zip(&snapshots) {
         let is_newest = number == snapshots.len();
         if is_newest || !args.newest {
+            let mut is_foreign = false;
             let checked = read_snapshot(&store, snapshot).await?.and_then(|(header, trailer)| {
-                Ok((authorities.signer(&trailer, is_newest)?, header.has_recovery_key()))
+                let signer = authorities.signer(&header, &trailer, is_newest);
+                is_foreign = signer.is_err() && trailer.verify_signature().is_ok();
+                Ok((signer?, header.has_recovery_key()))
             });
             let checked =
                 checked.map_err(|why| findings.push(format!("{}: {why}", snapshot.name())));
             snapshot_rows.push(vec![
                 json!(snapshot.name()),
-                json!(status(checked.is_ok())),
+                json!(if is_foreign { "unknown signer" } else { status(checked.is_ok()) }),
                 json!(format_time(snapshot.taken_ms)),
                 json!(checked.ok().map(|(signer, _)| signer)),
                 json!(checked.ok().map(|(_, has_key)| has_key)),
@@ -69,7 +72,9 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
     for (name, files) in &trails {
         let record = manifest.as_ref().and_then(|manifest| manifest.trails.get(&name.to_string()));
         let is_newest = newest_trail(&trails, name.node) == Some(*name);
-        let live = live.as_ref().filter(|_| is_newest).and_then(|live| live.chains.get(&name.node));
+        // The heads hold for every trail of the node. Otherwise an empty later one would hide a forgery.
+        let live = live.as_ref().and_then(|live| live.chains.get(&name.node));
+        let live = live.map(|heads| (heads, is_newest));
         let record = record.cloned().unwrap_or_default();
         trail_rows.push(verify_trail(&store, (*name, files), record, live, &mut findings).await?);
     }
@@ -101,13 +106,20 @@ struct Authorities<'a> {
 
 impl Authorities<'_> {
     /// Older snapshots can be from before the removal of a node, which replaces the authority.
-    fn signer(&self, trailer: &Trailer, is_newest: bool) -> Result<&'static str, Failure> {
-        let has_signed = |authority: &Vec<u8>| trailer.verify(authority).is_ok();
+    fn signer(
+        &self,
+        header: &Header,
+        trailer: &Trailer,
+        is_newest: bool,
+    ) -> Result<&'static str, Failure> {
+        let has_signed =
+            |authority: &Vec<u8>| keyward_node::verify_signer(header, trailer, authority).is_ok();
         let listed = self.manifest.iter().flat_map(|manifest| &manifest.authorities);
         match &self.pinned {
             Some(pinned) if pinned.iter().any(has_signed) => Ok("--ca"),
             Some(_) if is_newest => Err(Failure::new(
-                "the authority of --ca has not signed it: pass the CA file from the time of the backup",
+                "the authority of --ca (KEYWARD_CA) has not signed it. Removing a node replaces the \
+                 authority: get the current one with `keyward cluster ca --out FILE`",
             )),
             _ if listed.flat_map(hex::decode).any(|one| has_signed(&one)) => Ok("manifest"),
             _ => Err(Failure::new("no known authority of the Region has signed it")),
@@ -135,7 +147,7 @@ async fn verify_trail(
     store: &Store,
     (name, files): (TrailName, &BTreeMap<u64, Object>),
     record: TrailRecord,
-    live: Option<&CommittedHeads>,
+    live: Option<(&CommittedHeads, bool)>,
     findings: &mut Findings,
 ) -> Result<Vec<Value>, Failure> {
     let (directory, _temporary) = match store.local_path(&name.folder()) {
@@ -151,8 +163,10 @@ async fn verify_trail(
         Verification::new(heads).run(&RealFiles, &directory).map_err(Failure::from_error)
     };
     let (mut found, mut committed) = (check(&record.heads)?, record.committed);
-    if let Some(live) = live {
-        committed = live.heads.iter().map(|head| head.sequence).fold(committed, u64::max);
+    if let Some((live, is_newest)) = live {
+        if is_newest {
+            committed = live.heads.iter().map(|head| head.sequence).fold(committed, u64::max);
+        }
         if found.findings.is_empty() {
             let copied = live.heads.iter().filter(|head| head.sequence <= found.last.sequence);
             // Retention is the store's own matter, and was checked above.

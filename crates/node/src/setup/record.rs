@@ -82,6 +82,12 @@ impl Record {
         matches!(self.standing, Standing::Member(_))
     }
 
+    /// Returns whether the node has neither founded nor joined. Such a record means nothing beside
+    /// stores.
+    pub fn has_only_waited(&self) -> bool {
+        matches!(self.standing, Standing::Empty | Standing::Promised(_) | Standing::Late { .. })
+    }
+
     pub fn signing_request(&self) -> Result<Vec<u8>, Failure> {
         signing_request_for(&self.key.0).map_err(Failure::from_error)
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::restore_error::{RestoreError, io_error};
 use crate::config::Config;
 use crate::roots::RootSpec;
+use crate::setup::record::Record;
 
 /// The directory in which a restore fills the stores, in the data directory.
 const DRAFT_DIRECTORY: &str = ".restoring";
@@ -31,6 +32,9 @@ impl FileRollback {
         if data.exists() {
             let mut holds = config.data_entries().map_err(io_error("read", data))?;
             holds.retain(|name| name != DRAFT_DIRECTORY);
+            if Record::load(config).ok().flatten().is_some_and(|record| record.has_only_waited()) {
+                holds.retain(|name| data.join(name) != Record::path(config));
+            }
             if !holds.is_empty() {
                 let directory = data.display().to_string();
                 return Err(RestoreError::NotEmpty { directory, holds: holds.join(", ") });

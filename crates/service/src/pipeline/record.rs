@@ -52,7 +52,8 @@ enum Coverage {
 #[derive(Default)]
 pub(crate) struct Progress {
     is_permitted: AtomicBool,
-    is_of_operator: AtomicBool,
+    /// Whether the call is a permitted one of an operator or a backup identity.
+    needs_no_budget: AtomicBool,
     /// The unique id of the caller's principal. A copy, so that it needs no allocation.
     principal_id: OnceLock<[u8; PRINCIPAL_ID_BYTES]>,
 }
@@ -74,7 +75,8 @@ impl Progress {
     /// Notes that the call has passed authorization. Only from here on can it change something.
     pub(crate) fn permit(&self, identity: Option<&Identity<'_>>) {
         self.is_permitted.store(true, Ordering::Relaxed);
-        self.is_of_operator.store(identity.is_some_and(Identity::is_operator), Ordering::Relaxed);
+        let needs_no_budget = identity.is_some_and(|it| it.is_operator() || it.is_backup());
+        self.needs_no_budget.store(needs_no_budget, Ordering::Relaxed);
     }
 }
 
@@ -131,7 +133,7 @@ impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
         match self.call.basis(result) {
             Basis::PolicyForService => Coverage::Whole,
             _ if is_change && may_have_changed(result.err()) => Coverage::Whole,
-            _ if self.progress.is_of_operator.load(Ordering::Relaxed) => Coverage::Always,
+            _ if self.progress.needs_no_budget.load(Ordering::Relaxed) => Coverage::Always,
             // A change that fails may have asked for an approval.
             Basis::Policy if is_change || result.is_ok() => Coverage::Always,
             Basis::Stranger if host.audit.strangers.allow(host.boot_now()).is_none() => {
@@ -167,12 +169,12 @@ impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
         appended
     }
 
-    /// Charges the record of a permitted call, unless an operator has made it.
+    /// Charges the record of a permitted call, unless it needs no budget.
     fn charge(&self, record: &Record<'_>, bytes: usize) {
         let (UserIdentity::Principal(actor), host) = (record.identity, &self.kms.host) else {
             return;
         };
-        if !self.progress.is_of_operator.load(Ordering::Relaxed) {
+        if !self.progress.needs_no_budget.load(Ordering::Relaxed) {
             // Applications make these calls at any rate that quotas and rate limits allow.
             let has_free_bytes =
                 record.source == EventSource::Kms || record.name == "AuthorizeRequest";
