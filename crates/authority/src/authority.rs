@@ -442,8 +442,7 @@ impl Authority {
             }
         };
         params.serial_number = Some(SerialNumber::from_slice(&serial));
-        // Region time can be 0 in a new Region, and rustls rejects dates before 1970.
-        params.not_before = date(Timestamp((now.0 - CERTIFICATE_BACKDATED_MS).max(0)));
+        params.not_before = date(Timestamp(now.0 - CERTIFICATE_BACKDATED_MS));
         params.not_after = date(not_after);
         let certificate = self.sign_params(params, public_key)?;
         Ok(IssuedCertificate { certificate, serial, not_after })

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use keyward_audit::ConnectionInfo;
 use keyward_env::{Env, RealEnv};
+use keyward_listener::http::NEXT_REQUEST_TIMEOUT;
 use keyward_listener::{Listener, StopSignal};
 use tokio::io::BufWriter;
 use tokio::net::TcpStream;
@@ -66,6 +67,8 @@ async fn in_time<T>(
     step: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     tokio::select! {
+        // On a busy machine, the client's bytes and the deadline can be noticed together.
+        biased;
         result = step => return result,
         () = pending.evicted() => {}
         () = RealEnv.sleep(deadline.saturating_sub(RealEnv.boot_now())) => {}
@@ -100,6 +103,7 @@ impl Terminator {
                     RealEnv.sleep(LAST_HANDSHAKES_TIMEOUT).await;
                 };
                 let opened = tokio::select! {
+                    biased;
                     opened = this.open(mode, socket, peer, pending) => opened,
                     () = too_late => None,
                 };
@@ -129,8 +133,12 @@ impl Terminator {
         mut peer: SocketAddr,
         mut pending: PendingHandshake,
     ) -> Option<Connection> {
-        let seconds = self.limits().settings().handshake_seconds as u64;
-        let deadline = RealEnv.boot_now() + Duration::from_secs(seconds);
+        let timeout = match mode {
+            // Without a handshake, the first bytes are a request, and a pool can connect long before.
+            TlsMode::Off => NEXT_REQUEST_TIMEOUT,
+            _ => Duration::from_secs(self.limits().settings().handshake_seconds as u64),
+        };
+        let deadline = RealEnv.boot_now() + timeout;
         let proxies = self.proxies.load_full();
         let may_send_header = match mode {
             TlsMode::Mutual => proxies.grpc_protocol_from.contains(peer.ip()),

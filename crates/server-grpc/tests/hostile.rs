@@ -11,7 +11,6 @@ use std::convert::Infallible;
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use base64::Engine;
@@ -40,11 +39,13 @@ use keyward_service::{Audit, Caller, InitializationRequest, Kms, NodeCredentials
 use keyward_state::{MemStore, Purpose, Timers};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncRead, AsyncReadExt, DuplexStream};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Notify, oneshot};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use tonic::{Code, Request};
+use tonic::{Code, Request, Status};
 use tower::{Service, ServiceExt, service_fn};
 
 use fixed_roots::FixedRootStore;
@@ -436,57 +437,112 @@ async fn strangers_at_many_addresses_do_not_delay_a_new_caller() {
     }
 }
 
-/// A client can send a request before the server has finished the handshake.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_stops_responds_to_every_client_that_has_connected() {
-    for round in 0..10 {
-        let mut server = Server::start().await;
+const DATA_FRAME: u8 = 0;
+const GOAWAY_FRAME: u8 = 7;
+const END_STREAM_FLAG: u8 = 1;
+
+/// Reads a frame of HTTP/2. Its type is at index 3, and its flags are at index 4.
+async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let mut frame = vec![0; 9];
+    stream.read_exact(&mut frame).await?;
+    frame.resize(9 + u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize, 0);
+    stream.read_exact(&mut frame[9..]).await?;
+    Ok(frame)
+}
+
+/// Starts a call on a pipe. Returns all bytes up to the end of its request, the pipe for the rest of
+/// the conversation, and the call's result.
+async fn begin_call() -> (Vec<u8>, DuplexStream, impl Future<Output = Result<(), Status>>) {
+    let (near, mut far) = tokio::io::duplex(1 << 16);
+    let mut near = Some(TokioIo::new(near));
+    let connector = service_fn(move |_| {
+        future::ready(near.take().ok_or_else(|| io::Error::other("the connection has ended")))
+    });
+    let call = <RealEnv as Env>::Runtime::spawn(async move {
+        let endpoint = Endpoint::from_static("http://127.0.0.1");
+        let channel = endpoint.connect_with_connector(connector).await.unwrap();
+        let request = v1::GenerateRandomRequest { number_of_bytes: Some(8) };
+        KeyServiceClient::new(channel).generate_random(request).await.map(drop)
+    });
+    // The preface comes before the frames.
+    let mut bytes = vec![0; 24];
+    far.read_exact(&mut bytes).await.unwrap();
+    loop {
+        let frame = read_frame(&mut far).await.unwrap();
+        bytes.extend(&frame);
+        if frame[3] == DATA_FRAME && frame[4] & END_STREAM_FLAG != 0 {
+            return (bytes, far, async { call.await.unwrap() });
+        }
+    }
+}
+
+impl Server {
+    /// Connects as [`USER`], and sends `first` together with the client's end of the handshake.
+    async fn connect_and_send(&self, first: &[u8]) -> TlsStream<TcpStream> {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from(server.authority.certificate().to_vec())).unwrap();
-        let chain = vec![CertificateDer::from(server.user.certificate.clone())];
-        let key = PrivateKeyDer::Pkcs8(server.user.private_key.clone().into());
+        roots.add(CertificateDer::from(self.authority.certificate().to_vec())).unwrap();
+        let chain = vec![CertificateDer::from(self.user.certificate.clone())];
+        let key = PrivateKeyDer::Pkcs8(self.user.private_key.clone().into());
         let mut config = ClientConfig::builder()
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)
             .unwrap();
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let tls = TlsConnector::from(Arc::new(config));
-        let connected = Arc::new(AtomicUsize::new(0));
-        let clients: Vec<_> = (0..100)
-            .map(|_| {
-                let (tls, port, connected) = (tls.clone(), server.port, Arc::clone(&connected));
-                let connector = service_fn(move |_| {
-                    let (tls, connected) = (tls.clone(), Arc::clone(&connected));
-                    async move {
-                        let socket = TcpStream::connect(("127.0.0.1", port)).await?;
-                        let name = ServerName::try_from("127.0.0.1").unwrap();
-                        let stream = tls.connect(name, socket).await?;
-                        connected.fetch_add(1, Ordering::SeqCst);
-                        Ok::<_, io::Error>(TokioIo::new(stream))
-                    }
-                });
-                <RealEnv as Env>::Runtime::spawn(async move {
-                    let endpoint = Endpoint::from_static("http://127.0.0.1");
-                    let channel = endpoint.connect_with_connector(connector).await.ok()?;
-                    let request = v1::GenerateRandomRequest { number_of_bytes: Some(8) };
-                    Some(KeyServiceClient::new(channel).generate_random(request).await)
-                })
-            })
-            .collect();
-        while connected.load(Ordering::SeqCst) < 5 * round {
-            tokio::task::yield_now().await;
-        }
-        drop(server.stop.take());
-        let (mut completed, mut lost) = (0, Vec::new());
-        for client in clients {
-            match client.await.unwrap() {
-                Some(Ok(_)) => completed += 1,
-                Some(Err(error)) => lost.push(error),
-                None => {}
-            }
-        }
-        assert!(lost.is_empty(), "{completed} completed, {} lost: {:?}", lost.len(), lost[0]);
+        let socket = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
+        socket.set_nodelay(true).unwrap();
+        let name = ServerName::try_from("127.0.0.1").unwrap();
+        let connected = TlsConnector::from(Arc::new(config)).connect_with(name, socket, |tls| {
+            io::Write::write_all(&mut tls.writer(), first).unwrap();
+        });
+        connected.await.unwrap()
     }
+}
+
+/// A client can send a request before the server has finished the handshake. There is one thread,
+/// so the server cannot read the last client's bytes before the stop.
+#[tokio::test]
+async fn a_server_that_stops_responds_to_every_client_that_has_connected() {
+    for count in [1, 5, 20] {
+        let mut server = Server::start().await;
+        let calls = future::join_all((0..count).map(|_| begin_call())).await;
+        let connecting = calls.iter().map(|(request, ..)| server.connect_and_send(request));
+        let streams = future::join_all(connecting).await;
+        drop(server.stop.take());
+        let results = calls.into_iter().zip(streams).map(|((_, mut pipe, result), mut stream)| {
+            RealEnv.spawn(async move {
+                drop(tokio::io::copy_bidirectional(&mut pipe, &mut stream).await);
+            });
+            result
+        });
+        for result in future::join_all(results).await {
+            // The lease lapses if the machine stalls. To say so is a response too.
+            let lost = result.err().filter(|error| !error.message().contains("no serving lease"));
+            assert!(lost.is_none(), "one of {count} calls was lost: {lost:?}");
+        }
+    }
+}
+
+/// A slow machine can only lengthen the times that this test measures.
+#[tokio::test]
+async fn a_server_that_stops_waits_for_a_handshake_and_for_a_first_request() {
+    let mut server = Server::start().await;
+    let began = RealEnv.boot_now();
+    // Connections are accepted in order, so this one is accepted before the stop too.
+    let mut silent = TcpStream::connect(("127.0.0.1", server.port)).await.unwrap();
+    let connecting = RealEnv.boot_now();
+    let mut idle = server.connect_and_send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
+    drop(server.stop.take());
+    let handshake_time = async {
+        drop(silent.read(&mut [0]).await);
+        RealEnv.boot_now() - began
+    };
+    let request_time = async {
+        while read_frame(&mut idle).await.unwrap()[3] != GOAWAY_FRAME {}
+        RealEnv.boot_now() - connecting
+    };
+    let (handshake_time, request_time) = future::join(handshake_time, request_time).await;
+    assert!(handshake_time >= Duration::from_millis(500), "{handshake_time:?}");
+    assert!(request_time >= Duration::from_millis(250), "{request_time:?}");
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ pub(crate) mod node_certificate;
 pub(crate) mod outside;
 pub(crate) mod renewal;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use keyward_env::Env;
@@ -21,6 +22,8 @@ pub struct Certificates<E: Env> {
     host: Arc<Host<E>>,
     /// This node's certificate.
     credentials: OnceLock<Arc<dyn NodeCredentials>>,
+    /// Whether this node has had a chance to renew its certificate since its start.
+    has_tried_renewal: AtomicBool,
     ca_file: Mutex<ca_file::CaFileCheck>,
 }
 
@@ -29,6 +32,7 @@ impl<E: Env> Certificates<E> {
         Arc::new(Self {
             host: Arc::clone(host),
             credentials: OnceLock::new(),
+            has_tried_renewal: AtomicBool::new(false),
             ca_file: Mutex::default(),
         })
     }

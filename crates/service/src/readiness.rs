@@ -43,6 +43,9 @@ pub enum NotReady {
     /// No root has opened the domain key, so there is no grace period. Has the errors of the roots.
     #[error("this node has not opened the Region's domain key yet{0}")]
     Sealed(String),
+    /// Clients may reject the certificate that the node has started with.
+    #[error("this node is about to renew its certificate")]
+    Certificate,
 }
 
 /// When the last two checks found the node ready, in boot time. The earlier one is first.
@@ -70,12 +73,16 @@ impl<E: Env> Kms<E> {
             let state = host.node.admit(host.remaining(deadline)).await?;
             host.hsm.check_available()?;
             let facts = state.region.as_ref().ok_or(NotReady::NoRegion)?;
-            if host.hsm.has_domain_key(facts.active_domain_key) {
+            let is_open = host.hsm.has_domain_key(facts.active_domain_key);
+            if is_open && !self.certificates.awaits_first_renewal() {
                 break;
             }
             // A call would open the key itself. Housekeeping does that too, if a root responds.
             if host.boot_now() >= deadline {
-                return Err(NotReady::Sealed(self.root_errors()));
+                return Err(match is_open {
+                    true => NotReady::Certificate,
+                    false => NotReady::Sealed(self.root_errors()),
+                });
             }
             host.env().sleep(POLL_INTERVAL).await;
         }

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyward_authority::{CERTIFICATE_BACKDATED_MS, Subject, subject_of};
@@ -129,8 +130,32 @@ impl<E: Env> Certificates<E> {
         debug_assert!(first, "a node has one certificate");
     }
 
+    /// Returns whether this node is about to replace a certificate that clients may reject: one
+    /// that lacks a shared name, or that of a joining node, which has no chain to former authorities.
+    /// After one attempt this is false, so a renewal that fails takes no node out of service.
+    pub(crate) fn awaits_first_renewal(&self) -> bool {
+        let has_tried = self.has_tried_renewal.load(Ordering::Acquire);
+        let Some(credentials) = self.credentials.get().filter(|_| !has_tried) else { return false };
+        let chain = credentials.chain();
+        let Some(Ok((_, own))) = chain.first().map(|own| X509Certificate::from_der(own)) else {
+            return false;
+        };
+        let hosts = hosts_of(&own);
+        !matches!(subject_of(&own), Some(Subject::Node(_)))
+            || !credentials.shared_names().iter().all(|name| is_valid_at(&hosts, name))
+    }
+
     /// Renews this node's certificate if that is due, and registers the current one.
     pub(crate) async fn renew_own_certificate(&self, state: &State) -> Result<(), KmsError> {
+        let (node, hsm) = (&self.host.node, &self.host.hsm);
+        let can_renew = node.has_member(node.id())
+            && state.region.as_ref().is_some_and(|it| hsm.has_domain_key(it.active_domain_key));
+        let result = self.renew_and_register(state).await;
+        self.has_tried_renewal.fetch_or(can_renew, Ordering::Release);
+        result
+    }
+
+    async fn renew_and_register(&self, state: &State) -> Result<(), KmsError> {
         let Some(credentials) = self.credentials.get() else { return Ok(()) };
         let me = self.host.node.id();
         if !self.host.node.has_member(me) {
@@ -154,8 +179,9 @@ impl<E: Env> Certificates<E> {
         };
         let (mut certificate, now) = (inspect(&credentials.chain())?, self.host.now());
         let lifetime_ms = i64::try_from(credentials.lifetime().as_millis()).unwrap_or(i64::MAX);
+        // The first node's first certificate also has IPv6's loopback address.
         let has_other_hosts = !hosts.iter().all(|host| is_valid_at(&certificate.hosts, host))
-            || !certificate.hosts.iter().all(|host| is_valid_at(&hosts, host));
+            || !certificate.hosts.iter().all(|host| host == "::1" || is_valid_at(&hosts, host));
         let is_due = certificate.is_due(now, lifetime_ms);
         if has_other_hosts || is_due {
             // A reload prefers the certificate that begins later, and must not lose the new names.
