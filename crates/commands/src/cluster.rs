@@ -76,6 +76,9 @@ of the certificate's lifetime is over. Then it renews the certificate.")]
         /// Exit with status 5 if the Region is degraded, and 6 if it does not serve, and say why
         #[arg(long)]
         check: bool,
+        /// With --check: count the Region as degraded if it has fewer voters
+        #[arg(long, value_name = "COUNT", requires = "check")]
+        voters: Option<usize>,
     },
     /// Print the certificate of the Region's current authority: the CA file of clients
     #[command(after_help = "Examples:
@@ -137,13 +140,13 @@ pub async fn cluster(
         ClusterCommand::Join(args) => join(args, format).await?,
         ClusterCommand::Invite { valid } => invite(&operator()?, format, valid).await?,
         ClusterCommand::Upgrade(command) => upgrade(&operator()?, format, command).await?,
-        ClusterCommand::Status { check } => {
+        ClusterCommand::Status { check, voters } => {
             let request = v1::ClusterStatusRequest {};
             let status = operator()?
                 .operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await })
                 .await
                 .map_err(if check { without_status } else { Failure::from })?;
-            let verdict = check.then(|| judge(&status));
+            let verdict = check.then(|| judge(&status, voters.unwrap_or(0)));
             print_status(format, &status, verdict.as_ref());
             verdict.map_or(Ok(()), Verdict::into_result)?;
         }

@@ -44,7 +44,7 @@ impl Verdict {
     }
 }
 
-pub fn judge(status: &v1::ClusterStatusResponse) -> Verdict {
+pub fn judge(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verdict {
     let voters = || status.nodes.iter().filter(|node| node.role == "voter");
     let (count, up) = (voters().count(), voters().filter(|node| node.reachable).count());
     let has_majority = up > count / 2;
@@ -53,6 +53,9 @@ pub fn judge(status: &v1::ClusterStatusResponse) -> Verdict {
         reasons.push(format!("only {up} of {count} voters respond, which is no majority"));
     } else if status.leader_id.is_none() {
         reasons.push("there is no leader".to_owned());
+    }
+    if count < voters_expected {
+        reasons.push(format!("it has {count} voters instead of {voters_expected}"));
     }
     if status.voters_change {
         reasons.push("a change of the voters is not finished".to_owned());
@@ -119,7 +122,7 @@ mod tests {
         let mut status =
             v1::ClusterStatusResponse { leader_id: Some(1), nodes, ..Default::default() };
         change(&mut status);
-        let verdict = judge(&status);
+        let verdict = judge(&status, 3);
         (verdict.health, verdict.reasons.join("; "))
     }
 
@@ -127,13 +130,14 @@ mod tests {
     fn each_fault_degrades_a_region_that_still_serves() {
         type Change = fn(&mut v1::ClusterStatusResponse);
         assert_eq!(judged(|_| {}), (Health::Healthy, String::new()));
-        let cases: [(Change, &str); 8] = [
+        let cases: [(Change, &str); 9] = [
             (|it| it.nodes[2].reachable = false, "node 3 does not respond at kms-3:7100"),
             (|it| it.nodes[3].reachable = false, "node 4 does not respond at kms-4:7100"),
             (|it| it.nodes[1].lease = "none".into(), "node 2 has no serving lease"),
             (|it| it.nodes[1].outage = Some("full".into()), "node 2 serves no calls: full"),
             (|it| it.nodes[0].failing_root_ids.push("r".into()), "root r of node 1 fails"),
             (|it| it.nodes[0].clock_off_ms = Some(-6000), "the clock of node 1 is off by -6 s"),
+            (|it| it.nodes[2].role = "learner".into(), "it has 2 voters instead of 3"),
             (|it| it.leader_id = None, "there is no leader"),
             (|it| it.voters_change = true, "a change of the voters is not finished"),
         ];

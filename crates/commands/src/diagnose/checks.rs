@@ -132,7 +132,8 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     findings.extend(Check::run("certificates", &facts.principals, |c, all| {
         certificates(c, all, now, soon)
     }));
-    findings.extend(Check::run("authorities", &facts.authorities, |c, all| authorities(c, all, soon)));
+    findings
+        .extend(Check::run("authorities", &facts.authorities, |c, all| authorities(c, all, soon)));
     findings.extend(Check::run("links", &facts.links, links));
     findings.extend(Check::run("budgets", &facts.budgets, |c, all| budgets(c, all)));
     findings.extend(Check::run("upgrade", &facts.status, upgrade));
@@ -148,7 +149,7 @@ fn date_of(seconds: i64) -> String {
 }
 
 fn nodes(check: &mut Check, status: &v1::ClusterStatusResponse, now: i64) -> String {
-    let verdict = judge(status);
+    let verdict = judge(status, 0);
     if verdict.health != Health::Healthy {
         check.add(Severity::Problem, verdict.reasons.join("; "), "keyward cluster status");
     }
