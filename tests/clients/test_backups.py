@@ -248,7 +248,11 @@ def test_verify_finds_damage(stored, damage):
 
 def test_verify_compares_with_the_authority_and_the_heads_that_it_is_given(regions, stored):
     other = regions.env[OTHER_REGION]
-    assert "the authority of --ca has not signed it" in stored.fails("verify", KEYWARD_CA=other["KEYWARD_CA"])
+    assert "the authority of --ca (KEYWARD_CA) has not signed it" in stored.fails(
+        "verify", KEYWARD_CA=other["KEYWARD_CA"]
+    )
+    foreign = stored.call("backup", "verify", KEYWARD_CA=other["KEYWARD_CA"])
+    assert "unknown signer" in foreign.stdout
     # The other Region's node 1 has an intact chain too, with heads that match it.
     stored("run", "--to", "other", "--no-renew", **other)
     shutil.rmtree(stored.store / "audit")
@@ -268,6 +272,8 @@ def test_verify_compares_with_the_authority_and_the_heads_that_it_is_given(regio
 def test_a_directory_that_cannot_be_used_gets_a_clear_error(stored):
     assert "volume is mounted" in stored.fails("run", "--to", "missing/store")
     assert "cannot list" in stored.fails("list", "--from", "missing")
+    misspelt = stored.call("backup", "list", KEYWARD_BACKUP_KEEP_DAYS="3", KEYWARD_BACKUP_KEEP_AUDIT_DAYS="3")
+    assert (misspelt.returncode, re.findall(r"KEYWARD_\w+", misspelt.stderr)) == (0, ["KEYWARD_BACKUP_KEEP_DAYS"])
     assert "neither a directory" in stored.fails("run", "--to", "https://127.0.0.1/bucket", status=2)
     assert "from 1s to 7d" in stored.fails("run", "--every", "0s", status=2)
     assert "endpoint is missing" in stored.fails("run", "--to", "s3://bucket", "--every", "1s", status=2)
@@ -323,6 +329,8 @@ def test_a_run_renews_a_certificate_that_is_due_even_if_the_store_fails(job, tmp
 def test_the_trail_outlives_its_node_and_a_node_that_is_down_stops_nothing_else(binary, tmp_path):
     with Regions(binary, "--nodes", "3", names=[REGION]) as regions:
         job = Job(regions, tmp_path)
+        regions.keyward("recovery-key", "create", tmp_path / "recovery.key")
+        regions.keyward("recovery-key", "set", tmp_path / "recovery.key.pub")
         job("run")
         assert set(job.trails()) == {"node-1", "node-2", "node-3"}
         for node in [1, 2, 3]:
@@ -347,6 +355,9 @@ def test_the_trail_outlives_its_node_and_a_node_that_is_down_stops_nothing_else(
     assert job.trails()["node-3"]["Last"] == before["node-3"]["Last"] > 0
     signers = [snapshot["SignedBy"] for snapshot in job("verify")["Snapshots"]]
     assert (signers[0], signers[-1]) == ("manifest", "--ca")
+    # The authority that the recovery key pins has endorsed its successor.
+    (tmp_path / "former.pem").write_text(authority)
+    assert {one["SignedBy"] for one in job("verify", "--ca", "former.pem")["Snapshots"]} == {"--ca"}
 
 
 def test_the_last_backup_survives_a_restart_and_records_that_a_node_lost_are_reported(binary, tmp_path):

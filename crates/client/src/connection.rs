@@ -185,6 +185,11 @@ pub(crate) fn explain(status: &Status) -> String {
              to its tls.names",
         ),
         ("InvalidContentType", "this port does not speak TLS: is it the node's gRPC port?"),
+        ("receiving response with status", "this is not a node's gRPC port: is it the AWS port?"),
+        (
+            "tls handshake eof",
+            "the connection was closed at once, as a load balancer does if no node is ready",
+        ),
         ("dns error", "the host name cannot be resolved"),
         ("Connection refused", "nothing listens there: is the node running?"),
     ];

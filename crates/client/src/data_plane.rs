@@ -70,7 +70,10 @@ impl CallStream {
                 Ok(None) => break Status::unavailable("the node closed the stream"),
                 // `unavailable` lets the client open another stream, whatever the error was.
                 Err(status) => {
-                    break Status::unavailable(format!("the stream broke: {}", crate::connection::explain(&status)));
+                    break Status::unavailable(format!(
+                        "the stream broke: {}",
+                        crate::connection::explain(&status)
+                    ));
                 }
             }
         };

@@ -16,6 +16,7 @@ mod verify;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use keyward_console::output::errln;
 use keyward_console::{ConnectArgs, Failure};
 use keyward_object_store::{S3Options, Store};
 
@@ -73,7 +74,21 @@ fn format_time(ms: i64) -> String {
     keyward_console::output::date(Some(&at))
 }
 
+/// A misspelt variable would switch off retention unnoticed. It must not stop the backups.
+fn warn_of_unknown_variables() {
+    let command = BackupCommand::augment_subcommands(clap::Command::new("backup"));
+    let arguments = || command.get_subcommands().flat_map(clap::Command::get_arguments);
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("KEYWARD_BACKUP_") && !arguments().any(|it| it.get_env() == Some(&name))
+        {
+            errln!("warning: {text} is ignored: `keyward backup run --help` lists the variables");
+        }
+    }
+}
+
 pub async fn backup(connect: &ConnectArgs, command: BackupCommand) -> Result<(), Failure> {
+    warn_of_unknown_variables();
     // A job's certificate on the command line wins over an operator's in the environment.
     let mut connect = connect.clone();
     if connect.cert_overrides_operator() {

@@ -190,6 +190,10 @@ impl From<keyward_client::CallError> for Failure {
             _ if error.outcome_unknown => {
                 Some("check whether the change took effect before you try again")
             }
+            None if error.message.contains("certificate") => Some(
+                "check that the CA file (--ca or KEYWARD_CA) and your certificate belong to the \
+                 Region of these endpoints",
+            ),
             None => Some(
                 "check the endpoints (--endpoint or KEYWARD_ENDPOINTS), and whether the nodes are \
                  running",

@@ -339,11 +339,12 @@ fn no_change_of_a_file_causes_a_panic() {
 }
 
 /// The files of the programs that read something else than a person's text, and what they read.
-const OTHER_READERS: [(&str, &str); 16] = [
+const OTHER_READERS: [(&str, &str); 18] = [
     ("commands/src/access/break_glass.rs", "its own pending file"),
     ("commands/src/audit/verify_export.rs", "compressed exports"),
     ("commands/src/backup/", "snapshots"),
     ("commands/src/bench/render.rs", "/proc"),
+    ("commands/src/diagnose/archive.rs", "a node's metrics"),
     ("commands/src/file.rs", "files of any size, exactly"),
     ("commands/src/pending.rs", "its own pending file"),
     ("commands/src/upgrade.rs", "an answer at a terminal"),
@@ -352,6 +353,7 @@ const OTHER_READERS: [(&str, &str); 16] = [
     ("hsm/src/root/file.rs", "a binary key"),
     ("node/src/credentials.rs", "its own files in the data directory"),
     ("node/src/observe.rs", "/proc"),
+    ("node/src/setup/record.rs", "its own file in the data directory"),
     ("node/src/snapshot/content.rs", "snapshots"),
     ("node/src/snapshot/inspect.rs", "snapshots"),
     ("node/src/snapshot/save.rs", "snapshots"),

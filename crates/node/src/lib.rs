@@ -48,6 +48,7 @@ mod usage_metrics;
 mod watch;
 
 pub use bootstrap::{BootstrapSection, ClaimArgs, PrepareArgs, claim, prepare};
+pub use config::node_variables;
 pub use config::{
     AuditSection, AwsSection, Config, ConfigError, ConfigFile, ConfigSource, HsmSection, LogFormat,
     NodeSection, ObserveSection, Overrides, RegionsSection, TimerProfile, TlsSection,
@@ -56,13 +57,12 @@ pub use config::{
 pub use development::{CALLER_CERTIFICATE_DAYS, CallerFiles, Development};
 pub use keyward_service::FIXED_ACCESS_KEY;
 pub use observe::start_log;
-pub use config::node_variables;
 pub use readdress::{ReaddressArgs, readdress};
 pub use recover::{RecoverArgs, recover};
 pub use recover_operator::{RecoverOperatorArgs, recover_operator};
 pub use roots::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirOptions};
 pub use server::{RunMode, check, run, run_for_development};
 pub use setup::{InitArgs, JoinArgs, NodeArgs, init, invite, join};
-pub use snapshot::{NodeRootsArgs, SnapshotCommand, snapshot};
+pub use snapshot::{NodeRootsArgs, SnapshotCommand, snapshot, verify_signer};
 pub use stop::shutdown_signal;
 pub use watch::CLOCK_OFFSET_WARNING_MS;

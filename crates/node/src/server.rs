@@ -23,10 +23,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::aws_certificate;
 use crate::bootstrap;
 use crate::config::Config;
-use crate::development::Development;
 use crate::credentials::{self, Credentials};
-use crate::roots::{self, Roots};
+use crate::development::Development;
 use crate::observe;
+use crate::roots::{self, Roots};
 
 /// Interval between attempts to register a queued operator.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -306,7 +306,8 @@ async fn run_node(
     if aws_server.is_some() {
         RealEnv.spawn(aws_certificate::keep_current(grpc_server.terminator(), reloaded.clone()));
     }
-    kms.certificates.set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), reloaded)));
+    kms.certificates
+        .set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), reloaded)));
     kms.start();
     if let Some(development) = development {
         development.start(&kms);

@@ -136,7 +136,10 @@ impl Claimant<'_> {
             }
             if now - began >= wait {
                 return Err(Failure::new(format!("the Region has not formed in time: {reasons}"))
-                    .next("the log and /readyz of each node say what it waits for"));
+                    .next(
+                        "the log and /readyz of each node say what it waits for. A load balancer \
+                           passes nothing on until a node is ready",
+                    ));
             }
             if reasons != reported.0 && now >= reported.1 + REPORT_INTERVAL {
                 errln!("waiting for the Region: {reasons}");

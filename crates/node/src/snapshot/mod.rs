@@ -21,6 +21,8 @@ use clap::{Args, Subcommand};
 use keyward_console::output::Format;
 use keyward_console::{ConnectArgs, Failure};
 
+pub use recovery::verify_signer;
+
 /// The commands of `keyward snapshot`.
 #[derive(Subcommand)]
 pub enum SnapshotCommand {

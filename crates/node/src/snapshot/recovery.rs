@@ -29,7 +29,7 @@ pub struct RecoveryKeyArgs {
 /// A recovery key, with the authorities whose snapshots it accepts.
 pub struct TrustedKey {
     key: PrivatePart,
-    /// The authorities in `--ca`, DER. Empty if the key pins one.
+    /// The authorities in `--ca`, DER. Empty if the key pins one, or without that option.
     authorities: Vec<Vec<u8>>,
 }
 
@@ -42,9 +42,8 @@ impl RecoveryKeyArgs {
         keyward_hsm::harden_process().map_err(Failure::from_error)?;
         let key = read_private(&self.recovery_key)?;
         let authorities = match (key.public.pin, &connect.ca) {
-            (Some(_), _) => Vec::new(),
             (None, Some(file)) => pem::authorities(file)?,
-            (None, None) => return Err(RestoreError::NotPinned.into()),
+            _ => Vec::new(),
         };
         Ok(Some(TrustedKey { key, authorities }))
     }
@@ -86,6 +85,7 @@ impl TrustedKey {
         match &self.key.public.pin {
             Some(pin) => recovery.verify(trailer, pin).map_err(|_| RestoreError::Forged),
             None if self.authorities.iter().any(signed_for) => Ok(()),
+            None if self.authorities.is_empty() => Err(RestoreError::NotPinned),
             None => Err(RestoreError::NotSignedByCa),
         }
     }

@@ -500,7 +500,7 @@ fn print_summary(
     }
     if args.tombstones.is_empty() {
         outln!(
-            "\nKeys that were deleted after the backup are back: no --tombstones were given, so \
+            "\nIf keys were deleted after the backup, they are back: no --tombstones were given, so \
              their deletion is not known here."
         );
     }

@@ -134,7 +134,8 @@ impl<E: Env> Trails<E> {
             Ok(_) => Err(wrong_response(node)),
             // Not retryable, because no other node has these records.
             Err(why) => Err(invalid_state(format!(
-                "node {node} does not respond ({why}): start it, or use --directory on its host"
+                "node {node} does not respond ({why}): start it, or remove it if it is lost. On its \
+                 host, `keyward audit` reads its records with --directory"
             ))),
         }
     }
