@@ -139,6 +139,10 @@ def after_restore(call):
     """Returns the call with the response that it has once sessions, approvals and seals have ended."""
     if call.caller in ["session", "break-glass"]:
         call.response = {"Error": "InvalidClientTokenId"}
+    elif call.arguments[:2] == ["key", "last-usage"]:
+        # A restored Region cannot know the uses since its snapshot, and says so.
+        call.ignored = [*call.ignored, "NotCovered"]
+        call.response.pop("NotCovered", None)
     elif call.arguments == ["approval", "list"]:
         call.response["Approvals"] = []
     elif call.arguments == ["break-glass", "status"]:
