@@ -45,8 +45,9 @@ pub fn ready(region: &Region, node: u16) -> (bool, String) {
     let port = region.port_base + 100 + node;
     let mut response = String::new();
     let result = std::net::TcpStream::connect(("127.0.0.1", port)).and_then(|mut stream| {
-        stream
-            .write_all(b"GET /readyz?once HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+        stream.write_all(
+            b"GET /readyz?once HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n",
+        )?;
         stream.read_to_string(&mut response)
     });
     assert!(result.is_ok(), "/readyz does not respond");

@@ -150,7 +150,8 @@ async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> 
             let (drill, text) = shipped::read(&file)?;
             let binaries = binaries.check(&drill, &file).await?;
             let dir = std::env::temp_dir().join(format!("keyward-drill-{}", std::process::id()));
-            let result = run(format, &drill, binaries, (&file, text), &report, &dir, port_base).await;
+            let result =
+                run(format, &drill, binaries, (&file, text), &report, &dir, port_base).await;
             // The directory may not exist.
             drop(std::fs::remove_dir_all(&dir));
             let broken = result?;
@@ -165,7 +166,9 @@ async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> 
         }
         DrillCommand::VaultOfFiles { arguments } => {
             let arguments = [program::EXAMPLE.to_owned()].into_iter().chain(arguments);
-            vault_of_files::run(clap::Parser::parse_from(arguments)).await.map_err(Failure::from_error)
+            vault_of_files::run(clap::Parser::parse_from(arguments))
+                .await
+                .map_err(Failure::from_error)
         }
         DrillCommand::Verify { report } => {
             let (report, fingerprint) = sign::verify(&report)?;

@@ -105,7 +105,10 @@ mod tests {
 
     #[test]
     fn wrappers_and_repeated_causes_are_left_out() {
-        assert_eq!(text(&["no connection", WRAPPER, "refused", "refused"]), "no connection: refused");
+        assert_eq!(
+            text(&["no connection", WRAPPER, "refused", "refused"]),
+            "no connection: refused"
+        );
         assert_eq!(text(&[WRAPPER, "refused"]), "refused");
         assert_eq!(text(&[WRAPPER]), WRAPPER);
     }
@@ -119,7 +122,10 @@ mod tests {
                 "invalid peer certificate: ca used as end entity: é",
             ),
             ("peer misbehaved: TooMany { limit: 3 }", "peer misbehaved: too many"),
-            ("invalid peer certificate: not for 'KmsOne'", "invalid peer certificate: not for 'KmsOne'"),
+            (
+                "invalid peer certificate: not for 'KmsOne'",
+                "invalid peer certificate: not for 'KmsOne'",
+            ),
         ] {
             assert_eq!(text(&[raw]), shown);
         }

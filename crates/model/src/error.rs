@@ -331,8 +331,6 @@ impl fmt::Display for KmsError {
 
 impl std::error::Error for KmsError {}
 
-
-
 #[cfg(test)]
 mod tests {
     use super::*;

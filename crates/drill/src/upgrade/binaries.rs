@@ -57,9 +57,8 @@ impl BinaryArgs {
             if self.old_binary.is_none() && self.new_binary.is_none() {
                 return Ok(None);
             }
-            return Err(Failure::usage(format!("{file} has no step that upgrades a node")).next(
-                "omit --old-binary and --new-binary, or run the drill rolling-upgrade",
-            ));
+            return Err(Failure::usage(format!("{file} has no step that upgrades a node"))
+                .next("omit --old-binary and --new-binary, or run the drill rolling-upgrade"));
         }
         let old = self.old_binary.ok_or_else(|| {
             Failure::usage(format!("{file} upgrades nodes, and needs the binary to begin with"))
