@@ -1,0 +1,311 @@
+"""Runs the commands of docs/operate/setup.md and lost-machines.md unchanged, on four machines with their names.
+
+The machines are systemd-nspawn containers, on a bridge in a network namespace of its own. That needs root.
+"""
+
+import base64
+import contextlib
+import json
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+import sys
+from datetime import UTC, datetime
+from unittest import mock
+
+import containers
+import pytest
+from containers import Machine, unique_name
+from support import ROOT, TIMEOUT_SECONDS, run, wait_until
+
+pytestmark = pytest.mark.integration
+
+PAGE = ROOT / "docs/operate/setup.md"
+REPAIRS = ROOT / "docs/operate/lost-machines.md"
+FIRST = "kms.example.com"
+NODES = [f"kms-{number}.example.com" for number in (1, 2, 3)]
+ADDRESSES = {name: f"10.0.0.{number}" for number, name in enumerate([FIRST, *NODES], 10)}
+HOSTS = "127.0.0.1 localhost\n" + "".join(f"{address} {name}\n" for name, address in ADDRESSES.items())
+# The machines reach no mirror, so they already have what the page installs from Debian.
+PACKAGES = f"{containers.DEBIAN_PACKAGES},apt,haproxy,prometheus,openssh-server,openssh-client"
+DEGRADED = 5
+NEXT_STEP = "--- next step ---"
+# Calls until its input ends, and repeats no call. It prints a line after the first round, and the count at the end.
+CALLER = """
+import select, sys, boto3, botocore.config
+kms = boto3.client("kms", config=botocore.config.Config(retries={"total_max_attempts": 1}))
+key, rounds = kms.create_key()["KeyMetadata"]["KeyId"], 0
+while not select.select([sys.stdin], [], [], 0.05)[0]:
+    blob = kms.encrypt(KeyId=key, Plaintext=b"secret")["CiphertextBlob"]
+    assert kms.decrypt(CiphertextBlob=blob)["Plaintext"] == b"secret"
+    rounds += 1
+    if rounds == 1:
+        print("calling", flush=True)
+print(rounds)
+"""
+
+
+def commands(page):
+    """Returns the commands under each heading of a page."""
+    sections = re.findall(r"^##? (.*?)\n(.*?)(?=^## |\Z)", page.read_text(), re.DOTALL | re.MULTILINE)
+    return {
+        title: "".join(re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE)) for title, text in sections
+    }
+
+
+class Site:
+    """A network for the page's machines. Clients call from its bridge, as 10.0.0.1."""
+
+    def __init__(self, directory, packages):
+        self.directory, self.packages, self.namespace = directory, packages, unique_name()
+        self.machines, self.stacks = {}, {}
+
+    def __enter__(self):
+        (self.directory / "hosts").write_text(HOSTS)
+        with contextlib.ExitStack() as self.stack:
+            run("ip", "netns", "add", self.namespace)
+            self.stack.callback(run, "ip", "netns", "delete", self.namespace)
+            self.ip("link add name switch up type bridge")
+            self.ip("address add 10.0.0.1/24 dev switch")
+            for name in ADDRESSES:
+                self.boot(name)
+            self.stack = self.stack.pop_all()
+        return self
+
+    def __exit__(self, *_):
+        self.stack.close()
+
+    def ip(self, command):
+        run("ip", "-n", self.namespace, *command.split())
+
+    def boot(self, name):
+        """Adds a new machine, which the first one reaches with ssh."""
+        directory = self.directory / unique_name()
+        directory.mkdir()
+        stack = self.stacks[name] = self.stack.enter_context(contextlib.ExitStack())
+        groups = stack.enter_context(ControlGroups())
+        with groups.entered(), mock.patch.object(containers, "DEBIAN_PACKAGES", PACKAGES):
+            machine = self.machines[name] = stack.enter_context(Machine(directory, self.packages))
+        self.ip(f"link add name {directory.name} up master switch type veth peer name eth0 netns {machine.init}")
+        # A replacement has the same hardware address, so that no ARP cache is outdated.
+        address = ADDRESSES[name]
+        for command in [
+            f"address add {address}/24 dev eth0",
+            f"link set eth0 up address 02:00:00:00:00:{address[-2:]}",
+        ]:
+            run("nsenter", "--target", machine.init, "--net", "ip", *command.split())
+        (machine.root / "etc/hosts").write_text(HOSTS)
+        if name == FIRST:
+            machine.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cp /mnt/keyward_*.deb .")
+            (machine.root / "root/.ssh/config").write_text("StrictHostKeyChecking accept-new\n")
+        else:
+            machine.run("systemctl disable --now haproxy prometheus")
+            shutil.copy(
+                self.machines[FIRST].root / "root/.ssh/id_ed25519.pub", machine.root / "root/.ssh/authorized_keys"
+            )
+
+    def replace(self, *names):
+        """Destroys machines with their disks, and boots new ones."""
+        for name in names:
+            self.stacks[name].close()
+        for name in names:
+            self.boot(name)
+
+    def client(self, *command):
+        """Returns a command that runs a program of this machine in the network, with the page's names."""
+        hosts = ["sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', self.directory / "hosts"]
+        return ["nsenter", f"--net=/run/netns/{self.namespace}", "unshare", "--mount", *hosts, *command]
+
+    def get(self, url):
+        """Returns the body of a successful response, or nothing."""
+        command = self.client("curl", "--silent", "--fail", "--noproxy", "*", "--max-time", "10", url)
+        return subprocess.run(command, check=False, capture_output=True, text=True).stdout
+
+    def prometheus(self, path):
+        return json.loads(wait_until(lambda: self.get(f"http://{FIRST}:9090/api/v1/{path}")))["data"]
+
+    def operator(self, script):
+        return self.machines[FIRST].run(f". region/env\n{script}")
+
+    def status(self):
+        """Returns the exit status of a check of the Region, through the shared name."""
+        return self.machines[FIRST].shell(". region/env; keyward cluster status --check --voters 3").returncode
+
+    def wait_for_balancer(self):
+        """Waits until the Region is healthy, and HAProxy's last report of each node is that it is up."""
+
+        def balanced():
+            log = self.machines[FIRST].run("journalctl --unit haproxy --output cat")
+            return "DOWN" not in dict(re.findall(r"Server keyward-aws/(\S+) is (UP|DOWN)", log)).values()
+
+        wait_until(lambda: self.status() == 0 and balanced())
+
+    def repair(self, title):
+        sections = commands(REPAIRS)
+        self.machines[FIRST].run(sections["Replace lost machines"] + sections[title])
+        self.wait_for_balancer()
+
+
+class ControlGroups:
+    """Control groups for one machine. In shared ones, the units of the same name on all machines would be one group."""
+
+    def __enter__(self):
+        name, self.own = unique_name(), []
+        for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines():
+            _, controller, path = line.split(":", 2)
+            for mount in {"name=systemd": ["systemd"], "": ["unified", ""]}.get(controller, []):
+                if pathlib.Path("/sys/fs/cgroup", mount, "cgroup.procs").exists():
+                    self.own.append(pathlib.Path("/sys/fs/cgroup", mount, path.lstrip("/")))
+        self.new = [group / name for group in self.own]
+        for group in self.new:
+            group.mkdir()
+        return self
+
+    def __exit__(self, *_):
+        for group in self.new:
+            for directory, _, _ in os.walk(group, topdown=False):
+                os.rmdir(directory)
+
+    @contextlib.contextmanager
+    def entered(self):
+        """Processes that start meanwhile are in the groups."""
+        try:
+            for group in self.new:
+                (group / "cgroup.procs").write_text(str(os.getpid()))
+            yield
+        finally:
+            for group in self.own:
+                (group / "cgroup.procs").write_text(str(os.getpid()))
+
+
+@pytest.fixture(scope="module")
+def site(binary, tmp_path_factory):
+    packages = tmp_path_factory.mktemp("packages")
+    variables = {**os.environ, "DPKG_DEB_COMPRESSOR_LEVEL": "0"}
+    run(ROOT / "deploy/package/deb.sh", pathlib.Path(binary).parent, packages, env=variables)
+    with Site(tmp_path_factory.mktemp("site"), packages) as site:
+        yield site
+    shutil.rmtree(packages)
+
+
+@pytest.fixture(scope="module")
+def printed(site):
+    """Runs all steps in one shell, which ends at the first error. Returns the output of each step."""
+    steps = {int(title[0]): script for title, script in commands(PAGE).items() if title[0].isdigit()}
+    assert list(steps) == [1, 2, 3, 4, 5, 6, 7] and all(steps.values())
+    output = site.machines[FIRST].run(f"echo '{NEXT_STEP}'\n".join(steps.values()))
+    return dict(zip(steps, output.split(NEXT_STEP), strict=True))
+
+
+@pytest.fixture(scope="module")
+def application(site, printed):
+    """The variables of step 7, and none of the developer's."""
+    site.wait_for_balancer()
+    access_key = dict(re.findall(r"^(AccessKeyId|SecretAccessKey)\s+(\S+)", printed[7], re.MULTILINE))
+    return {
+        "PATH": os.environ["PATH"],
+        "AWS_CONFIG_FILE": os.devnull,
+        "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
+        "AWS_EC2_METADATA_DISABLED": "true",
+        "AWS_ACCESS_KEY_ID": access_key["AccessKeyId"],
+        "AWS_SECRET_ACCESS_KEY": access_key["SecretAccessKey"],
+        "AWS_CA_BUNDLE": str(site.machines[FIRST].root / "root/region/ca.pem"),
+        **dict(re.findall(r"`(AWS_\w+)=(\S+)`", PAGE.read_text())),
+    }
+
+
+@pytest.fixture(scope="module")
+def aws(site, application):
+    def aws(*arguments):
+        return json.loads(run(*site.client(sys.executable, "-m", "awscli", *arguments), env=application))
+
+    return aws
+
+
+@pytest.fixture
+def decrypts(aws, tmp_path):
+    """Encrypts with a new key, and returns a function that tells whether the result still decrypts."""
+    key = aws("kms", "create-key")["KeyMetadata"]["KeyId"]
+    blob = aws("kms", "encrypt", "--key-id", key, "--plaintext", "secret")["CiphertextBlob"]
+    (tmp_path / "blob").write_bytes(base64.b64decode(blob))
+    decrypt = ["kms", "decrypt", "--ciphertext-blob", f"fileb://{tmp_path}/blob"]
+    return lambda: base64.b64decode(aws(*decrypt)["Plaintext"]) == b"secret"
+
+
+def findings(diagnosis):
+    return re.findall(r"^(warning|problem|unknown) +(\S+)", diagnosis, re.MULTILINE)
+
+
+def test_the_nodes_start_at_boot_and_have_neither_peers_nor_private_keys_of_others(site, printed):
+    assert printed[4].split("Region eu-west-1")[-1].count(" voter ") == 3
+    for name in NODES:
+        node = site.machines[name]
+        assert node.run("systemctl is-enabled keyward") == "enabled"
+        assert "peers" not in node.run("cat /etc/keyward/keyward.toml")
+        assert node.run("cd /etc/keyward; echo *.key") == "node.key root.key"
+
+
+def test_the_backup_is_scheduled_whole_and_opens_with_the_recovery_key(site, printed):
+    assert site.operator("systemctl is-active keyward-backup.timer") == "active"
+    assert re.findall(r"^node-(\d) +\d +intact", printed[5], re.MULTILINE) == ["1", "2", "3"]
+    assert re.search(r"^OpenedWith +recovery key", printed[5], re.MULTILINE)
+    assert re.search(r"^Restores +true", printed[5], re.MULTILINE)
+
+
+def test_diagnose_warns_only_of_the_single_operator(printed):
+    assert findings(printed[6]) == [("warning", "operators")]
+
+
+def test_prometheus_has_three_targets_and_no_alert(site, printed):
+    def health():
+        return {
+            target["labels"]["instance"]: target["health"] for target in site.prometheus("targets")["activeTargets"]
+        }
+
+    def rules():
+        return [rule for group in site.prometheus("rules")["groups"] for rule in group["rules"]]
+
+    wait_until(lambda: health() == {f"{name}:7200": "up" for name in NODES})
+    scraped = datetime.now(UTC)
+    wait_until(lambda: all(datetime.fromisoformat(rule["lastEvaluation"]) > scraped for rule in rules()))
+    assert {rule["health"] for rule in rules()} == {"ok"}
+    # An evaluation before the first scrape leaves pending alerts, until the next one.
+    wait_until(lambda: site.prometheus("alerts")["alerts"] == [])
+
+
+def test_the_aws_cli_needs_only_the_variables_of_the_page(aws, decrypts):
+    assert aws("sts", "get-caller-identity")["Arn"] == "arn:aws:iam::111122223333:user/app"
+    assert decrypts()
+
+
+def test_no_call_fails_while_the_nodes_restart_one_by_one(site, application):
+    site.wait_for_balancer()
+    options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(site.client(sys.executable, "-c", CALLER), env=application, **options) as caller:
+        assert caller.stdout.readline() == "calling\n", caller.stderr.read()
+        for name in NODES:
+            site.machines[name].run("systemctl restart keyward")
+            site.wait_for_balancer()
+        rounds, errors = caller.communicate(timeout=TIMEOUT_SECONDS)
+    assert caller.returncode == 0, errors
+    assert int(rounds) > len(NODES)
+
+
+def test_a_lost_node_is_replaced(site, decrypts):
+    site.replace(NODES[1])
+    wait_until(lambda: site.status() == DEGRADED)
+    site.repair("One node")
+    assert decrypts()
+    site.operator("keyward backup verify --from /var/backups/keyward/eu-west-1")
+    assert ("warning", "recovery-key") in findings(site.operator("keyward diagnose"))
+
+
+def test_the_backup_and_the_recovery_key_replace_all_nodes(site, decrypts):
+    site.operator("systemctl start keyward-backup")
+    site.replace(*NODES)
+    site.repair("All nodes")
+    assert decrypts()
+    site.operator("keyward diagnose; test -s region/new-operator/operator.key")
+    assert site.machines[NODES[0]].run("find /root /etc/keyward -name recovery.key -o -name operator.key") == ""
