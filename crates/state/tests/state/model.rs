@@ -555,6 +555,8 @@ fn outcomes_expire_after_ten_minutes_and_time_never_goes_backwards() {
 #[test]
 fn old_invitations_expire_except_those_of_admitted_nodes_and_ids_are_never_reused() {
     let mut region = TestRegion::new();
+    let version = keyward_state::RegionVersion::RECOVERY_KEYS;
+    region.run(Command::FinalizeUpgrade { version, nodes: [1].into() }).expect("finalized");
     let invite = |region: &mut TestRegion, number: u8| {
         let by = "arn:aws:iam::111122223333:user/op".parse().expect("an ARN");
         match region.run(Command::Invite { id: [number; 16], valid_ms: 3_600_000, by }) {
