@@ -7,7 +7,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build package test-package
 .PHONY: test test-binaries test-surface surface test-rust test-crates test-region test-loom test-sim
-.PHONY: test-clients test-parity test-other-clients test-stored-data test-integrations parity
+.PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
 .PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 chaos fuzz sim clean
 
 VENV ?= target/venv
@@ -18,6 +18,7 @@ PYTHON = PYTHONDONTWRITEBYTECODE=1 $(VENV)/bin/python
 # Builds name the whole workspace, so that libraries have the same features as in tests and benchmarks.
 BUILD = cargo build --locked --workspace
 BUILT = --no-print-directory --keep-going --old-file=setup --old-file=setup-tests --old-file=test-binaries
+OPERATIONS = $(wildcard $(patsubst %,tests/clients/test_%.py,addresses backup* bootstrap deploy_* dev first_moments readiness watch))
 export AWS_EC2_METADATA_DISABLED = true
 
 help: ## List the targets
@@ -70,10 +71,10 @@ test-package: $(BINARIES_BUILT) $(VENV)/ready target/programs/ready ## Test the 
 	$(PYTHON) -m pytest tests/clients/test_deploy_package.py tests/clients/test_deploy_image.py -m integration \
 		--keyward=$(BINARIES)/keyward
 
-# Tests of crates and Regions check deadlines and rates, so nothing else runs beside them. The client tests mostly wait,
-# and the simulator only computes, so these run side by side.
+# Tests of crates, Regions and operations check deadlines and rates, so nothing else runs beside them. The client tests
+# mostly wait, and the simulator only computes, so these run side by side.
 test: test-binaries $(VENV)/ready $(NODE_MODULES)/ready ## Run all tests, except for test-integrations
-	@$(MAKE) $(BUILT) --jobs=1 test-crates test-region
+	@$(MAKE) $(BUILT) --jobs=1 test-crates test-region test-operations
 	@echo "running the simulator and the client tests side by side; each prints its output when it ends"
 	@$(MAKE) $(BUILT) --jobs --output-sync=target test-surface test-sim test-parity test-other-clients test-stored-data
 
@@ -112,7 +113,10 @@ test-parity: test-binaries $(VENV)/ready
 
 test-other-clients: test-binaries $(VENV)/ready $(NODE_MODULES)/ready
 	$(PYTHON) tests/esdk/local.py --rust target/debug/examples/esdk_local
-	$(PYTHON) -m pytest tests/clients --ignore tests/clients/parity
+	$(PYTHON) -m pytest tests/clients --ignore tests/clients/parity $(addprefix --ignore ,$(OPERATIONS))
+
+test-operations: test-binaries $(VENV)/ready ## Test founding, load balancers, alerts and backups
+	$(PYTHON) -m pytest $(OPERATIONS)
 
 test-stored-data: test-binaries $(VENV)/ready ## Open the data that earlier versions have written
 	$(PYTHON) -m pytest tests/upgrade/test_stored_data.py tests/upgrade/test_certificates.py
