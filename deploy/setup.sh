@@ -57,6 +57,8 @@ if [ "${1:-build}" = test ]; then
     need jq jq --version
     need openssl openssl version
     need xxd command -v xxd
+    # Finds processes that a test has left behind.
+    need procps command -v pgrep
     # The configurations in deploy/.
     need haproxy test -x /usr/sbin/haproxy
     need prometheus command -v promtool

@@ -209,6 +209,8 @@ def test_dev_up_adds_s3_keeps_it_and_leaves_no_process(binary, layout):
         regions.kill()
         wait_until(lambda: not any(regions.is_s3_listening(name) or regions.is_listening(name)
                                    for name in regions.names))
+        # A node still writes after it has closed its ports.
+        wait_until(lambda: subprocess.run(["pgrep", "-f", str(regions.data)], capture_output=True).returncode == 1)
 
 
 def test_dev_up_without_the_binary_creates_nothing(binary, tmp_path):

@@ -559,7 +559,7 @@ fn old_invitations_expire_except_those_of_admitted_nodes_and_ids_are_never_reuse
     region.run(Command::FinalizeUpgrade { version, nodes: [1].into() }).expect("finalized");
     let invite = |region: &mut TestRegion, number: u8| {
         let by = "arn:aws:iam::111122223333:user/op".parse().expect("an ARN");
-        match region.run(Command::Invite { id: [number; 16], valid_ms: 3_600_000, by }) {
+        match region.run(Command::Invite { id: [number; 16], valid_ms: Timestamp::DAY_MS, by }) {
             Ok(Reply::Invited { node, .. }) => node,
             other => panic!("{other:?}"),
         }
