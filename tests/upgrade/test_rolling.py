@@ -19,7 +19,10 @@ pytestmark = pytest.mark.integration
 
 RELEASE = "ac50cd6"
 OLD_VERSION, NEW_VERSION = 3, 7
-SCHEMA_ERROR = f"the record has schema {NEW_VERSION}, and this build knows schemas 1 to {OLD_VERSION}"
+# The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
+SCHEMA_ERROR = re.compile(
+    f"the record has schema [{OLD_VERSION + 1}-{NEW_VERSION}], and this build knows schemas 1 to {OLD_VERSION}"
+)
 FINALIZE = ["cluster", "upgrade", "finalize", "--yes"]
 
 
@@ -304,7 +307,7 @@ def test_the_old_binary_does_not_start_on_finalized_data(upgraded, old, new, end
         return {path: content for path, content in files_in(node.directory).items() if not stores & {*path.parents}}
 
     before = files_outside_rocksdb()
-    assert SCHEMA_ERROR in old.fails("server", "--config", node.config)["Message"]
+    assert SCHEMA_ERROR.search(old.fails("server", "--config", node.config)["Message"])
     assert files_outside_rocksdb() == before
 
     node.start(new)
@@ -318,7 +321,7 @@ def test_the_old_binary_does_not_start_in_a_region_that_the_new_one_created(crea
     region = create_region(new, 1)
     assert_version(region, new, NEW_VERSION)
     region.nodes[0].stop()
-    assert SCHEMA_ERROR in old.fails("server", "--config", region.nodes[0].config)["Message"]
+    assert SCHEMA_ERROR.search(old.fails("server", "--config", region.nodes[0].config)["Message"])
 
 
 def test_an_old_node_cannot_join_a_finalized_region(upgraded, old, new):
