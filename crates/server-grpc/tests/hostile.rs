@@ -515,9 +515,7 @@ async fn a_server_that_stops_responds_to_every_client_that_has_connected() {
             result
         });
         for result in future::join_all(results).await {
-            // The lease lapses if the machine stalls. To say so is a response too.
-            let lost = result.err().filter(|error| !error.message().contains("no serving lease"));
-            assert!(lost.is_none(), "one of {count} calls was lost: {lost:?}");
+            assert!(result.is_ok(), "one of {count} calls failed: {result:?}");
         }
     }
 }
