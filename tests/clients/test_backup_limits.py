@@ -7,8 +7,8 @@ import shutil
 
 import pytest
 from backup_support import Job
-from support import REGION, Regions, reserve_ports, wait_until
-from test_bootstrap import Site
+from support import REGION, Regions, wait_until
+from test_bootstrap import empty_site
 
 
 @pytest.fixture(scope="module")
@@ -24,11 +24,7 @@ def job(regions, tmp_path):
 
 @pytest.fixture
 def site(binary, tmp_path):
-    with reserve_ports() as ports:
-        site = Site(binary, tmp_path, ports.getsockname()[1])
-        yield site
-        for node in site.nodes:
-            node.kill()
+    yield from empty_site(binary, tmp_path)
 
 
 def test_retention_neither_deletes_nor_counts_a_later_snapshot(job):

@@ -145,13 +145,17 @@ class Site:
         self.wait_for_voters(list(range(1, len(self.nodes) + 1)))
 
 
-@pytest.fixture
-def site(binary, tmp_path):
+def empty_site(binary, tmp_path):
     with reserve_ports() as ports:
         site = Site(binary, tmp_path, ports.getsockname()[1])
         yield site
         for node in site.nodes:
             node.kill()
+
+
+@pytest.fixture
+def site(binary, tmp_path):
+    yield from empty_site(binary, tmp_path)
 
 
 def contents(directory):
