@@ -14,6 +14,7 @@ use tokio::io::BufWriter;
 use tokio::net::TcpStream;
 
 use crate::connection::Stream;
+use crate::handshake::{FailedHandshake, finish};
 use crate::limits::{PendingHandshake, Resource};
 use crate::rejections::{record_failed_handshake, record_rejection, record_untrusted_proxy};
 use crate::socket::{Header, Socket};
@@ -61,11 +62,11 @@ impl Drop for Counted {
 }
 
 /// Runs a step of a handshake until the deadline, or until the handshake is evicted.
-async fn in_time<T>(
+async fn in_time<T, E: From<io::Error>>(
     deadline: Duration,
     pending: &mut PendingHandshake,
-    step: impl Future<Output = io::Result<T>>,
-) -> io::Result<T> {
+    step: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
     tokio::select! {
         // On a busy machine, the client's bytes and the deadline can be noticed together.
         biased;
@@ -73,7 +74,7 @@ async fn in_time<T>(
         () = pending.evicted() => {}
         () = RealEnv.sleep(deadline.saturating_sub(RealEnv.boot_now())) => {}
     }
-    Err(io::ErrorKind::TimedOut.into())
+    Err(io::Error::from(io::ErrorKind::TimedOut).into())
 }
 
 /// A listener on `[::]` sees a client of IPv4 as `::ffff:10.0.0.1`.
@@ -168,9 +169,11 @@ impl Terminator {
             match in_time(deadline, &mut pending, self.handshake(mode, socket, peer)).await {
                 Ok(accepted) => accepted,
                 Err(_) if header == Header::Local => return None,
-                Err(error) => {
+                Err(FailedHandshake { error, rejected }) => {
                     let is_proxy = may_send_header && header == Header::Absent;
                     record_failed_handshake(&error, peer, is_proxy);
+                    // This still counts as a handshake, so it costs no more than one that stalls.
+                    drop(in_time(deadline, &mut pending, rejected?.close_after_client()).await);
                     return None;
                 }
             };
@@ -229,7 +232,7 @@ impl Terminator {
         mode: TlsMode,
         socket: Socket,
         peer: SocketAddr,
-    ) -> io::Result<(BufWriter<Stream>, PeerInfo)> {
+    ) -> Result<(BufWriter<Stream>, PeerInfo), FailedHandshake> {
         let no_certificate =
             || PeerIdentity::Unrecognized("the client presented no certificate".to_owned());
         let acceptor = match mode {
@@ -251,8 +254,8 @@ impl Terminator {
             // A connection that is served to its end counts as closed, which is no rejection.
             Some(bootstrap) => Box::pin(bootstrap.accept(socket, peer, &acceptor))
                 .await?
-                .ok_or(io::ErrorKind::UnexpectedEof)?,
-            None => acceptor.accept(socket).await?,
+                .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?,
+            None => finish(acceptor.accept(socket)).await?,
         };
         let (_, session) = stream.get_ref();
         let tls_version = match session.protocol_version() {

@@ -25,6 +25,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector};
 
+use crate::handshake::{FailedHandshake, finish};
+use crate::socket::Socket;
+
 const PROTOCOL: &[u8] = b"keyward-bootstrap/1";
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-keyward-bootstrap";
 /// The longest message. The server reads it before it knows the sender.
@@ -245,16 +248,16 @@ impl BootstrapResponder {
 
     /// Serves a connection of this protocol to its end, and returns `None`. Passes any other one to
     /// `others`. All this counts as a handshake, so the limits of handshakes apply.
-    pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+    pub(super) async fn accept(
         &self,
-        socket: S,
+        socket: Socket,
         peer: SocketAddr,
         others: &TlsAcceptor,
-    ) -> io::Result<Option<TlsStream<S>>> {
+    ) -> Result<Option<TlsStream<Socket>>, FailedHandshake> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
         if !start.client_hello().alpn().into_iter().flatten().eq([PROTOCOL]) {
             return match self.handler.serves_others() {
-                true => start.into_stream(Arc::clone(others.config())).await.map(Some),
+                true => finish(start.into_stream(Arc::clone(others.config()))).await.map(Some),
                 false => Ok(None),
             };
         }

@@ -13,6 +13,7 @@
 //! # Files
 //! * `terminator.rs` has a node's TLS. `accept.rs` accepts connections with it, and `connector.rs`
 //!   opens them to other nodes.
+//! * `handshake.rs` keeps the socket of a rejected client, so that the client learns the reason.
 //! * `bootstrap.rs` carries messages between parties that share only the bootstrap secret.
 //! * `proxies.rs` has the trusted proxies, and `socket.rs` reads their PROXY headers.
 //! * `server_certificate.rs` is a certificate of another authority, for the AWS port.
@@ -25,6 +26,7 @@ mod bootstrap;
 mod connection;
 mod connector;
 mod files;
+mod handshake;
 mod identity;
 mod limits;
 mod proxies;

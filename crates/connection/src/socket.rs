@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use proxy_header::{ParseConfig, Protocol, ProxyHeader};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use zeroize::Zeroizing;
 
@@ -15,6 +15,9 @@ use zeroize::Zeroizing;
 const SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];
 /// The most bytes of a header. Version 2 can have extensions, which are skipped.
 const HEADER_BYTES_MAX: usize = 4096;
+/// The most bytes that are discarded before a socket is closed. An HTTP/2 client sends about 64 KiB
+/// before it waits for the server.
+const DISCARDED_BYTES_MAX: u64 = 256 * 1024;
 
 /// What a connection begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +82,15 @@ impl Socket {
                 return Ok((Self { stream, unread }, header));
             }
         }
+    }
+
+    /// Closes this end, and discards what arrives until the client closes its own. A socket that is
+    /// closed at once resets the connection, and a client that still writes then misses the last
+    /// bytes that it was sent. The caller limits the time.
+    pub(crate) async fn close_after_client(mut self) -> io::Result<()> {
+        self.stream.shutdown().await?;
+        let mut rest = self.stream.take(DISCARDED_BYTES_MAX);
+        tokio::io::copy(&mut rest, &mut tokio::io::sink()).await.map(drop)
     }
 }
 

@@ -39,7 +39,7 @@ use keyward_service::{Audit, Caller, InitializationRequest, Kms, NodeCredentials
 use keyward_state::{MemStore, Purpose, Timers};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncRead, AsyncReadExt, DuplexStream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Notify, oneshot};
 use tokio_rustls::TlsConnector;
@@ -479,10 +479,14 @@ async fn begin_call() -> (Vec<u8>, DuplexStream, impl Future<Output = Result<(),
 impl Server {
     /// Connects as [`USER`], and sends `first` together with the client's end of the handshake.
     async fn connect_and_send(&self, first: &[u8]) -> TlsStream<TcpStream> {
+        self.connect_as(&self.user, first).await
+    }
+
+    async fn connect_as(&self, client: &Credentials, first: &[u8]) -> TlsStream<TcpStream> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from(self.authority.certificate().to_vec())).unwrap();
-        let chain = vec![CertificateDer::from(self.user.certificate.clone())];
-        let key = PrivateKeyDer::Pkcs8(self.user.private_key.clone().into());
+        let chain = vec![CertificateDer::from(client.certificate.clone())];
+        let key = PrivateKeyDer::Pkcs8(client.private_key.clone().into());
         let mut config = ClientConfig::builder()
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)
@@ -496,6 +500,39 @@ impl Server {
         });
         connected.await.unwrap()
     }
+}
+
+/// Connects with the certificate of another authority, and waits until the server's alert has
+/// arrived, without reading it.
+async fn connect_rejected(server: &Server) -> TlsStream<TcpStream> {
+    let now = Timestamp(RealEnv.wall_now_ms());
+    let foreign = node_credentials(&Authority::generate(REGION, &OsEntropy, now).unwrap(), 1);
+    let stream = server.connect_as(&foreign, b"").await;
+    stream.get_ref().0.peek(&mut [0]).await.unwrap();
+    stream
+}
+
+/// A client whose write fails never reads the alert, and cannot tell whether its call took effect.
+#[tokio::test]
+async fn a_client_whose_certificate_is_rejected_can_send_its_request_and_learns_the_reason() {
+    let server = Server::start().await;
+    let mut stream = connect_rejected(&server).await;
+    for _ in 0..16 {
+        stream.write_all(&[0; 4096]).await.unwrap();
+        stream.flush().await.unwrap();
+        tokio::task::yield_now().await;
+    }
+    let error = stream.read(&mut [0]).await.unwrap_err();
+    assert!(error.to_string().contains("received fatal alert"), "{error}");
+}
+
+#[tokio::test]
+async fn a_client_whose_certificate_is_rejected_cannot_send_much() {
+    let server = Server::start().await;
+    let mut stream = connect_rejected(&server).await;
+    // This is more than the buffers of both sockets hold.
+    let sent = tokio::io::copy(&mut tokio::io::repeat(0).take(32 << 20), &mut stream).await;
+    assert!(sent.is_err(), "the server has read everything");
 }
 
 /// A client can send a request before the server has finished the handshake. There is one thread,
