@@ -78,6 +78,9 @@ pub enum ConfigError {
     Certificate(String),
 }
 
+/// How hyper's error begins if a connection closes before it has taken a request.
+const NEVER_SENT: &str = "operation was canceled";
+
 /// The error of a call: the server's typed error, or a failure to reach a server.
 #[derive(Debug, Clone)]
 pub struct CallError {
@@ -135,7 +138,8 @@ impl From<Status> for CallError {
             None => Self {
                 code: None,
                 message: explain(&status),
-                retryable: status.code() == Code::Unavailable,
+                retryable: status.code() == Code::Unavailable
+                    || status.message().starts_with(NEVER_SENT),
                 outcome_unknown: status.code() == Code::DeadlineExceeded,
                 throttle: None,
             },
@@ -398,8 +402,7 @@ impl Client {
                     }
                     RealEnv.sleep(wait).await;
                 }
-                // A server's typed error says more than the failure to reach another server.
-                if error.code.is_some() || last.as_ref().is_none_or(|last| last.code.is_none()) {
+                if last.as_ref().is_none_or(|last| explains(&error) >= explains(last)) {
                     last = Some(error);
                 }
             }
@@ -458,7 +461,7 @@ impl Client {
             if self.is_foreign && closed.iter().any(|pattern| error.message.contains(pattern)) {
                 // The server may have rejected the certificate. Its TLS alert can get lost if the
                 // server closes the connection while the client writes. But a connection can also
-                // break after the server has read the request. So the outcome stays unknown.
+                // break after the server has read the request. So this says nothing of the outcome.
                 error.message = format!(
                     "the server closed the connection. It may not accept the certificate, which \
                      the authority in the CA file did not issue ({})",
@@ -533,6 +536,12 @@ fn with_outcome(retry: Retry, error: CallError) -> CallError {
     }
 }
 
+/// Ranks the errors of a call's attempts. A server's typed error says more than the failure to reach
+/// another server, and any such failure says more than a connection that closed before the request.
+fn explains(error: &CallError) -> (bool, bool) {
+    (error.code.is_some(), error.code.is_some() || !error.message.contains(NEVER_SENT))
+}
+
 fn may_retry(retry: Retry, error: &CallError) -> bool {
     if error.outcome_unknown && retry == Retry::IfUnsent {
         return false;
@@ -544,14 +553,15 @@ fn may_retry(retry: Retry, error: &CallError) -> bool {
         // A call that timed out has no time left for a retry.
         (None, Retry::Safe) => error.retryable || !error.outcome_unknown,
         (None, Retry::IfUnsent) => {
-            // The last one: a node that has missed a removal has a certificate of a former authority.
             let unsent = [
                 "tcp connect error",
                 "Connection refused",
                 "connect timed out",
                 // A load balancer accepts a connection before it knows whether a node does.
                 "tls handshake eof",
+                // A node that has missed a removal has a certificate of a former authority.
                 "invalid peer certificate",
+                NEVER_SENT,
             ];
             error.retryable && unsent.iter().any(|pattern| error.message.contains(pattern))
         }
@@ -596,6 +606,44 @@ mod tests {
         assert!(!may_retry(Retry::Safe, &late) && !may_retry(Retry::IfUnsent, &late));
         let unsent = CallError::from(Status::unavailable("tcp connect error"));
         assert!(may_retry(Retry::IfUnsent, &unsent));
+    }
+
+    #[tokio::test]
+    async fn a_change_is_retried_if_its_connection_closed_before_it_took_the_request() {
+        use hyper_util::rt::{TokioExecutor, TokioIo};
+        let (near, _far) = tokio::io::duplex(4096);
+        let opened =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
+        let (mut sender, connection) = opened.await.unwrap();
+        let queued = sender.send_request(http::Request::new(String::new()));
+        drop(connection);
+        let late = sender.send_request(http::Request::new(String::new()));
+        for failed in [queued.await, late.await] {
+            let error = CallError::from(Status::from_error(failed.unwrap_err().into()));
+            assert!(may_retry(Retry::IfUnsent, &error), "{error:?}");
+            assert!(!with_outcome(Retry::IfUnsent, error).outcome_unknown);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_call_fails_with_the_attempt_that_explains_most() {
+        let client = Client {
+            endpoints: vec!["kms-1:7100".to_owned()],
+            channels: vec![NodeChannel::new(Endpoint::from_static("https://kms-1:7100"))],
+            preferred: AtomicUsize::new(0),
+            timeout: Duration::from_secs(1),
+            is_foreign: false,
+        };
+        let attempts = AtomicUsize::new(0);
+        let call = async |_| -> Result<(), CallError> {
+            Err(CallError::from(match attempts.fetch_add(1, Ordering::Relaxed) {
+                0 => Status::unknown("received fatal alert: UnknownCA"),
+                _ => Status::cancelled(NEVER_SENT),
+            }))
+        };
+        let error = client.with_failover(Retry::Safe, call).await.unwrap_err();
+        assert!(attempts.into_inner() > 1);
+        assert!(error.message.contains("rejected the certificate"), "{error}");
     }
 
     #[test]
