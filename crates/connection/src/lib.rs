@@ -20,6 +20,7 @@
 //! * `trust.rs` has the trusted authorities, and `verifier.rs` checks certificates against them.
 //! * `identity.rs` reads the identity from a certificate.
 //! * `limits.rs` limits the connections and the memory of each client, as `settings.rs` says.
+//!   `identities.rs` finds what a client uses.
 
 mod accept;
 mod bootstrap;
@@ -27,6 +28,7 @@ mod connection;
 mod connector;
 mod files;
 mod handshake;
+mod identities;
 mod identity;
 mod limits;
 mod proxies;

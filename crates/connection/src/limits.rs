@@ -14,6 +14,7 @@ use keyward_env::{Env, RealEnv};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::identities::Identities;
 use crate::settings::Limits;
 
 /// An honest client completes its handshake in this time, unless it is very far away. If too many
@@ -24,8 +25,6 @@ const NODE_ADDRESSES_MAX: usize = 1000;
 /// At the limit on rejected calls, this many still get a response each second, so that the caller
 /// learns the reason.
 const REJECTED_CALLS_PER_SECOND: usize = 10;
-/// Unused identities are removed from memory only if there are at least this many identities.
-const IDENTITIES_KEPT_MIN: usize = 1000;
 
 /// Something that each identity can use a limited amount of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,11 +52,14 @@ impl Resource {
 
 /// The connections that this node has accepted, counted by network and identity.
 #[derive(Clone)]
-pub struct ConnectionLimits(Arc<Mutex<Shared>>);
+pub struct ConnectionLimits {
+    shared: Arc<Mutex<Shared>>,
+    identities: Arc<Identities>,
+}
 
 impl Default for ConnectionLimits {
     fn default() -> Self {
-        let limits = Self(Arc::default());
+        let limits = Self { shared: Arc::default(), identities: Arc::default() };
         limits.configure(Limits::DEFAULT);
         limits
     }
@@ -75,33 +77,31 @@ struct Shared {
     handshakes: Handshakes,
     /// Addresses from which nodes have connected.
     nodes: BTreeSet<IpAddr>,
-    identities: BTreeMap<String, Arc<IdentityLimits>>,
-    /// The number of identities at which unused ones are removed next.
-    clean_up_at: usize,
 }
 
 impl ConnectionLimits {
     /// Sets the limits, before the first connection.
     pub(crate) fn configure(&self, settings: Limits) {
         let in_all = Limits { connections_per_client: settings.connections, ..settings };
-        let mut shared = self.0.lock();
+        let mut shared = self.shared.lock();
         shared.settings = settings;
         shared.in_all = IdentityLimits::new(in_all);
+        self.identities.configure(settings);
     }
 
     pub(crate) fn settings(&self) -> Limits {
-        self.0.lock().settings
+        self.shared.lock().settings
     }
 
     /// Counts connections against the limit of the whole node. Returns None if it is reached.
     pub(crate) fn reserve_in_all(&self, count: usize) -> Option<Reservation> {
-        self.0.lock().in_all.reserve(Resource::Connections, count)
+        self.shared.lock().in_all.reserve(Resource::Connections, count)
     }
 
     /// Begins the handshake of a connection that was accepted. Returns None if the connection must
     /// be closed, because too many others are in their handshake.
     pub fn begin_handshake(&self, source: IpAddr, now: Duration) -> Option<PendingHandshake> {
-        let mut shared = self.0.lock();
+        let mut shared = self.shared.lock();
         let is_node = shared.nodes.contains(&source);
         let network = if is_node { source } else { network_of(source) };
         let max = if is_node { shared.settings.for_nodes() } else { shared.settings }.handshakes;
@@ -111,7 +111,7 @@ impl ConnectionLimits {
 
     /// Remembers an address from which a node of the Region connects.
     pub fn add_node_address(&self, source: IpAddr) {
-        let nodes = &mut self.0.lock().nodes;
+        let nodes = &mut self.shared.lock().nodes;
         if nodes.len() < NODE_ADDRESSES_MAX {
             nodes.insert(source);
         }
@@ -125,7 +125,7 @@ impl ConnectionLimits {
 
     /// Returns the limits of an identity.
     pub fn of(&self, identity: String) -> Arc<IdentityLimits> {
-        self.find(identity, |settings| settings)
+        self.identities.find(identity, |settings| settings)
     }
 
     /// Returns the limits of the clients without a certificate at an address.
@@ -135,18 +135,7 @@ impl ConnectionLimits {
 
     /// Returns the limits of a node, or of a linked Region.
     pub(crate) fn of_node(&self, identity: String) -> Arc<IdentityLimits> {
-        self.find(identity, Limits::for_nodes)
-    }
-
-    fn find(&self, identity: String, adjust: fn(Limits) -> Limits) -> Arc<IdentityLimits> {
-        let mut shared = self.0.lock();
-        if shared.identities.len() >= shared.clean_up_at {
-            let now = RealEnv.boot_now();
-            shared.identities.retain(|_, limits| limits.is_in_use(now));
-            shared.clean_up_at = IDENTITIES_KEPT_MIN.max(2 * shared.identities.len());
-        }
-        let max = adjust(shared.settings);
-        Arc::clone(shared.identities.entry(identity).or_insert_with(|| IdentityLimits::new(max)))
+        self.identities.find(identity, Limits::for_nodes)
     }
 }
 
@@ -245,7 +234,7 @@ impl PendingHandshake {
 
 impl Drop for PendingHandshake {
     fn drop(&mut self) {
-        self.limits.0.lock().handshakes_of(self.is_node).end(self.number);
+        self.limits.shared.lock().handshakes_of(self.is_node).end(self.number);
     }
 }
 
@@ -279,7 +268,7 @@ impl RejectionCount {
 }
 
 impl IdentityLimits {
-    fn new(max: Limits) -> Arc<Self> {
+    pub(crate) fn new(max: Limits) -> Arc<Self> {
         Arc::new(Self { max, ..Self::default() })
     }
 
@@ -310,7 +299,7 @@ impl IdentityLimits {
     }
 
     /// Returns whether the identity has connections, or calls that were rejected lately.
-    fn is_in_use(self: &Arc<Self>, now: Duration) -> bool {
+    pub(crate) fn is_in_use(self: &Arc<Self>, now: Duration) -> bool {
         Arc::strong_count(self) > 1 || self.rejections.lock().update(now) > 0
     }
 }
@@ -371,7 +360,7 @@ mod tests {
     }
 
     fn is_evicted(handshake: &PendingHandshake) -> bool {
-        let mut shared = handshake.limits.0.lock();
+        let mut shared = handshake.limits.shared.lock();
         let in_progress = &shared.handshakes_of(handshake.is_node).in_progress;
         !in_progress.contains_key(&handshake.number)
     }
@@ -386,14 +375,14 @@ mod tests {
             let limits = ConnectionLimits::default();
             let attack = || hold(&limits, (0..5000).map(|number| ipv4(number % networks)));
             let mut held = attack();
-            assert_eq!(limits.0.lock().handshakes.in_progress.len(), HANDSHAKES_MAX);
+            assert_eq!(limits.shared.lock().handshakes.in_progress.len(), HANDSHAKES_MAX);
             let before = count_evicted(&held);
             let other = limits.begin_handshake(ipv4(5000), NOW).expect("a place");
             assert_eq!(count_evicted(&held), before + 1, "{networks} networks");
             held.extend(attack());
             assert!(!is_evicted(&other), "{networks} networks");
             drop((held, other));
-            assert!(limits.0.lock().handshakes.by_network.is_empty());
+            assert!(limits.shared.lock().handshakes.by_network.is_empty());
         }
     }
 
@@ -416,7 +405,7 @@ mod tests {
             Ipv6Addr::from_bits((0x2001_0db8 << 96) | (network << 64) | host).into()
         };
         let _held = hold(&limits, (0..2000).map(|host| in_network(1, host)));
-        assert_eq!(limits.0.lock().handshakes.by_network.len(), 1);
+        assert_eq!(limits.shared.lock().handshakes.by_network.len(), 1);
         let other = limits.begin_handshake(in_network(2, 1), NOW).expect("a place");
         let _more = hold(&limits, (0..2000).map(|host| in_network(1, host)));
         assert!(!is_evicted(&other));
@@ -499,19 +488,14 @@ mod tests {
         assert_eq!(hold(&limits, (0..9).map(|_| ipv4(99))).len(), 9);
     }
 
+    /// Behind a terminating proxy, any request can have a new client.
     #[test]
-    fn unused_identities_are_forgotten() {
+    #[expect(clippy::disallowed_methods, reason = "a thread that may block forever")]
+    fn the_limits_of_a_client_are_found_without_the_lock_that_all_connections_share() {
         let limits = ConnectionLimits::default();
-        let kept = limits.open("kept".to_owned()).expect("a connection");
-        let rejected = limits.open("rejected".to_owned()).expect("a connection");
-        rejected.limits().record_rejection(RealEnv.boot_now() + Duration::from_secs(60));
-        drop(rejected);
-        for number in 0..2 * IDENTITIES_KEPT_MIN {
-            drop(limits.open(number.to_string()));
-        }
-        let identities = &limits.0.lock().identities;
-        assert!(identities.len() <= IDENTITIES_KEPT_MIN + 2);
-        assert!(identities.contains_key("kept") && identities.contains_key("rejected"));
-        drop(kept);
+        let (_held, other) = (limits.shared.lock(), limits.clone());
+        let (found, receiver) = std::sync::mpsc::channel();
+        std::thread::spawn(move || found.send(other.of_address(ipv4(1))));
+        assert!(receiver.recv_timeout(Duration::from_secs(30)).is_ok());
     }
 }
