@@ -15,7 +15,25 @@ from collections.abc import Iterator
 from typing import Any
 from xml.sax.saxutils import escape
 
-from support import ACCOUNT, REGION, TIMEOUT_SECONDS, Regions
+from support import ACCOUNT, REGION, TIMEOUT_SECONDS, Regions, run
+
+SHIFTED_CLOCK = """
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (clock == CLOCK_REALTIME) time->tv_sec += SECONDS;
+    return result;
+}
+"""
+
+
+def shifted_clock(directory: pathlib.Path, minutes: int) -> str:
+    """Returns a library for LD_PRELOAD that moves the wall clock of a process."""
+    (directory / "clock.c").write_text(SHIFTED_CLOCK)
+    run("cc", "-shared", "-fPIC", f"-DSECONDS={minutes * 60}", "-o", "clock.so", "clock.c", cwd=directory)
+    return str(directory / "clock.so")
 
 
 class Job:

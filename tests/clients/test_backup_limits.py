@@ -6,7 +6,7 @@ import re
 import shutil
 
 import pytest
-from backup_support import Job
+from backup_support import Job, shifted_clock
 from support import REGION, Regions, wait_until
 from test_bootstrap import empty_site
 
@@ -37,6 +37,16 @@ def test_retention_neither_deletes_nor_counts_a_later_snapshot(job):
     # Two runs at once would otherwise delete each other's snapshot.
     report = job("run", "--keep-snapshots", 1)
     assert job.snapshots() == [os.path.basename(report["Snapshot"]), later]
+
+
+def test_fetch_does_not_choose_a_snapshot_from_the_future(job, tmp_path):
+    name, target = os.path.basename(job("run")["Snapshot"]), tmp_path / "fetched.snapshot"
+    # The name is right, so it is this machine's clock that differs from that of the Region.
+    behind = {"LD_PRELOAD": shifted_clock(tmp_path, minutes=-45)}
+    refusal = job.fails("fetch", "--snapshot", target, **behind)
+    assert name in refusal and "clock" in refusal and "--name" in refusal
+    assert not target.exists()
+    assert job("fetch", "--snapshot", target, "--name", name, **behind)["Name"] == name
 
 
 def test_a_further_trail_does_not_hide_a_replaced_one(binary, job, tmp_path):

@@ -12,26 +12,15 @@ import urllib.request
 
 import grpc
 import pytest
-from backup_support import Job
+from backup_support import Job, shifted_clock
 from parity import actions
 from stubs import access_messages, access_services, channels
-from support import ACCOUNT, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Regions, run, wait_until
+from support import ACCOUNT, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Regions, wait_until
 
 OPEN_TO_BACKUP = {
     *["SaveSnapshot", "RecordBackup", "GetAuditHeads", "QueryAuditTrail", "VerifyAuditTrail"],
     *["RenewCertificate", "GetCaCertificate"],
 }
-# A library that sets the wall clock of a process 45 minutes ahead.
-LATER = """
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-int clock_gettime(clockid_t clock, struct timespec *time) {
-    int result = syscall(SYS_clock_gettime, clock, time);
-    if (clock == CLOCK_REALTIME) time->tv_sec += 2700;
-    return result;
-}
-"""
 
 
 @pytest.fixture(scope="module")
@@ -313,9 +302,7 @@ def test_every_repeats_after_a_failure_and_stops_on_a_signal(job):
 
 
 def test_a_run_renews_a_certificate_that_is_due_even_if_the_store_fails(job, tmp_path):
-    (tmp_path / "later.c").write_text(LATER)
-    run("cc", "-shared", "-fPIC", "-o", "later.so", "later.c", cwd=tmp_path)
-    later, certificate = {"LD_PRELOAD": str(tmp_path / "later.so")}, tmp_path / "backup.pem"
+    later, certificate = {"LD_PRELOAD": shifted_clock(tmp_path, minutes=45)}, tmp_path / "backup.pem"
     assert job.call("certificate", "renew", "--force", "--valid", 3600).returncode == 0
     first = certificate.read_text()
     assert job("run")["Renewed"] is False

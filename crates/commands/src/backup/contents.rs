@@ -9,11 +9,15 @@ use keyward_console::output::{
     Format, errln, objects, outln, print_fields, print_json, print_list,
 };
 use keyward_console::{AtomicFile, ConnectArgs, Failure};
+use keyward_env::{Env, RealEnv};
 use keyward_object_store::{Object, Store, file_failure};
 use serde_json::{Value, json};
 
 use super::layout::{self, Manifest, StoredSnapshot, Trails};
 use super::{StoreArgs, format_time, snapshots};
+
+/// How far the time of a snapshot may be ahead of this machine's clock.
+const CLOCK_SKEW_MAX_MS: i64 = 5 * 60_000;
 
 /// The options of `keyward backup fetch`.
 #[derive(Args)]
@@ -126,6 +130,24 @@ pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failur
     Ok(())
 }
 
+/// A snapshot from the future would hide every one that was taken after it.
+fn newest(
+    store: &Store,
+    mut listed: impl DoubleEndedIterator<Item = StoredSnapshot>,
+) -> Result<StoredSnapshot, Failure> {
+    let last = listed.next_back().ok_or_else(|| nothing_in(store, "snapshot"))?;
+    let now_ms = RealEnv.wall_now_ms();
+    if last.taken_ms <= now_ms + CLOCK_SKEW_MAX_MS {
+        return Ok(last);
+    }
+    Err(Failure::new(format!(
+        "{} is dated after this machine's clock ({}), so it may not be the newest snapshot",
+        last.name(),
+        format_time(now_ms)
+    ))
+    .next("correct this machine's clock, or pass --name a snapshot of `keyward backup list`"))
+}
+
 async fn fetch_snapshot(
     store: &Store,
     name: Option<&str>,
@@ -137,7 +159,7 @@ async fn fetch_snapshot(
     }
     let mut listed = layout::snapshots(store).await?.into_iter();
     let snapshot = match name {
-        None => listed.next_back().ok_or_else(|| nothing_in(store, "snapshot"))?,
+        None => newest(store, listed)?,
         Some(name) => listed.find(|one| one.name() == name).ok_or_else(|| {
             nothing_in(store, &format!("snapshot {name}"))
                 .next("`keyward backup list` has the names")

@@ -46,7 +46,7 @@ impl Retention {
         others.retain(|other| other.is_of(&manifest.region_id));
         if let Some(later) = others.last().filter(|newest| newest.taken_ms > taken_ms) {
             report.warnings.push(format!(
-                "{} has a later time than this run's snapshot, so `keyward backup fetch` takes it. \
+                "{} has a later time than this run's snapshot, so it counts as the newest. \
                  Unless another run has just stored it, a clock was wrong: move it away",
                 store.url(&later.object.name)
             ));
