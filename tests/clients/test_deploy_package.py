@@ -116,6 +116,16 @@ def test_a_node_outlives_an_upgrade_and_a_purge_and_is_restored_without_chown(ma
     assert "mode is different" not in machine.run("journalctl --no-pager")
 
 
+def test_a_node_does_not_get_a_key_by_renaming_it(machine):
+    machine.run("""
+        keyward cluster init --address localhost:7100 --recovery-key /var/lib/keyward/recovery.key
+        systemctl start keyward
+        runuser -u keyward mv /etc/keyward/{operator,node.other}.key
+        runuser -u keyward mv /var/lib/keyward/{recovery,other}.key
+        systemctl restart keyward""")
+    assert machine.run("stat -c %U /etc/keyward/node.other.key /var/lib/keyward/other.key").split() == ["root", "root"]
+
+
 def test_a_node_joins_without_chown_and_stays_stopped_once_it_is_removed(machine):
     operator = OPERATOR.replace("/etc/keyward", "first").replace("7100", "7101")
     machine.run(f"""{operator}
