@@ -243,6 +243,8 @@ bugs! {
     PromiseNotSaved "promise-not-saved"
     /// The bootstrap secret admits a key that took no part in the founding.
     SecretAdmitsAnyKey "secret-admits-any-key"
+    /// A member that was not the founder answers its peers as if it had no data.
+    MemberAnswersAsEmpty "member-answers-as-empty"
 }
 
 /// The names that bugs had before version 0.1.0.

@@ -116,6 +116,11 @@ impl<D: Disk> Peer<D> {
     /// Fails if the disk fails. The question then gets no answer.
     pub fn answer(&mut self, question: &Question) -> Result<Answer, String> {
         let mut promised = match &self.standing {
+            Standing::Member(admissions)
+                if admissions.is_empty() && on(Bug::MemberAnswersAsEmpty) =>
+            {
+                return Ok(Answer::Empty { key: self.key.clone(), promised: None });
+            }
             Standing::Member(admissions) => return Ok(answer_as_member(admissions, question)),
             Standing::Late { .. } => return Ok(Answer::RegionExists),
             Standing::Founding => return Ok(Answer::Founding),

@@ -103,6 +103,7 @@ const FOUND: &[Case] = &[
     founding(Bug::FoundingByMajority, "A FOUNDING WITHOUT EVERY PEER"),
     founding(Bug::PromiseNotSaved, "NO WHOLE REGION"),
     founding(Bug::SecretAdmitsAnyKey, "THE SECRET ADMITTED"),
+    founding(Bug::MemberAnswersAsEmpty, "A SECOND REGION"),
     case(Bug::FenceNotAwaited, "STALE"),
     case(Bug::NoFence, "STALE"),
     case(Bug::FenceHoldersOnly, "STALE"),
