@@ -316,7 +316,12 @@ async fn commands_return_the_documented_exit_status_and_errors() {
         let mut command = region.command(&["key", "list"]);
         let output = command.env_remove(variable).output().expect("keyward runs");
         assert_eq!(output.status.code(), Some(2), "without {variable}");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains(variable) && !error.contains("dev env"), "{error}");
     }
+    // Only somebody who has named no Region is pointed to a development Region.
+    let mut command = region.command(&["key", "list"]);
+    expect_error(command.env_remove("KEYWARD_ENDPOINTS").env_remove("KEYWARD_CA"), &["dev env"]);
     let other_key = region.pki("operator.key").display().to_string();
     let (status, error) = run_err(&["key", "list", "--key", &other_key]);
     assert!(status == 2 && error["Message"].to_string().contains("does not match"), "{error}");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use keyward_env::{AsyncRuntime, Env, RealEnv};
 use keyward_model::{DomainKeyId, KeyId, Timestamp};
 use keyward_raft::{
-    BasicNode, BoxFuture, Node, NodeConfig, SnapshotConfig, Transport, TransportError,
+    BasicNode, BoxFuture, Node, NodeConfig, NotServing, SnapshotConfig, Transport, TransportError,
 };
 use keyward_sealed::{RootId, SealedDomainKey, SealedToken};
 use keyward_state::{AuditCommit, Command, Envelope, Initialization, MemStore, Purpose, Timers};
@@ -237,4 +237,24 @@ async fn node_commits_only_its_own_audit_head() {
     drop(follower.propose(head_of(2), TIMEOUT).await.expect("acknowledged"));
     follower.propose(head_of(1), Duration::from_millis(300)).await.expect_err("rejected");
     assert!(leader.state().outcome(&envelope(1).id).is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_a_lease_blames_a_missing_majority_only_if_it_has_peers() {
+    for (has_peer, expected) in [(false, NotServing::NoLeaseAlone), (true, NotServing::NoLease)] {
+        let network = Arc::new(TestNetwork::default());
+        let (leader, _) = two_nodes(&network, SnapshotConfig::default()).await;
+        if has_peer {
+            leader.add_learner(2, "127.0.0.1:2", TIMEOUT).await.expect("added");
+            leader.promote(2, TIMEOUT).await.expect("promoted");
+        }
+        leader.stop().await;
+        let lease_ends = async {
+            while leader.admit_now().err() != Some(NotServing::NoLease) {
+                RealEnv.sleep(Duration::from_millis(20)).await;
+            }
+        };
+        RealEnv.timeout(6 * TIMEOUT, lease_ends).await.expect("the lease ends");
+        assert_eq!(leader.admit(TIMEOUT).await.err(), Some(expected));
+    }
 }
