@@ -258,7 +258,7 @@ def test_diagnose_warns_only_of_the_single_operator(printed):
     assert findings(printed[6]) == [("warning", "operators")]
 
 
-def test_prometheus_has_three_targets_and_no_alert(site, printed):
+def test_prometheus_has_three_targets_and_no_false_alert(site, printed):
     def health():
         return {
             target["labels"]["instance"]: target["health"] for target in site.prometheus("targets")["activeTargets"]
@@ -271,8 +271,16 @@ def test_prometheus_has_three_targets_and_no_alert(site, printed):
     scraped = datetime.now(UTC)
     wait_until(lambda: all(datetime.fromisoformat(rule["lastEvaluation"]) > scraped for rule in rules()))
     assert {rule["health"] for rule in rules()} == {"ok"}
+
+    def has_only_true_alerts():
+        # The machines are on this host's disk, which may really be low.
+        disk = shutil.disk_usage(site.machines[FIRST].root)
+        alerts = {alert["labels"]["alertname"] for alert in site.prometheus("alerts")["alerts"]}
+        print("alerts:", alerts)
+        return alerts == ({"KeywardDiskLow"} if disk.free < disk.total / 10 else set())
+
     # An evaluation before the first scrape leaves pending alerts, until the next one.
-    wait_until(lambda: site.prometheus("alerts")["alerts"] == [])
+    wait_until(has_only_true_alerts)
 
 
 def test_the_aws_cli_needs_only_the_variables_of_the_page(aws, decrypts):
