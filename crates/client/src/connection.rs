@@ -402,7 +402,7 @@ impl Client {
                     }
                     RealEnv.sleep(wait).await;
                 }
-                if last.as_ref().is_none_or(|last| explains(&error) >= explains(last)) {
+                if last.as_ref().is_none_or(|last| error_rank(&error) >= error_rank(last)) {
                     last = Some(error);
                 }
             }
@@ -538,7 +538,7 @@ fn with_outcome(retry: Retry, error: CallError) -> CallError {
 
 /// Ranks the errors of a call's attempts. A server's typed error says more than the failure to reach
 /// another server, and any such failure says more than a connection that closed before the request.
-fn explains(error: &CallError) -> (bool, bool) {
+fn error_rank(error: &CallError) -> (bool, bool) {
     (error.code.is_some(), error.code.is_some() || !error.message.contains(NEVER_SENT))
 }
 

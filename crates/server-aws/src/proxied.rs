@@ -17,7 +17,7 @@ use crate::request::{Client, Services, user_agent};
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 /// How many of its latest clients a connection remembers. Their further requests need no lock that
-/// other connections use. Those of other clients take one of many.
+/// other connections use. Any other request takes one of the locks that the clients are spread over.
 const CLIENTS_MAX: usize = 16;
 
 /// A connection of a trusted proxy that terminates HTTP.
