@@ -50,6 +50,9 @@ if [ "${1:-build}" = test ]; then
     # A PKCS#11 token in software, and a tool that inspects it.
     need softhsm2 softhsm2-util --version
     need opensc command -v pkcs11-tool
+    # A TPM in software, and tools that inspect it.
+    need swtpm command -v swtpm
+    need tpm2-tools command -v tpm2_pcrextend
     # Wrong clocks, and network namespaces.
     need libfaketime has_faketime
     need iproute2 command -v ip

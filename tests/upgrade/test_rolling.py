@@ -18,7 +18,7 @@ from support import OTHER_REGION, REGION, ROOT, reserve_ports, wait_until
 pytestmark = pytest.mark.integration
 
 RELEASE = "ac50cd6"
-OLD_VERSION, NEW_VERSION = 3, 8
+OLD_VERSION, NEW_VERSION = 3, 9
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
 SCHEMA_ERROR = re.compile(
     f"the record has schema [{OLD_VERSION + 1}-{NEW_VERSION}], and this build knows schemas 1 to {OLD_VERSION}"

@@ -82,12 +82,13 @@ impl Upgrade {
     /// which release that is.
     #[must_use]
     pub fn shared(machines: usize, seed: u64) -> SharedUpgrade {
-        let from = match seed % 5 {
+        let from = match seed % 6 {
             0 => RegionVersion::OLDEST,
             1 => RegionVersion::CERTIFICATE_FAMILIES,
             2 => RegionVersion::GUARDS,
             3 => RegionVersion::SAFE_RETRIES,
-            _ => RegionVersion::RECOVERY_KEYS,
+            4 => RegionVersion::RECOVERY_KEYS,
+            _ => RegionVersion::WEB_IDENTITY,
         };
         let binaries = vec![(Binary::Old, 0); machines];
         Arc::new(Mutex::new(Self { from, binaries, ..Self::default() }))

@@ -26,8 +26,10 @@ impl RegionVersion {
     pub const RECOVERY_KEYS: Self = Self(7);
     /// Added OpenID Connect providers, and sessions for their tokens.
     pub const WEB_IDENTITY: Self = Self(8);
+    /// Added custom key stores, and roots in more kinds of device.
+    pub const KEY_STORES: Self = Self(9);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::WEB_IDENTITY;
+    pub const NEWEST: Self = Self::KEY_STORES;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.

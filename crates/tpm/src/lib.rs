@@ -1,0 +1,1 @@
+//! Seals a secret to a TPM 2.0.
