@@ -15,6 +15,7 @@ mod proxy;
 mod token;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyward_env::BoxFuture;
 use zeroize::Zeroizing;
@@ -22,6 +23,9 @@ use zeroize::Zeroizing;
 pub use error::{Fault, StoreError};
 pub use proxy::{ExternalKey, Proxy, ProxyCredential, ProxyTarget, RequestMetadata};
 pub use token::{Token, TokenKey, TokenTarget};
+
+/// How long AWS KMS waits for a proxy.
+pub const PROXY_TIMEOUT_DEFAULT: Duration = Duration::from_millis(250);
 
 /// The future of a call to a store.
 pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
@@ -43,6 +47,11 @@ pub trait Connector: Send + Sync + 'static {
         target: &ProxyTarget,
         credential: ProxyCredential,
     ) -> Result<Arc<dyn Proxy>, StoreError>;
+
+    /// Returns how long a call may wait for a proxy. This changes when the settings are reloaded.
+    fn proxy_timeout(&self) -> Duration {
+        PROXY_TIMEOUT_DEFAULT
+    }
 }
 
 /// What a store has encrypted with AES-256-GCM.
