@@ -12,6 +12,7 @@
 //! * [`Hsm`] is the entry point for callers.
 //! * [`Arena`] is the locked memory.
 //! * [`FileRoot`], [`PassphraseRoot`], [`ShamirRoot`] and [`Pkcs11Root`] are the roots.
+//!   So are [`TpmRoot`] and [`RemoteRoot`], for which the caller reaches the device or the service.
 //!   [`Hsm::watch_roots`] probes them.
 //! * [`ParsedCiphertext`] is the part of the ciphertext format that needs no key.
 //! * [`CryptoProvider`] is the interface to the library that computes the primitives.
@@ -19,15 +20,16 @@
 //! # Files
 //! * `hsm.rs`: the entry point. `cache.rs` holds the unsealed backing keys.
 //! * `ciphertext.rs` and `token.rs`: encrypt data, and seal keys. Both use
-//!   `sealing.rs`.
+//!   `sealing.rs`. `store_ciphertext.rs` is the format for keys in custom key stores.
 //! * `root/`: one file or directory for each root provider. `watch.rs` stops the use of keys if no
 //!   root responds for too long.
+//! * `store_token/`: the PKCS#11 token of a custom key store ([`open_store_token`]).
 //! * `reseal.rs` sends domain keys to another node, and `transfer.rs` key material to another
 //!   Region. `recovery.rs` seals domain keys to a recovery key.
 //!
 //! # Scope
-//! This crate has no network, consensus, authorization or account code. It reads and writes three
-//! kinds of file: a root key, a passphrase root's parameters, and the public data of a Shamir root.
+//! This crate has no network, consensus, authorization or account code. It reads and writes only
+//! the files of roots: a key or a part of it, a passphrase's parameters, the public data of shares.
 //! It also reads credential files, and loads the library of a PKCS#11 module if one is configured.
 //!
 //! # Invariants
@@ -61,6 +63,8 @@ mod reseal;
 mod root;
 mod sealing;
 mod secret_vec;
+mod store_ciphertext;
+mod store_token;
 mod token;
 mod transfer;
 mod watch;
@@ -96,5 +100,9 @@ pub use root::{
     RootId, RootKind, RootProvider, SHARE_CHARS, SHARES_MAX, ShamirRoot, Share, ShareProgress,
     ShareText, Shares, Sharing, TokenName, finalize_pkcs11_modules,
 };
+pub use root::{RemoteCall, RemoteKey, RemoteRoot, RootBinding, Sealer, TpmRoot};
+pub use root::{TokenFinding, TokenNotes, TokenReport, probe_token};
 pub use secret_vec::SecretVec;
+pub use store_ciphertext::{InnerCiphertext, OuterCiphertext};
+pub use store_token::{STORE_TOKEN_THREADS, open_store_token};
 pub use watch::{EnvClock, RootClock, RootHealth, RootStatus, RootWatchConfig};

@@ -1,0 +1,100 @@
+//! The threads of a login.
+
+use std::sync::Arc;
+
+use cryptoki::error::Error;
+use cryptoki::session::Session;
+use keyward_key_store::{Fault, SecretBytes, StoreError};
+
+use super::error::{logged_out, store_error};
+use super::login::{Login, is_logged_in};
+use super::queue::{Queue, Reply};
+use super::threads::{self, Ending};
+use super::{Place, Result, STORE_TOKEN_THREADS};
+
+/// What a job may use. It exists only while its thread is inside the module.
+pub(super) struct Worker<'a> {
+    pub(super) login: &'a Login,
+    pub(super) session: &'a Session,
+}
+
+/// The first thread of a login, which starts the others.
+pub(super) fn log_in_and_work(
+    place: &Arc<Place>,
+    queue: &Arc<Queue>,
+    pin: SecretBytes,
+    reply: Reply<()>,
+    ending: Ending<'_>,
+) {
+    let (login, session) = match place.log_in(queue, pin, || !reply.is_canceled()) {
+        Ok(logged_in) => logged_in,
+        Err(error) => {
+            queue.close();
+            ending.announce();
+            return drop(reply.send(Err(error)));
+        }
+    };
+    if reply.send(Ok(())).is_err() {
+        queue.close();
+    }
+    for _ in 1..STORE_TOKEN_THREADS {
+        let login = Arc::clone(&login);
+        // With too few threads or sessions, the login works with those that it gets.
+        let _ = threads::start(&place.target, move |ending| {
+            match login.enter().and_then(|_inside| login.open_session()) {
+                Ok(session) => work(&login, session, ending),
+                Err(_) => ending.announce(),
+            }
+        });
+    }
+    work(&login, session, ending);
+}
+
+fn work(login: &Login, session: Session, ending: Ending<'_>) {
+    let thread = login.queue.add_thread();
+    while let Some(job) = login.queue.next(thread) {
+        match login.enter() {
+            Ok(_inside) => job.run(&Worker { login, session: &session }),
+            Err(_) => login.queue.close(),
+        }
+    }
+    let inside = login.enter();
+    if inside.is_ok() {
+        // The token may have closed it already.
+        let _ = session.close();
+    }
+    ending.announce();
+}
+
+impl Worker<'_> {
+    /// Translates a module's error.
+    pub(super) fn checked<T>(&self, result: Result<T, Error>) -> Result<T> {
+        result.map_err(|error| self.noted(store_error(error)))
+    }
+
+    /// Ends the login if the error means that the token has ended it.
+    fn noted(&self, error: StoreError) -> StoreError {
+        if matches!(error.fault, Fault::LoggedOut | Fault::Unreachable) {
+            self.login.queue.close();
+        }
+        error
+    }
+
+    /// Checks that the token is present and the user logged in. Otherwise a search finds nothing,
+    /// without an error.
+    pub(super) fn check_login(&self) -> Result<()> {
+        self.checked(self.login.place.module.context().get_token_info(self.login.slot))?;
+        let logged_in =
+            is_logged_in(self.session).and_then(|is| is.then_some(()).ok_or_else(logged_out));
+        logged_in.map_err(|error| self.noted(error))
+    }
+
+    pub(super) fn check_health(&self) -> Result<()> {
+        self.check_login()?;
+        // A module may answer the calls above without asking its device.
+        match self.checked(self.session.generate_random_slice(&mut [0])) {
+            Err(error) if error.fault == Fault::Unsupported => Ok(()),
+            result => result,
+        }
+    }
+}
