@@ -16,7 +16,7 @@ from support import ACCOUNT, REGION, reserve_ports, wait_until
 
 FIXTURES = Path(__file__).with_name("fixtures")
 # The Region version at which each fixture opens.
-VERSIONS = {"7133692": 3, "ac50cd6": 3, "66e5591": 4, "9065a7b": 5, "728f2db": 6, "dc87631": 7}
+VERSIONS = {"7133692": 3, "ac50cd6": 3, "66e5591": 4, "9065a7b": 5, "728f2db": 6, "dc87631": 7, "62cb4af": 8}
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -84,6 +84,7 @@ def assert_waits_for_finalizing(old, commit):
         5: ["principal", "create", user("team:a/late"), "--kind", "user", "--out", "late"],
         6: ["principal", "create", user("late"), "--kind", "backup", "--out", "late"],
         7: ["oidc-provider", "create", "https://issuer.example", "--client-id", "a", "--account", ACCOUNT],
+        8: ["hsm", "register", "cluster-upgradetest", "--module", "/none.so", "--label", "t", "--account", ACCOUNT],
     }
     stderr = old.eu.run(*command[VERSIONS[commit]]).stderr
     assert error_code(stderr) == "UnsupportedOperationException"

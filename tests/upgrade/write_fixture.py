@@ -24,7 +24,9 @@ from stored_objects_0_1 import Objects01
 from stored_regions import WRITTEN_IN, WRITTEN_PORT, Clock, Deployment
 from support import ROOT, ignore_aws_configuration
 
-RELEASES = {"7133692": Objects} | dict.fromkeys(["ac50cd6", "66e5591", "9065a7b", "728f2db", "dc87631"], Objects01)
+RELEASES = {"7133692": Objects} | dict.fromkeys(
+    ["ac50cd6", "66e5591", "9065a7b", "728f2db", "dc87631", "62cb4af"], Objects01
+)
 HERE = Path(__file__).resolve().parent
 
 
