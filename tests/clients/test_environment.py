@@ -32,6 +32,8 @@ BASE = {
 COMPANIONS = {
     ("aws", "certificate"): {"listen": "127.0.0.1:7443", "private_key": "aws.key"},
     ("aws", "private_key"): {"listen": "127.0.0.1:7443", "certificate": "aws.pem"},
+    ("key_stores", "client_certificate"): {"client_certificate": "xks.pem", "client_private_key": "xks.key"},
+    ("key_stores", "client_private_key"): {"client_certificate": "xks.pem", "client_private_key": "xks.key"},
     ("bootstrap", "peers"): {"secret_file": "secret", "operator_key": "operator.pub"},
 }
 # A test takes the first value that the setting accepts. Text that looks like a number comes first.
@@ -40,7 +42,14 @@ VALUES = {
     "number": [42, 4_200_000, 42_000_000_000],
     "boolean": [True, False],
 }
-LISTS = {"string": [["kms.example.com", "10.0.0.7"], ["10.0.0.7", "10.1.0.0/16"], ["127.0.0.1:7101", "b:7101"]]}
+LISTS = {
+    "string": [
+        ["kms.example.com", "10.0.0.7"],
+        ["10.0.0.7", "10.1.0.0/16"],
+        ["127.0.0.1:7101", "b:7101"],
+        ["/lib/a.so", "/lib/b.so"],
+    ]
+}
 
 
 def toml(settings):

@@ -3,7 +3,7 @@
 //!
 //! # Files
 //! * `directory.rs` guards the directory. `region.rs` creates the files of a Region, and
-//!   `bootstrap.rs` the Region itself, with `retry.rs`.
+//!   `bootstrap.rs` the Region itself, with `retry.rs`. `allow.rs` says what its nodes may call.
 //! * `fleet.rs` supervises its processes. `node.rs` is one such process. `node_binary.rs` chooses
 //!   another binary for it.
 //! * `publish.rs` serves clients beyond this machine.
@@ -11,6 +11,7 @@
 //! * `fault.rs` injects faults.
 //! * `demo.rs` and `demo_regions.rs` are the demos.
 
+mod allow;
 mod bootstrap;
 mod demo;
 mod demo_regions;
@@ -37,10 +38,11 @@ use keyward_console::output::{self, print_done, print_line};
 use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, LocalBoxFuture, RealEnv};
 use keyward_model::{AccountId, Region};
-use keyward_node::{AllowedAddress, Config, Overrides, shutdown_signal};
+use keyward_node::{Config, Overrides, shutdown_signal};
 use keyward_proto::v1;
 use tokio::signal::unix::{SignalKind, signal};
 
+use allow::{AllowArgs, Allowed};
 use directory::Claim;
 use fleet::Fleet;
 use publish::{PublishArgs, Published};
@@ -114,10 +116,9 @@ pub enum DevCommand {
         /// Account id of the principals that are created
         #[arg(long, env = "KEYWARD_DEV_ACCOUNT", default_value = "111122223333")]
         account: AccountId,
-        /// Let the nodes fetch the keys of OpenID Connect issuers from these addresses or networks,
-        /// such as 127.0.0.1 or `public` [default: none, or as in an existing directory]
-        #[arg(long, value_delimiter = ',', value_name = "ADDRESS")]
-        allow_issuers: Vec<AllowedAddress>,
+        /// The options for issuers and custom key stores
+        #[command(flatten)]
+        allow: Box<AllowArgs>,
         /// The options for S3
         #[command(flatten)]
         s3: s3::S3Args,
@@ -255,7 +256,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             aws_like_delays,
             trust_keys,
             root_grace,
-            allow_issuers,
+            allow,
             s3,
             publish,
         } if !regions.is_empty() || regions::DevRegions::is_in(&data) => {
@@ -275,7 +276,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
                     ..regions::configure(&regions, account, nodes, port_base)?
                 }
             };
-            regions::up(dev_regions, &data, S3Servers::new(&s3, &data)?, &allow_issuers).await
+            regions::up(dev_regions, &data, S3Servers::new(&s3, &data)?, &allow.settings()?).await
         }
         DevCommand::Up {
             nodes,
@@ -287,7 +288,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             aws_like_delays: _,
             trust_keys: _,
             root_grace: _,
-            allow_issuers,
+            allow,
             s3,
             publish,
         } => {
@@ -302,7 +303,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
                 root_grace_seconds: None,
                 ready: false,
             };
-            up(config, &data, S3Servers::new(&s3, &data)?, &publish, &allow_issuers).await
+            up(config, &data, S3Servers::new(&s3, &data)?, &publish, &allow.settings()?).await
         }
         DevCommand::Ready { data, wait } => {
             let end = RealEnv.boot_now() + Duration::from_secs(wait.into());
@@ -393,7 +394,7 @@ async fn up(
     directory: &Path,
     mut s3: S3Servers,
     publish: &PublishArgs,
-    issuers: &[AllowedAddress],
+    allowed: &Allowed,
 ) -> Result<(), Failure> {
     let began = RealEnv.boot_now();
     // As process 1 of a container, this process would miss a signal that it does not handle yet.
@@ -411,7 +412,7 @@ async fn up(
             (dev_region, Some(authority))
         }
     };
-    dev_region.allow_issuers(issuers)?;
+    dev_region.allow(allowed)?;
     let start = Start { began, claim, authority, published };
     if dev_region.config.nodes == 1 {
         up_one(&mut dev_region, start, &mut s3, shutdown).await

@@ -9,12 +9,11 @@ use keyward_client::{Client, ClientConfig, Retry};
 use keyward_console::output::errln;
 use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
-use keyward_input::{Input, Kind};
 use keyward_model::{AccountId, Region, Timestamp};
 use keyward_node::{
-    AllowedAddress, AuditSection, AwsSection, CALLER_CERTIFICATE_DAYS, CallerFiles, Config,
-    ConfigSource, Development, FileOptions, HsmSection, NodeSection, ObserveSection,
-    RegionsSection, RootSpec, TimerProfile, TlsSection, certificate_seconds,
+    AuditSection, AwsSection, CALLER_CERTIFICATE_DAYS, CallerFiles, Config, ConfigSource,
+    Development, FileOptions, HsmSection, NodeSection, ObserveSection, RegionsSection, RootSpec,
+    TimerProfile, TlsSection, certificate_seconds,
 };
 use keyward_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -205,22 +204,9 @@ impl DevRegion {
         keyward_console::replace_file(&path, text.as_bytes()).map_err(io_failure("write", &path))
     }
 
-    /// Sets `web_identity.allowed_addresses` in the nodes' files, unless the list is empty.
-    pub(super) fn allow_issuers(&self, addresses: &[AllowedAddress]) -> Result<(), Failure> {
-        let list: Vec<String> = addresses.iter().cloned().map(String::from).collect();
-        let section = toml::Table::from_iter([("allowed_addresses".to_owned(), list.into())]);
-        for node in (1..=self.config.nodes).filter(|_| !addresses.is_empty()) {
-            let path = self.config_path(node);
-            let text = Input::file(&path, Kind::CONFIGURATION)?.text()?;
-            let mut file: toml::Table = toml::from_str(&text)
-                .map_err(|error| text.toml_error(error.span(), error.message()))?;
-            let new = toml::Value::Table(section.clone());
-            if file.insert("web_identity".to_owned(), new.clone()) != Some(new) {
-                keyward_console::replace_file(&path, file.to_string().as_bytes())
-                    .map_err(io_failure("write", &path))?;
-            }
-        }
-        Ok(())
+    /// Writes what the nodes may load and call into their files.
+    pub(super) fn allow(&self, allowed: &crate::allow::Allowed) -> Result<(), Failure> {
+        (1..=self.config.nodes).try_for_each(|node| allowed.write_into(&self.config_path(node)))
     }
 
     fn node_config(&self, node: u16) -> Config {
@@ -257,6 +243,7 @@ impl DevRegion {
             },
             proxy: Default::default(),
             web_identity: Default::default(),
+            key_stores: Default::default(),
             limits: Default::default(),
             observe: ObserveSection {
                 listen: Some(local(port + OBSERVE_OFFSET)),

@@ -171,7 +171,7 @@ pub(super) async fn up(
     requested: DevRegions,
     directory: &Path,
     mut s3: S3Servers,
-    issuers: &[keyward_node::AllowedAddress],
+    allowed: &crate::allow::Allowed,
 ) -> Result<(), Failure> {
     let began = RealEnv.boot_now();
     let shutdown = shutdown_signal();
@@ -228,7 +228,7 @@ pub(super) async fn up(
         }
     }
     dev_regions.iter().for_each(DevRegion::reset_faults);
-    dev_regions.iter().try_for_each(|region| region.allow_issuers(issuers))?;
+    dev_regions.iter().try_for_each(|region| region.allow(allowed))?;
     let fleets = dev_regions.iter().map(Fleet::new).collect::<Result<Vec<_>, _>>()?;
     let mut up = Supervisor { directory, config, dev_regions, fleets, conditions: Arc::default() };
     let result = tokio::select! {

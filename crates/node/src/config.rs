@@ -1,6 +1,8 @@
 //! The configuration of a node: a TOML file, overridden by environment variables, overridden by
 //! flags.
 
+pub(crate) mod allowed_address;
+mod key_stores;
 mod load;
 mod variables;
 mod web_identity;
@@ -17,9 +19,11 @@ use keyward_state::Timers;
 use keyward_usage::Grouping;
 use serde::{Deserialize, Serialize};
 
+pub use self::allowed_address::AllowedAddress;
+pub use self::key_stores::{KeyStoresSection, PROXY_TIMEOUT_MS_MAX};
 pub use self::load::{ConfigError, ConfigFile, ConfigSource, Overrides};
 pub use self::variables::node_variables;
-pub use self::web_identity::{AllowedAddress, WebIdentitySection};
+pub use self::web_identity::WebIdentitySection;
 use crate::roots::RootSpec;
 
 /// The configuration of a node.
@@ -50,6 +54,9 @@ pub struct Config {
     /// The issuers of web identities.
     #[serde(default, skip_serializing_if = "WebIdentitySection::is_default")]
     pub web_identity: WebIdentitySection,
+    /// The modules and the proxies of custom key stores.
+    #[serde(default, skip_serializing_if = "KeyStoresSection::is_default")]
+    pub key_stores: KeyStoresSection,
     /// Logs, metrics and health checks.
     #[serde(default)]
     pub observe: ObserveSection,
@@ -363,6 +370,7 @@ impl Config {
             resolve(path);
         }
         self.root.paths().into_iter().for_each(resolve);
+        self.key_stores.paths().for_each(resolve);
         self.bootstrap.iter_mut().flat_map(crate::BootstrapSection::paths).for_each(resolve);
     }
 
@@ -389,6 +397,7 @@ impl Config {
         keyward_connection::validate_shared_names(&self.tls.names)?;
         self.bootstrap.iter().try_for_each(crate::BootstrapSection::validate)?;
         self.limits.validate()?;
+        self.key_stores.validate()?;
         if self.aws.certificate.is_some() != self.aws.private_key.is_some() {
             return Err("set both aws.certificate and aws.private_key, or neither".to_owned());
         }
@@ -454,6 +463,8 @@ impl Config {
         let mut bootstrap = self.bootstrap.clone();
         own.extend(bootstrap.iter_mut().flat_map(crate::BootstrapSection::paths).map(|it| &*it));
         own.extend(self.aws.certificate.iter().chain(&self.aws.private_key));
+        let mut key_stores = self.key_stores.clone();
+        own.extend(key_stores.paths().map(|path| &*path));
         let mut entries = Vec::new();
         for entry in std::fs::read_dir(data)? {
             let entry = entry?;

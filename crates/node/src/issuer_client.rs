@@ -9,7 +9,6 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::select_ok;
 use http_body_util::BodyExt;
 use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, HOST, USER_AGENT};
 use hyper::{Request, StatusCode};
@@ -24,9 +23,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::config::Config;
+use crate::outbound;
 
-/// The most addresses of a name that are tried.
-const ADDRESSES_MAX: usize = 8;
 /// The time after which the next address is tried too (RFC 8305).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// The largest head of a response.
@@ -52,12 +50,9 @@ impl HttpsIssuers {
         &self,
         request: &IssuerRequest<'_>,
     ) -> Result<Vec<SocketAddr>, FetchError> {
-        let settings = self.0.borrow().web_identity.clone();
+        let list = self.0.borrow().web_identity.allowed_addresses.clone();
         let (host, port) = (request.url.host().to_owned(), request.url.port());
-        // A lookup is a call into the network too.
-        if !settings.allows_port(port) {
-            return Err(FetchError::NotAllowed(format!("any address with the port {port}")));
-        }
+        outbound::check_port(&list, port).map_err(FetchError::NotAllowed)?;
         // A lookup cannot be cancelled. With the turn, an account's slow names use few threads.
         let turn = request.turn.clone();
         let lookup = RealEnv.blocking(move || {
@@ -65,13 +60,7 @@ impl HttpsIssuers {
             (host, port).to_socket_addrs()
         });
         let found: Vec<_> = lookup.await.map_err(|error| unreachable(&error))?.collect();
-        let allowed = found.iter().filter_map(|address| settings.allowed(*address));
-        let allowed: Vec<_> = allowed.take(ADDRESSES_MAX).collect();
-        if allowed.is_empty() {
-            let found: Vec<_> = found.iter().take(ADDRESSES_MAX).map(ToString::to_string).collect();
-            return Err(FetchError::NotAllowed(found.join(", ")));
-        }
-        Ok(allowed)
+        outbound::select(&list, &found).map_err(FetchError::NotAllowed)
     }
 }
 
@@ -88,15 +77,8 @@ async fn connect(
     let (ca, thumbprints) = (request.ca.map(str::to_owned), request.thumbprints.to_vec());
     let tls = RealEnv.blocking(move || trust::client_config(ca.as_deref(), thumbprints)).await;
     let tls = TlsConnector::from(Arc::new(tls.map_err(FetchError::Certificate)?));
-    let attempts = addresses.iter().zip(0..).map(|(address, earlier)| {
-        Box::pin(async move {
-            RealEnv.sleep(NEXT_ADDRESS_DELAY * earlier).await;
-            let connected = TcpStream::connect(address).await;
-            connected.map_err(|error| FetchError::Unreachable(format!("{address}: {error}")))
-        })
-    });
-    let (tcp, _) = select_ok(attempts).await?;
-    tcp.set_nodelay(true).map_err(|error| unreachable(&error))?;
+    let tcp = outbound::connect(addresses, NEXT_ADDRESS_DELAY).await;
+    let tcp = tcp.map_err(FetchError::Unreachable)?;
     tls.connect(name, tcp).await.map_err(|error| {
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             Some(rustls::Error::InvalidCertificate(_)) => {

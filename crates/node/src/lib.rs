@@ -15,7 +15,8 @@
 //!   that by itself.
 //! * `roots/spec.rs` has the options of each root provider. `prompt.rs` reads secrets at a terminal.
 //! * `snapshot/` saves, verifies and restores backups. `recovery_key/` has the key that opens them.
-//! * `issuer_client.rs` fetches the keys of OpenID Connect issuers.
+//! * `issuer_client.rs` fetches the keys of OpenID Connect issuers, and `store_connector.rs` reaches
+//!   custom key stores. Both connect through `outbound.rs`.
 //! * `stopped.rs` opens the disks of a stopped node, for the commands that repair it.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -35,6 +36,7 @@ mod metric_help;
 mod notify;
 mod observe;
 mod old_metrics;
+mod outbound;
 pub mod prompt;
 mod readdress;
 mod recover;
@@ -46,6 +48,7 @@ mod setup;
 mod snapshot;
 mod stop;
 mod stopped;
+mod store_connector;
 mod usage_metrics;
 mod watch;
 
@@ -56,12 +59,14 @@ pub use config::{
     NodeSection, ObserveSection, Overrides, RegionsSection, TimerProfile, TlsSection,
     certificate_seconds,
 };
+pub use config::{KeyStoresSection, PROXY_TIMEOUT_MS_MAX};
 pub use development::{CALLER_CERTIFICATE_DAYS, CallerFiles, Development};
 pub use keyward_service::FIXED_ACCESS_KEY;
 pub use observe::start_log;
 pub use readdress::{ReaddressArgs, readdress};
 pub use recover::{RecoverArgs, recover};
 pub use recover_operator::{RecoverOperatorArgs, recover_operator};
+pub use roots::{AwsKmsOptions, TpmOptions};
 pub use roots::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirOptions};
 pub use server::{RunMode, check, run, run_for_development};
 pub use setup::{InitArgs, JoinArgs, NodeArgs, init, invite, join};

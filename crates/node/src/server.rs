@@ -28,6 +28,7 @@ use crate::development::Development;
 use crate::issuer_client::HttpsIssuers;
 use crate::observe;
 use crate::roots::{self, Roots};
+use crate::store_connector::{self, StoreConnector, StoreSettings};
 
 /// Interval between attempts to register a queued operator.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -68,6 +69,7 @@ pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
     }
     reject_development_settings(config)?;
     aws_certificate::load(config)?;
+    store_connector::check(&config.key_stores)?;
     if bootstrap::check(config)? {
         return Ok(());
     }
@@ -104,17 +106,20 @@ impl CertificateReloader {
     }
 }
 
-/// Reloads the certificates, the log filter and `[web_identity]` on each SIGHUP.
+/// Reloads the certificates, the log filter, `[web_identity]` and `[key_stores]` on each SIGHUP.
 async fn reload_on_hangup(
     mut hangup: Signal,
     config: Config,
     certificate_reloader: CertificateReloader,
+    stores: Arc<StoreConnector>,
     latest: tokio::sync::watch::Sender<Config>,
 ) {
     while hangup.recv().await.is_some() {
         let reloaded = config.reload().map_err(Failure::from_error).and_then(|new| {
+            let store_settings = StoreSettings::load(&new.key_stores)?;
             certificate_reloader.reload(&new)?;
             observe::set_log_filter(&new.observe)?;
+            stores.replace(store_settings);
             if (&new.proxy, new.limits) != (&config.proxy, config.limits) {
                 tracing::warn!("changes of [proxy] and [limits] take effect at the next start");
             }
@@ -204,6 +209,7 @@ async fn run_node(
     };
     let tls = tls_files(&config)?;
     let id = node_id(&config, &tls)?;
+    let stores = Arc::new(StoreConnector::new(StoreSettings::load(&config.key_stores)?));
     let timers = config.timers.timers();
     let grpc_server = GrpcServer::bind(ServerConfig {
         listen: config.node.listen,
@@ -306,6 +312,7 @@ async fn run_node(
     let (latest, reloaded) = tokio::sync::watch::channel(config.clone());
     if mode == RunMode::Serve {
         kms.issuers.set_client(Arc::new(HttpsIssuers(reloaded.clone())));
+        kms.key_stores.set_connector(Arc::clone(&stores) as _);
     }
     if aws_server.is_some() {
         RealEnv.spawn(aws_certificate::keep_current(grpc_server.terminator(), reloaded.clone()));
@@ -338,7 +345,7 @@ async fn run_node(
         "the node is up");
     let drain_seconds = config.node.drain_seconds;
     if let Some(hangup) = hangup {
-        RealEnv.spawn(reload_on_hangup(hangup, config, certificate_reloader, latest));
+        RealEnv.spawn(reload_on_hangup(hangup, config, certificate_reloader, stores, latest));
     }
     crate::stop::serve_until(stop, grpc_server, aws_server, kms, mode, drain_seconds).await
 }

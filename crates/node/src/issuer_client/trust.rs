@@ -2,7 +2,6 @@
 //! trust anchors: the provider's own CA if it has one. Otherwise the host's authorities, and the last
 //! certificate that the server sends, if the provider has its thumbprint.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use keyward_input::{Input, Kind};
@@ -19,18 +18,8 @@ pub(super) fn client_config(
     ca: Option<&str>,
     thumbprints: Vec<String>,
 ) -> Result<ClientConfig, String> {
-    let host = || {
-        let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty());
-        named.map(PathBuf::from).or_else(keyward_input::system_authorities_file)
-    };
-    let file = match ca {
-        Some(ca) => Some(Input::memory("the provider's CA", ca.as_bytes(), Kind::PEM)),
-        None => host().map(|path| Input::file(path, Kind::PEM)),
-    };
-    let authorities =
-        file.map(|file| file?.authorities()).transpose().map_err(|e| e.to_string())?;
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities.into_iter().flatten().map(Into::into));
+    let own = ca.map(|ca| Input::memory("the provider's CA", ca.as_bytes(), Kind::PEM));
+    let roots = own.transpose().and_then(crate::outbound::trusted).map_err(|e| e.to_string())?;
     let provider = rustls::crypto::ring::default_provider();
     let thumbprints = if ca.is_some() { Vec::new() } else { thumbprints };
     let algorithms = provider.signature_verification_algorithms;

@@ -124,6 +124,7 @@ fn write_config(
         aws: AwsSection { listen: args.aws, ..AwsSection::default() },
         proxy: Default::default(),
         web_identity: Default::default(),
+        key_stores: Default::default(),
         limits: Default::default(),
         observe: ObserveSection { listen: observe, ..ObserveSection::default() },
         regions: RegionsSection::default(),
