@@ -22,6 +22,10 @@ const DATE: &str = "google.protobuf.Timestamp";
 const NARROWER_BOUNDS: [(&str, i64, i64); 1] = [("pendingWindowInDays", 7, 30)];
 /// Replaces AWS's pattern, which needs three labels. A service here can be `backup.example`.
 const SERVICE_PATTERN: &str = r"^[A-Za-z0-9\-]+(\.[A-Za-z0-9\-]+)+$";
+/// Replaces AWS's pattern, which allows no port.
+const PROXY_ENDPOINT_PATTERN: &str = "^https://[a-zA-Z0-9.-]+(:[0-9]{1,5})?$";
+/// The only nested message with secrets. `member.rs` validates, wipes and prints it.
+const CREDENTIAL: &str = "XksProxyAuthenticationCredentialType";
 /// Members that are absent if they are empty, because a service can take their place.
 const REPLACEABLE: [&str; 2] = ["GranteePrincipal", "RetiringPrincipal"];
 
@@ -57,8 +61,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         let messages = [&operation.input, &operation.output].into_iter();
         messages.filter(|message| generator.has_secret(operation, message))
     });
-    let with_secret: Vec<String> =
-        with_secret.map(|message| format!(".{}", message.full_name())).collect();
+    let with_secret = with_secret.map(MessageDescriptor::name).chain([CREDENTIAL]);
+    let with_secret: Vec<String> = with_secret.map(|name| format!(".keyward.v1.{name}")).collect();
     let mut messages = prost_build::Config::new();
     // Maps are BTreeMaps: an iteration order that differs between runs would break simulation.
     // `Generator::debug` implements `Debug` for the messages with secrets.
@@ -91,6 +95,11 @@ impl Operation {
 
     fn flag(&self, field: &str) -> bool {
         self.rpc.get_field_by_name(field).and_then(|value| value.as_bool()).unwrap_or_default()
+    }
+
+    /// Returns the Region version that added the operation, or 0.
+    fn since(&self) -> i32 {
+        self.rpc.get_field_by_name("since").and_then(|value| value.as_i32()).unwrap_or_default()
     }
 
     /// Returns whether the operation is cryptographic. Such calls are frequent, so the generated
@@ -172,7 +181,16 @@ impl Generator {
     ) -> bool {
         let side = if *message == operation.input { "input" } else { "output" };
         let shape = self.shape(operation, side, field.name());
-        shape.is_some_and(|shape| shape["sensitive"] == true)
+        shape.is_some_and(|shape| self.is_sensitive(shape))
+    }
+
+    /// Returns whether a shape is secret. A structure is if all its members are.
+    fn is_sensitive(&self, shape: &Json) -> bool {
+        let is_secret = |member: &Json| {
+            member["shape"].as_str().is_some_and(|it| self.aws["shapes"][it]["sensitive"] == true)
+        };
+        shape["sensitive"] == true
+            || shape["members"].as_object().is_some_and(|members| members.values().all(is_secret))
     }
 
     fn has_secret(&self, operation: &Operation, message: &MessageDescriptor) -> bool {
@@ -184,7 +202,7 @@ impl Generator {
         self.rpcs(&mut out)?;
         let names: Vec<_> =
             self.aws["operations"].as_object().ok_or("no operations")?.keys().collect();
-        writeln!(out, "/// All operations of AWS KMS, including those that Keyward lacks.")?;
+        writeln!(out, "/// All operations of AWS KMS.")?;
         writeln!(out, "pub const AWS_OPERATIONS: [&str; {}] = {names:?};", names.len())?;
         let concat = |line: &dyn Fn(&Operation) -> String| -> String {
             operations.iter().map(line).collect()
@@ -211,6 +229,10 @@ impl Generator {
                 /// Returns what the operation's RPC declares.
                 #[must_use]
                 pub const fn rpc(self) -> &'static Rpc {{ match self {{ {rpcs} }} }}
+
+                /// Returns the Region version that added the operation. Zero if all have it.
+                #[must_use]
+                pub const fn since(self) -> u8 {{ match self {{ {since} }} }}
 
                 /// Returns the quota that calls of the operation count against.
                 #[must_use]
@@ -334,7 +356,14 @@ impl Generator {
                 }};
             }}
             ",
-            names = concat(&|o| format!("{},", o.name)),
+            names = concat(&|o| match o.since() {
+                0 => format!("{},", o.name),
+                since => format!(
+                    "#[serde(with = \"keyward_model::schema::LaterVariant::<{since}>\")] {},",
+                    o.name
+                ),
+            }),
+            since = concat_arms(&|o| o.since().to_string()),
             all_names = concat(&|o| format!("Self::{},", o.name)),
             rpcs = concat_arms(&|o| format!("&RPCS[{}]", self.rpc_index("KeyService", &o.name))),
             quotas = concat_arms(&|o| format!("QuotaPool::{}", enum_values(&o.rpc, "quota")[0])),
@@ -382,6 +411,9 @@ impl Generator {
             encode = concat(&|o| format!("Self::{}(r) => r.encode_raw(out),\n", o.name)),
             encoded_len = concat(&|o| format!("Self::{}(r) => r.encoded_len(),\n", o.name)),
             write_json = concat(&|o| match o.output.fields().len() {
+                0 if self.aws["operations"][&o.name]["output"].is_object() => {
+                    format!("Self::{}(_) => out.extend_from_slice(b\"{{}}\"),\n", o.name)
+                }
                 0 => format!("Self::{}(_) => {{}}\n", o.name),
                 _ => format!("Self::{}(r) => r.write_json(out),\n", o.name),
             }),
@@ -412,6 +444,12 @@ impl Generator {
         let member = self
             .member("constraints.sourceArn", self.member_shape("GrantConstraints", "SourceArn"));
         writeln!(out, "pub(crate) static SOURCE_ARN: Member = {member};")?;
+        for field in ["AccessKeyId", "RawSecretAccessKey"] {
+            let path = format!("xksProxyAuthenticationCredential.{}", field.to_lower_camel_case());
+            let member = self.member(&path, self.member_shape(CREDENTIAL, field));
+            let name = field.to_snake_case().to_uppercase();
+            writeln!(out, "pub(crate) static {name}: Member = {member};")?;
+        }
         Ok(out)
     }
 
@@ -486,6 +524,9 @@ impl Generator {
                 (Kind::Message(date), _) if date.full_name() == DATE => {
                     format!("r.{name}.as_ref().map(crate::time).map_or(Value::Absent, Value::Date)")
                 }
+                (Kind::Message(message), _) if message.name() == CREDENTIAL => {
+                    format!("r.{name}.as_ref().map_or(Value::Absent, Value::Credential)")
+                }
                 (Kind::Message(_), _) => {
                     format!("r.{name}.as_ref().map_or(Value::Absent, Value::Constraints)")
                 }
@@ -532,14 +573,18 @@ impl Generator {
         let values: String = values.iter().map(|value| format!("{value},")).collect();
         let pattern = shape["pattern"]
             .as_str()
-            .map(|text| if name.ends_with("ServicePrincipal") { SERVICE_PATTERN } else { text })
+            .map(|text| match name {
+                "xksProxyUriEndpoint" => PROXY_ENDPOINT_PATTERN,
+                _ if name.ends_with("ServicePrincipal") => SERVICE_PATTERN,
+                _ => text,
+            })
             .map_or_else(|| "None".to_owned(), |text| format!("Some(Pattern::new({text:?}))"));
         let items = shape["member"]["shape"].as_str().map(|item| &self.aws["shapes"][item]);
         let items = items.filter(|item| item["type"] == "string").map_or_else(
             || "None".to_owned(),
             |item| format!("Some(&{})", self.member("", Some(item))),
         );
-        let secret = shape["sensitive"] == true;
+        let secret = self.is_sensitive(shape);
         format!(
             "Member {{ name: {name:?}, secret: {secret}, bounds: {bounds}, values: &[{values}], \
              pattern: {pattern}, items: {items} }}"

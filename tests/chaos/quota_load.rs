@@ -30,7 +30,8 @@ impl QuotaLoad {
         let clients = (1..=3).map(|node| client_of(machines, node, "limited")).collect();
         let began = RealEnv.boot_now();
         let load = OpenLoopLoad::start(clients, RATE * 3 / 2, |client| async move {
-            let request = v1::GenerateRandomRequest { number_of_bytes: Some(8) };
+            let request =
+                v1::GenerateRandomRequest { number_of_bytes: Some(8), custom_key_store_id: None };
             let call =
                 client.key_once(request, |mut c, r| async move { c.generate_random(r).await });
             call.await.map(drop)

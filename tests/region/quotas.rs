@@ -182,7 +182,10 @@ async fn during_a_partition_a_quota_is_never_exceeded_and_fully_usable_by_the_ma
                 vec![client_of(&machines, node, "app")],
                 RATE * 3 / 4,
                 |client| async move {
-                    let request = v1::GenerateRandomRequest { number_of_bytes: Some(8) };
+                    let request = v1::GenerateRandomRequest {
+                        number_of_bytes: Some(8),
+                        custom_key_store_id: None,
+                    };
                     let call = client
                         .key_once(request, |mut c, r| async move { c.generate_random(r).await });
                     call.await.map(drop)

@@ -173,7 +173,8 @@ async fn invalid_certificates_are_rejected() {
     region.run_ok(&["principal", "create", arn, "--kind", "user", "--out", &out]);
     let guest = region.client_as("guest", &[], Duration::from_secs(5));
     let random = async |client: &Client| {
-        let request = v1::GenerateRandomRequest { number_of_bytes: Some(8) };
+        let request =
+            v1::GenerateRandomRequest { number_of_bytes: Some(8), custom_key_store_id: None };
         code(client.key_once(request, |mut c, r| async move { c.generate_random(r).await }).await)
     };
     assert_eq!(random(&guest).await, "ok");
@@ -214,7 +215,7 @@ async fn invalid_certificates_are_rejected() {
     write_pem(&region, "foreign.pem", "CERTIFICATE", &issued.certificate);
     write_pem(&region, "foreign.key", "PRIVATE KEY", &key);
     let foreign_client = region.client_as("foreign", &[], Duration::from_secs(5));
-    let request = v1::GenerateRandomRequest { number_of_bytes: Some(8) };
+    let request = v1::GenerateRandomRequest { number_of_bytes: Some(8), custom_key_store_id: None };
     let error = foreign_client
         .key_once(request, |mut c, r| async move { c.generate_random(r).await })
         .await

@@ -85,7 +85,7 @@ async fn calls_on_a_stream_behave_like_unary_calls() {
     let hidden = plane.generate_data_key_without_plaintext(hidden).await.expect("a data key");
     let opened = plane.decrypt(decrypt_request(hidden.ciphertext_blob)).await.expect("a plaintext");
     assert_eq!(opened.plaintext.len(), 64);
-    let random = v1::GenerateRandomRequest { number_of_bytes: Some(17) };
+    let random = v1::GenerateRandomRequest { number_of_bytes: Some(17), custom_key_store_id: None };
     assert_eq!(plane.generate_random(random).await.expect("bytes").plaintext.len(), 17);
 
     // Errors are the same as for unary calls, and the stream stays open.

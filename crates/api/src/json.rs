@@ -29,12 +29,8 @@ const DEPTH_MAX: usize = 8;
 /// Members of AWS KMS that Keyward does not support, each with the values that equal omitting
 /// it. Other values must not be ignored. For example, a client that sends a `Recipient` relies on
 /// a response without the plaintext.
-const UNSUPPORTED_MEMBERS: [(&str, &[&str]); 4] = [
-    ("CustomKeyStoreId", &[]),
-    ("Recipient", &[]),
-    ("ResourceOwners", &["[]", r#"["SELF"]"#]),
-    ("XksKeyId", &[]),
-];
+const UNSUPPORTED_MEMBERS: [(&str, &[&str]); 2] =
+    [("Recipient", &[]), ("ResourceOwners", &["[]", r#"["SELF"]"#])];
 
 /// Decodes a request in AWS JSON 1.1. An empty body is a request without members. Unknown members
 /// are ignored, as in AWS KMS. A member that AWS KMS has and Keyward does not support is an error,

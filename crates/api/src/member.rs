@@ -6,9 +6,12 @@ use std::sync::OnceLock;
 
 use keyward_model::{KmsError, Timestamp};
 use regex::Regex;
+use zeroize::Zeroize;
 
-use crate::generated::{Request, SOURCE_ARN, TAG_KEY, TAG_VALUE};
-use crate::messages::{GrantConstraints, Tag};
+use crate::generated::{
+    ACCESS_KEY_ID, RAW_SECRET_ACCESS_KEY, Request, SOURCE_ARN, TAG_KEY, TAG_VALUE,
+};
+use crate::messages::{GrantConstraints, Tag, XksProxyAuthenticationCredentialType};
 
 /// A member of a request. Its constraints are those of AWS's model.
 #[derive(Debug)]
@@ -50,6 +53,8 @@ pub enum Value<'a> {
     Tags(&'a [Tag]),
     /// The constraints of a grant.
     Constraints(&'a GrantConstraints),
+    /// The credential of an XKS proxy. It is secret.
+    Credential(&'a XksProxyAuthenticationCredentialType),
 }
 
 impl Request {
@@ -80,8 +85,9 @@ impl Pattern {
     }
 
     fn matches(&self, text: &str) -> bool {
-        let compiled =
-            self.compiled.get_or_init(|| Regex::new(&format!("^(?:{})$", self.text)).ok());
+        // In AWS's patterns, `\d` is an ASCII digit.
+        let compile = || Regex::new(&format!("^(?:{})$", self.text.replace(r"\d", "[0-9]"))).ok();
+        let compiled = self.compiled.get_or_init(compile);
         compiled.as_ref().is_some_and(|pattern| pattern.is_match(text))
     }
 }
@@ -92,6 +98,19 @@ pub(crate) struct Secret;
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("[secret]")
+    }
+}
+
+impl fmt::Debug for XksProxyAuthenticationCredentialType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Secret.fmt(f)
+    }
+}
+
+impl Zeroize for XksProxyAuthenticationCredentialType {
+    fn zeroize(&mut self) {
+        self.access_key_id.zeroize();
+        self.raw_secret_access_key.zeroize();
     }
 }
 
@@ -136,6 +155,14 @@ impl Member {
             Value::Constraints(constraints) => {
                 if let Some(arn) = &constraints.source_arn {
                     SOURCE_ARN.check_text(SOURCE_ARN.name, arn, violations);
+                }
+            }
+            Value::Credential(credential) => {
+                for (member, text) in [
+                    (&ACCESS_KEY_ID, &credential.access_key_id),
+                    (&RAW_SECRET_ACCESS_KEY, &credential.raw_secret_access_key),
+                ] {
+                    member.check_text(member.name, text, violations);
                 }
             }
             Value::Text(text) => self.check_text(self.name, text, violations),
@@ -227,8 +254,8 @@ fn violation(path: &str, value: Option<&str>, constraint: &str) -> String {
 mod tests {
     use super::*;
     use crate::{
-        CreateAliasRequest, CreateKeyRequest, EncryptRequest, GenerateDataKeyRequest,
-        ListKeysRequest, TagResourceRequest,
+        CreateAliasRequest, CreateCustomKeyStoreRequest, CreateKeyRequest, EncryptRequest,
+        GenerateDataKeyRequest, ListKeysRequest, TagResourceRequest,
     };
 
     fn message(request: impl Into<Request>) -> String {
@@ -275,6 +302,46 @@ mod tests {
             "1 validation error detected: Value at 'plaintext' failed to satisfy constraint: Member \
              must have length less than or equal to 4096"
         );
+    }
+
+    #[test]
+    fn the_credentials_of_a_key_store_are_validated_and_never_shown() {
+        let request = CreateCustomKeyStoreRequest {
+            custom_key_store_name: "store".to_owned(),
+            key_store_password: Some("hush".to_owned()),
+            xks_proxy_authentication_credential: Some(XksProxyAuthenticationCredentialType {
+                access_key_id: "hush".repeat(5),
+                raw_secret_access_key: "hush".to_owned(),
+            }),
+            ..Default::default()
+        };
+        let printed = format!("{request:?} {:?}", request.xks_proxy_authentication_credential);
+        let message = message(request);
+        assert!(!printed.contains("hush") && !message.contains("hush"), "{printed} {message}");
+        for member in ["'keyStorePassword'", ".accessKeyId'", ".rawSecretAccessKey'"] {
+            assert!(message.contains(member), "{message}");
+        }
+    }
+
+    #[test]
+    fn a_proxy_has_a_host_a_port_and_a_path() {
+        let is_valid = |endpoint: &str, path: &str| {
+            let request = CreateCustomKeyStoreRequest {
+                custom_key_store_name: "store".to_owned(),
+                xks_proxy_uri_endpoint: Some(endpoint.to_owned()),
+                xks_proxy_uri_path: Some(path.to_owned()),
+                ..Default::default()
+            };
+            message(request).is_empty()
+        };
+        assert!(is_valid("https://xks.example", "/kms/xks/v1"));
+        assert!(is_valid("https://xks.example:8443", "/a/b/kms/xks/v1"));
+        for endpoint in ["http://xks.example", "https://xks.example:", "https://a@xks.example"] {
+            assert!(!is_valid(endpoint, "/kms/xks/v1"), "{endpoint}");
+        }
+        for path in ["/../kms/xks/v1", "/kms/xks/v1?a", "/kms/xks/v\u{661}"] {
+            assert!(!is_valid("https://xks.example", path), "{path}");
+        }
     }
 
     #[test]

@@ -149,6 +149,7 @@ pub fn check_state(operation: Operation, state: KeyState, key_arn: &str) -> Resu
             (ErrorCode::KMSInvalidStateException, "is pending deletion.")
         }
         KeyState::PendingImport => (ErrorCode::KMSInvalidStateException, "is pending import."),
+        KeyState::Unavailable => (ErrorCode::KMSInvalidStateException, "is unavailable."),
         KeyState::Creating => (ErrorCode::KMSInvalidStateException, "is creating."),
         // Only CancelKeyDeletion rejects enabled keys, and it has its own message above.
         KeyState::Updating | KeyState::Enabled => {
@@ -228,12 +229,26 @@ mod tests {
             ("CreateGrant", [None, Some(D), Some(S), Some(S), None, Some(S)]),
             ("GetKeyPolicy", [None, None, None, None, None, None]),
             ("ListKeyPolicies", [None, None, None, None, None, None]),
+            ("CreateCustomKeyStore", [None, None, None, None, None, None]),
+            ("DescribeCustomKeyStores", [None, None, None, None, None, None]),
+            ("ConnectCustomKeyStore", [None, None, None, None, None, None]),
+            ("DisconnectCustomKeyStore", [None, None, None, None, None, None]),
+            ("UpdateCustomKeyStore", [None, None, None, None, None, None]),
+            ("DeleteCustomKeyStore", [None, None, None, None, None, None]),
         ];
+        // Rotation and import fail in Unavailable too, but because of the origin of the key.
+        let fails_if_unavailable = |operation: Operation| {
+            use Operation::{CancelKeyDeletion, ReplicateKey, UpdatePrimaryRegion};
+            (operation.plane() == Plane::Use && operation.has_key())
+                || matches!(operation, CancelKeyDeletion | ReplicateKey | UpdatePrimaryRegion)
+        };
         assert_eq!(table.len(), Operation::ALL.len());
         for (name, row) in table {
             let operation = *Operation::ALL.iter().find(|o| o.name() == name).expect(name);
             let [enabled, disabled, pending, creating, updating, import] = row;
-            let row = [enabled, disabled, pending, creating, updating, pending, import];
+            let unavailable = fails_if_unavailable(operation).then_some(S);
+            let row =
+                [enabled, disabled, pending, creating, updating, pending, import, unavailable];
             for (state, expected) in KeyState::ALL.into_iter().zip(row) {
                 let got = check_state(operation, state, "arn:x").err().map(|e| e.code);
                 assert_eq!(got, expected, "{name} in {state:?}");

@@ -11,7 +11,7 @@ pub enum ObservedKeyState {
     Enabled,
     /// The key is disabled: DisabledException.
     Disabled,
-    /// The key waits for its deletion: KMSInvalidStateException.
+    /// The key waits for its deletion, or is unavailable: KMSInvalidStateException.
     Pending,
 }
 
@@ -23,7 +23,8 @@ impl From<keyward_model::KeyState> for ObservedKeyState {
                 Self::Disabled
             }
             keyward_model::KeyState::PendingDeletion
-            | keyward_model::KeyState::PendingReplicaDeletion => Self::Pending,
+            | keyward_model::KeyState::PendingReplicaDeletion
+            | keyward_model::KeyState::Unavailable => Self::Pending,
             keyward_model::KeyState::Creating => Self::Absent,
         }
     }

@@ -30,6 +30,7 @@ pub(crate) mod input;
 mod policy;
 mod shared_secrets;
 mod signatures;
+mod stores;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -53,6 +54,7 @@ use signatures::SignatureCommand;
 
 pub use grants::GrantCommand;
 pub use policy::{print_policy, read_policy};
+pub use stores::KeyStoreCommand;
 
 /// Parses `NAME=VALUE`, for encryption contexts and tags.
 pub fn parse_pair(text: &str) -> Result<(String, String), String> {
@@ -79,7 +81,9 @@ pub enum KeyCommand {
     #[command(after_help = "Examples:
   keyward key create --description 'orders' --alias alias/orders --tag team=shop
   keyward key create --spec ECC_NIST_P256 --usage SIGN_VERIFY --alias alias/releases
-  keyward key create --external                  then: keyward key import")]
+  keyward key create --external                  then: keyward key import
+  keyward key create --key-store signing --spec ECC_NIST_P256 --usage SIGN_VERIFY
+  keyward key create --key-store vault --xks-key-id orders-2026")]
     Create {
         /// Description of the key
         #[arg(long, default_value = "")]
@@ -105,6 +109,12 @@ pub enum KeyCommand {
         /// Create the key without key material, and import yours with `keyward key import`
         #[arg(long)]
         external: bool,
+        /// Create the key in this custom key store: its id or name
+        #[arg(long, value_name = "STORE", conflicts_with_all = ["external", "multi_region"])]
+        key_store: Option<String>,
+        /// Id of the existing external key. Required in an external key store
+        #[arg(long, value_name = "ID", requires = "key_store")]
+        xks_key_id: Option<String>,
         /// Key policy; - for standard input [default: the account's IAM policies decide]
         #[arg(long, value_name = "FILE")]
         policy: Option<PathBuf>,
@@ -352,6 +362,10 @@ fn show_key(format: Format, key: Option<v1::KeyMetadata>) {
         ("Origin", json!(key.origin)),
         ("MultiRegion", json!(key.multi_region)),
     ];
+    fields.extend(key.custom_key_store_id.map(|id| ("CustomKeyStoreId", json!(id))));
+    fields.extend(key.cloud_hsm_cluster_id.map(|id| ("CloudHsmClusterId", json!(id))));
+    fields
+        .extend(key.xks_key_configuration.map(|it| ("XksKeyConfiguration", json!({"Id": it.id}))));
     if !key.current_key_material_id.is_empty() {
         fields.push(("CurrentKeyMaterialId", json!(key.current_key_material_id)));
     }
@@ -584,19 +598,30 @@ pub async fn key(
             spec,
             usage,
             external,
+            key_store,
+            xks_key_id,
             policy,
         } => {
             let usage = usage.map_or_else(|| only_usage(&spec), Ok)?;
             if let Some(alias) = &alias {
                 check_alias_is_free(client, alias).await?;
             }
+            let (origin, custom_key_store_id) = match key_store {
+                None => (external.then_some(Origin::External), None),
+                Some(store) => {
+                    let origin = xks_key_id.as_ref().map(|_| Origin::ExternalKeyStore);
+                    (origin.or(Some(Origin::CloudHsm)), Some(stores::id_of(client, &store).await?))
+                }
+            };
             let request = v1::CreateKeyRequest {
                 description: Some(description),
                 tags: tags(pairs),
                 multi_region: multi_region.then_some(true),
                 key_spec: Some(spec),
                 key_usage: Some(usage),
-                origin: external.then(|| Origin::External.to_string()),
+                origin: origin.map(|origin| origin.to_string()),
+                custom_key_store_id,
+                xks_key_id,
                 policy: policy.as_deref().map(read_policy).transpose()?,
                 ..v1::CreateKeyRequest::default()
             };

@@ -6,7 +6,7 @@
 //! # Files
 //! * Each file has one command of `keyward`, such as `cluster.rs`, `roots.rs` or `quotas.rs`. A
 //!   directory of the same name has its parts.
-//! * `keys.rs` and `keys/`: keys, aliases, grants, and the commands that use keys.
+//! * `keys.rs` and `keys/`: keys, aliases, grants, key stores, and the commands that use keys.
 //! * `access.rs` and `access/`: users, groups, roles, policies, approvals and break-glass.
 //! * `all_regions.rs`: changes that a command makes in every Region.
 
@@ -29,12 +29,14 @@ mod cluster_health;
 mod diagnose;
 mod file;
 mod gaps;
+mod hsms;
 mod keys;
 mod kubernetes_plugin;
 mod pending;
 mod principals;
 mod quotas;
 mod regions;
+mod root_probe;
 mod roots;
 mod upgrade;
 mod usage;
@@ -55,7 +57,8 @@ pub use certificates::CertificateCommand;
 pub use cluster::ClusterCommand;
 pub use diagnose::DiagnoseArgs;
 pub use file::FileCommand;
-pub use keys::{AliasCommand, GrantCommand, KeyCommand};
+pub use hsms::HsmCommand;
+pub use keys::{AliasCommand, GrantCommand, KeyCommand, KeyStoreCommand};
 pub use kubernetes_plugin::KubernetesPluginArgs;
 pub use principals::PrincipalCommand;
 pub use quotas::QuotaCommand;
@@ -72,6 +75,9 @@ pub enum Command {
     /// Create and manage aliases
     #[command(subcommand)]
     Alias(AliasCommand),
+    /// Manage custom key stores, whose keys stay in an HSM or an external key manager
+    #[command(subcommand)]
+    KeyStore(KeyStoreCommand),
     /// Encrypt and decrypt files of any size (message format of the AWS Encryption SDK)
     #[command(subcommand)]
     File(FileCommand),
@@ -92,7 +98,7 @@ pub enum Command {
     /// Manage outside authorities, which certify principals (operators only)
     #[command(subcommand)]
     Authority(AuthorityCommand),
-    /// Limit the calls of accounts and principals (operators only)
+    /// Limit the calls of accounts, principals and key stores (operators only)
     #[command(subcommand)]
     Quota(QuotaCommand),
     /// Manage the nodes of a Region. For operators, but `init`, `join`, `readdress`, `recover` and
@@ -102,9 +108,12 @@ pub enum Command {
     /// Link Regions, fail over, and reconcile lost changes (operators only)
     #[command(subcommand)]
     Region(RegionCommand),
-    /// Manage the root keys that seal all other keys (operators only)
+    /// Manage the root keys that seal all other keys. For operators, but `probe` needs no Region
     #[command(subcommand)]
     Root(RootCommand),
+    /// Offer HSMs to accounts for custom key stores, and watch all stores (operators only)
+    #[command(subcommand)]
+    Hsm(HsmCommand),
     /// Save, inspect, verify and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
@@ -140,6 +149,7 @@ impl Command {
             Self::Quota(_) => "keyward quota list",
             Self::Cluster(_) => "keyward cluster status",
             Self::Region(_) => "keyward region status, keyward region report",
+            Self::Hsm(_) => "keyward hsm list",
             Self::Root(_) => "keyward root list",
             Self::RecoveryKey(_) => "keyward recovery-key show",
             _ => "keyward key list, keyward alias list",
@@ -172,6 +182,7 @@ impl Command {
         match self {
             Self::Key(command) => keys::key(connect, format, command).await,
             Self::Alias(command) => keys::alias(&connect.client()?, format, command).await,
+            Self::KeyStore(command) => command.run(&connect.client()?, format).await,
             Self::File(command) => file::file(connect, format, command).await,
             Self::Grant(command) => command.run(&connect.client()?, format).await,
             Self::Access(command) => command.run(connect).await,
@@ -188,7 +199,8 @@ impl Command {
             Self::Quota(command) => quotas::quota(&connect.operator()?, format, command).await,
             Self::Cluster(command) => cluster::cluster(connect, format, command).await,
             Self::Region(command) => regions::region(&connect.operator()?, format, command).await,
-            Self::Root(command) => roots::root(&connect.operator()?, format, command).await,
+            Self::Root(command) => roots::root(connect, format, command).await,
+            Self::Hsm(command) => command.run(&connect.operator()?, format).await,
             Self::Snapshot(command) => keyward_node::snapshot(connect, format, command).await,
             Self::RecoveryKey(command) => recovery_key(connect, command).await,
             Self::Diagnose(args) => diagnose::diagnose(connect, args).await,

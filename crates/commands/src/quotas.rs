@@ -1,4 +1,4 @@
-//! `keyward quota`: limits how many calls an account or a principal may make.
+//! `keyward quota`: limits the calls of an account, a principal or a custom key store.
 
 use clap::{Args, Subcommand};
 use keyward_client::{Client, Retry};
@@ -19,6 +19,7 @@ pub enum QuotaCommand {
   keyward quota set --principal arn:aws:iam::111122223333:user/orders --covers symmetric-crypto \\
       --limit 2000/s --burst 4000 --limit 60000/m --limit 20000000/d
   keyward quota set --account 111122223333 --covers CreateKey --limit 5/s
+  keyward quota set --each-key-store --limit 1800/s
 
 All limits apply together. A call counts against the quotas of its principal and against those of its account.
 Minutes and days are those of the Region's clock (UTC).")]
@@ -103,6 +104,12 @@ struct ScopeArgs {
     /// One principal
     #[arg(long, value_name = "ARN")]
     principal: Option<String>,
+    /// The cryptographic calls to every custom key store that has no quota of its own
+    #[arg(long)]
+    each_key_store: bool,
+    /// The cryptographic calls to one custom key store, of all accounts together
+    #[arg(long, value_name = "ID")]
+    key_store: Option<String>,
 }
 
 /// A limit on the command line.
@@ -149,11 +156,12 @@ fn with_burst(limits: &[LimitArg], burst: Option<u64>) -> Vec<v1::QuotaLimit> {
 
 impl QuotaNameArgs {
     fn to_proto(&self) -> v1::QuotaName {
-        let ScopeArgs { each_account, account, each_principal: _, principal } = &self.scope;
-        let (scope, holder) = match (each_account, account, principal) {
-            (true, ..) => ("each-account", None),
-            (_, Some(id), _) => ("account", Some(id.clone())),
-            (_, _, Some(arn)) => ("principal", Some(arn.clone())),
+        let (scope, holder) = match &self.scope {
+            ScopeArgs { each_account: true, .. } => ("each-account", None),
+            ScopeArgs { account: Some(id), .. } => ("account", Some(id.clone())),
+            ScopeArgs { principal: Some(arn), .. } => ("principal", Some(arn.clone())),
+            ScopeArgs { each_key_store: true, .. } => ("each-key-store", None),
+            ScopeArgs { key_store: Some(id), .. } => ("key-store", Some(id.clone())),
             _ => ("each-principal", None),
         };
         v1::QuotaName { scope: scope.to_owned(), holder, covers: self.covers.clone() }

@@ -224,7 +224,10 @@ impl Workload for Target {
                 .map(drop)
             }
             Operation::GenerateRandom => {
-                let request = v1::GenerateRandomRequest { number_of_bytes: Some(RANDOM_BYTES) };
+                let request = v1::GenerateRandomRequest {
+                    number_of_bytes: Some(RANDOM_BYTES),
+                    custom_key_store_id: None,
+                };
                 once!(connection, GenerateRandom, generate_random, request).map(drop)
             }
             Operation::DescribeKey | Operation::UpdateKeyDescription | Operation::CreateKey => {

@@ -106,11 +106,71 @@ pub enum ErrorCode {
     /// The web identity token is valid, but one of its claims is not accepted.
     #[serde(with = "LaterVariant::<8>")]
     IDPRejectedClaimException,
+    /// The account has no custom key store with this id or name.
+    #[serde(with = "LaterVariant::<9>")]
+    CustomKeyStoreNotFoundException,
+    /// The connection state of the custom key store does not allow the operation.
+    #[serde(with = "LaterVariant::<9>")]
+    CustomKeyStoreInvalidStateException,
+    /// Another custom key store of the account has this name.
+    #[serde(with = "LaterVariant::<9>")]
+    CustomKeyStoreNameInUseException,
+    /// The custom key store cannot be deleted, because it has keys.
+    #[serde(with = "LaterVariant::<9>")]
+    CustomKeyStoreHasCMKsException,
+    /// No HSM with this cluster id is registered for the account.
+    #[serde(with = "LaterVariant::<9>")]
+    CloudHsmClusterNotFoundException,
+    /// Another custom key store uses the HSM.
+    #[serde(with = "LaterVariant::<9>")]
+    CloudHsmClusterInUseException,
+    /// The HSM cannot be reached.
+    #[serde(with = "LaterVariant::<9>")]
+    CloudHsmClusterNotActiveException,
+    /// The HSM, or the way to it, is not set up for a custom key store.
+    #[serde(with = "LaterVariant::<9>")]
+    CloudHsmClusterInvalidConfigurationException,
+    /// The HSM is not the one that has the store's keys.
+    #[serde(with = "LaterVariant::<9>")]
+    CloudHsmClusterNotRelatedException,
+    /// The trust anchor is not that of the HSM.
+    #[serde(with = "LaterVariant::<9>")]
+    IncorrectTrustAnchorException,
+    /// The external key does not exist.
+    #[serde(with = "LaterVariant::<9>")]
+    XksKeyNotFoundException,
+    /// Another KMS key of the store uses the external key.
+    #[serde(with = "LaterVariant::<9>")]
+    XksKeyAlreadyInUseException,
+    /// The external key is not an enabled AES-256 key that encrypts and decrypts.
+    #[serde(with = "LaterVariant::<9>")]
+    XksKeyInvalidConfigurationException,
+    /// Another custom key store has this endpoint and path.
+    #[serde(with = "LaterVariant::<9>")]
+    XksProxyUriInUseException,
+    /// Another custom key store has this endpoint, and cannot share it.
+    #[serde(with = "LaterVariant::<9>")]
+    XksProxyUriEndpointInUseException,
+    /// The XKS proxy cannot be reached.
+    #[serde(with = "LaterVariant::<9>")]
+    XksProxyUriUnreachableException,
+    /// The XKS proxy has rejected the credential.
+    #[serde(with = "LaterVariant::<9>")]
+    XksProxyIncorrectAuthenticationCredentialException,
+    /// The XKS proxy is not set up as the request says.
+    #[serde(with = "LaterVariant::<9>")]
+    XksProxyInvalidConfigurationException,
+    /// The response of the XKS proxy cannot be used.
+    #[serde(with = "LaterVariant::<9>")]
+    XksProxyInvalidResponseException,
+    /// The VPC endpoint service does not exist. Keyward has none.
+    #[serde(with = "LaterVariant::<9>")]
+    XksProxyVpcEndpointServiceNotFoundException,
 }
 
 impl ErrorCode {
     /// All codes, for tables and tests.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 61] = [
         Self::AccessDeniedException,
         Self::UnrecognizedClientException,
         Self::AlreadyExistsException,
@@ -152,6 +212,26 @@ impl ErrorCode {
         Self::ExpiredIdentityTokenException,
         Self::IDPCommunicationErrorException,
         Self::IDPRejectedClaimException,
+        Self::CustomKeyStoreNotFoundException,
+        Self::CustomKeyStoreInvalidStateException,
+        Self::CustomKeyStoreNameInUseException,
+        Self::CustomKeyStoreHasCMKsException,
+        Self::CloudHsmClusterNotFoundException,
+        Self::CloudHsmClusterInUseException,
+        Self::CloudHsmClusterNotActiveException,
+        Self::CloudHsmClusterInvalidConfigurationException,
+        Self::CloudHsmClusterNotRelatedException,
+        Self::IncorrectTrustAnchorException,
+        Self::XksKeyNotFoundException,
+        Self::XksKeyAlreadyInUseException,
+        Self::XksKeyInvalidConfigurationException,
+        Self::XksProxyUriInUseException,
+        Self::XksProxyUriEndpointInUseException,
+        Self::XksProxyUriUnreachableException,
+        Self::XksProxyIncorrectAuthenticationCredentialException,
+        Self::XksProxyInvalidConfigurationException,
+        Self::XksProxyInvalidResponseException,
+        Self::XksProxyVpcEndpointServiceNotFoundException,
     ];
 
     /// Returns the name as AWS writes it.
@@ -199,6 +279,32 @@ impl ErrorCode {
             Self::ExpiredIdentityTokenException => "ExpiredIdentityTokenException",
             Self::IDPCommunicationErrorException => "IDPCommunicationErrorException",
             Self::IDPRejectedClaimException => "IDPRejectedClaimException",
+            Self::CustomKeyStoreNotFoundException => "CustomKeyStoreNotFoundException",
+            Self::CustomKeyStoreInvalidStateException => "CustomKeyStoreInvalidStateException",
+            Self::CustomKeyStoreNameInUseException => "CustomKeyStoreNameInUseException",
+            Self::CustomKeyStoreHasCMKsException => "CustomKeyStoreHasCMKsException",
+            Self::CloudHsmClusterNotFoundException => "CloudHsmClusterNotFoundException",
+            Self::CloudHsmClusterInUseException => "CloudHsmClusterInUseException",
+            Self::CloudHsmClusterNotActiveException => "CloudHsmClusterNotActiveException",
+            Self::CloudHsmClusterInvalidConfigurationException => {
+                "CloudHsmClusterInvalidConfigurationException"
+            }
+            Self::CloudHsmClusterNotRelatedException => "CloudHsmClusterNotRelatedException",
+            Self::IncorrectTrustAnchorException => "IncorrectTrustAnchorException",
+            Self::XksKeyNotFoundException => "XksKeyNotFoundException",
+            Self::XksKeyAlreadyInUseException => "XksKeyAlreadyInUseException",
+            Self::XksKeyInvalidConfigurationException => "XksKeyInvalidConfigurationException",
+            Self::XksProxyUriInUseException => "XksProxyUriInUseException",
+            Self::XksProxyUriEndpointInUseException => "XksProxyUriEndpointInUseException",
+            Self::XksProxyUriUnreachableException => "XksProxyUriUnreachableException",
+            Self::XksProxyIncorrectAuthenticationCredentialException => {
+                "XksProxyIncorrectAuthenticationCredentialException"
+            }
+            Self::XksProxyInvalidConfigurationException => "XksProxyInvalidConfigurationException",
+            Self::XksProxyInvalidResponseException => "XksProxyInvalidResponseException",
+            Self::XksProxyVpcEndpointServiceNotFoundException => {
+                "XksProxyVpcEndpointServiceNotFoundException"
+            }
         }
     }
 

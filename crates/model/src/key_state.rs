@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The state of a KMS key (AWS KMS developer guide, "Key states of AWS KMS keys"). The state
-/// Unavailable is missing, because Keyward has no custom key stores yet.
+use crate::schema::LaterVariant;
+
+/// The state of a KMS key (AWS KMS developer guide, "Key states of AWS KMS keys").
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum KeyState {
     /// The key can be used.
@@ -20,11 +21,14 @@ pub enum KeyState {
     PendingReplicaDeletion,
     /// Key material that an administrator must import is missing.
     PendingImport,
+    /// The key's custom key store is not connected. This state is derived, and never stored.
+    #[serde(with = "LaterVariant::<9>")]
+    Unavailable,
 }
 
 impl KeyState {
     /// All states.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Enabled,
         Self::Disabled,
         Self::PendingDeletion,
@@ -32,6 +36,7 @@ impl KeyState {
         Self::Updating,
         Self::PendingReplicaDeletion,
         Self::PendingImport,
+        Self::Unavailable,
     ];
 
     /// Returns the name as AWS writes it.
@@ -45,6 +50,7 @@ impl KeyState {
             Self::Updating => "Updating",
             Self::PendingReplicaDeletion => "PendingReplicaDeletion",
             Self::PendingImport => "PendingImport",
+            Self::Unavailable => "Unavailable",
         }
     }
 

@@ -5,6 +5,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::key_store::CustomKeyStoreType;
+use crate::schema::LaterVariant;
+
 /// Declares an enum whose variants have AWS's names. Stored values are decoded by position, so add
 /// variants at the end.
 macro_rules! aws_enum {
@@ -44,6 +47,7 @@ macro_rules! aws_enum {
         }
     };
 }
+pub(crate) use aws_enum;
 
 aws_enum! {
     /// The kind and size of a key's material.
@@ -86,12 +90,16 @@ aws_enum! {
 }
 
 aws_enum! {
-    /// Whether Keyward generates the material of a key, or an administrator imports it.
+    /// Where the material of a key comes from: Keyward, an administrator or a custom key store.
     #[derive(Default)]
     Origin {
         #[default]
         Generated = "AWS_KMS",
         External = "EXTERNAL",
+        #[serde(with = "LaterVariant::<9>")]
+        CloudHsm = "AWS_CLOUDHSM",
+        #[serde(with = "LaterVariant::<9>")]
+        ExternalKeyStore = "EXTERNAL_KEY_STORE",
     }
 }
 
@@ -103,7 +111,7 @@ impl Origin {
     pub const fn is_generated(self) -> bool {
         match self {
             Self::Generated => true,
-            Self::External => false,
+            Self::External | Self::CloudHsm | Self::ExternalKeyStore => false,
         }
     }
 
@@ -111,7 +119,7 @@ impl Origin {
     #[must_use]
     pub const fn is_imported(self) -> bool {
         match self {
-            Self::Generated => false,
+            Self::Generated | Self::CloudHsm | Self::ExternalKeyStore => false,
             Self::External => true,
         }
     }
@@ -122,7 +130,17 @@ impl Origin {
     pub const fn stays_in_region(self) -> bool {
         match self {
             Self::Generated => false,
-            Self::External => true,
+            Self::External | Self::CloudHsm | Self::ExternalKeyStore => true,
+        }
+    }
+
+    /// Returns the type of the custom key store that has such keys.
+    #[must_use]
+    pub const fn store_type(self) -> Option<CustomKeyStoreType> {
+        match self {
+            Self::Generated | Self::External => None,
+            Self::CloudHsm => Some(CustomKeyStoreType::CloudHsm),
+            Self::ExternalKeyStore => Some(CustomKeyStoreType::External),
         }
     }
 }

@@ -7,6 +7,7 @@
 //! # Files
 //! * `ids.rs`: identifiers and ARNs.
 //! * `key_type.rs` and `key_state.rs`: key specs, usages and algorithms; key states.
+//! * `key_store.rs`: the ids, types and connection states of custom key stores.
 //! * `error.rs`: AWS's error names, and Keyward's messages.
 //! * `causes.rs`: the text of an error and its causes.
 //! * `limits.rs`: the limits and defaults of calls and of stored objects.
@@ -19,6 +20,7 @@ mod causes;
 mod error;
 mod ids;
 mod key_state;
+mod key_store;
 mod key_type;
 pub mod limits;
 mod old_names;
@@ -33,6 +35,9 @@ pub use ids::{
     ParseIdError, PrincipalArn, Region, SERVICE_ARN_PREFIX, Timestamp, alias_arn, key_arn,
 };
 pub use key_state::KeyState;
+pub use key_store::{
+    ConnectionErrorCode, ConnectionState, CustomKeyStoreId, CustomKeyStoreType, XksConnectivity,
+};
 pub use key_type::{
     Algorithm, KeyFamily, KeySpec, KeyType, KeyUsage, MessageType, Origin, WrappingAlgorithm,
 };

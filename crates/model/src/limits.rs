@@ -19,6 +19,8 @@ pub const ALIASES_PER_KEY_MAX: u32 = 50;
 /// Maximum number of keys of an account in a Region. AWS allows 100,000 by default, and more on
 /// request. A node's memory holds far more, so this limit is ten times AWS's default.
 pub const KEYS_PER_ACCOUNT_MAX: u32 = 1_000_000;
+/// Maximum number of custom key stores of an account in a Region (AWS: 10).
+pub const KEY_STORES_PER_ACCOUNT_MAX: usize = 10;
 /// Default budget of an account: the estimated memory of its rows on each node, in bytes. Changing
 /// a default budget needs a Region version.
 pub const ACCOUNT_BUDGET_BYTES_DEFAULT: u64 = 256 << 20;
@@ -162,5 +164,7 @@ pub const PAGE_ALIASES: PageSize = PageSize { default: 50, max: 100 };
 pub const PAGE_GRANTS: PageSize = PageSize { default: 50, max: 100 };
 /// Page size of ListResourceTags.
 pub const PAGE_TAGS: PageSize = PageSize { default: 50, max: 50 };
+/// Page size of DescribeCustomKeyStores. AWS publishes no default.
+pub const PAGE_KEY_STORES: PageSize = PageSize { default: 100, max: 1000 };
 /// Page size of ListPrincipals and ListAccessKeys (specific to Keyward).
 pub const PAGE_PRINCIPALS: PageSize = PageSize { default: 100, max: 1000 };

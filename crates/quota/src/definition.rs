@@ -3,7 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use keyward_model::{AccountId, PrincipalArn};
+use keyward_model::schema::{LaterVariant, Requires};
+use keyward_model::{AccountId, CustomKeyStoreId, PrincipalArn};
 use serde::{Deserialize, Serialize};
 
 use crate::pool::Pool;
@@ -28,10 +29,15 @@ pub enum Scope {
     EachPrincipal,
     /// One principal.
     Principal(PrincipalArn),
+    /// Each custom key store without a quota of its own.
+    #[serde(with = "LaterVariant::<9>")]
+    EachKeyStore,
+    /// One custom key store: the cryptographic calls that use it, of all accounts together.
+    KeyStore(#[serde(with = "Requires::<9>")] CustomKeyStoreId),
 }
 
 impl Scope {
-    /// Returns `each-account`, `account`, `each-principal` or `principal`.
+    /// Returns `account`, `principal` or `key-store`, or one of these after `each-`.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -39,14 +45,26 @@ impl Scope {
             Self::Account(_) => "account",
             Self::EachPrincipal => "each-principal",
             Self::Principal(_) => "principal",
+            Self::EachKeyStore => "each-key-store",
+            Self::KeyStore(_) => "key-store",
         }
     }
 
-    /// Returns the account's id or the principal's ARN.
+    /// Returns whether the scope names its holder.
+    #[must_use]
+    pub const fn is_specific(&self) -> bool {
+        match self {
+            Self::Account(_) | Self::Principal(_) | Self::KeyStore(_) => true,
+            Self::EachAccount | Self::EachPrincipal | Self::EachKeyStore => false,
+        }
+    }
+
+    /// Returns the id of the account or key store, or the principal's ARN.
     #[must_use]
     pub fn holder(&self) -> Option<String> {
         match self {
-            Self::EachAccount | Self::EachPrincipal => None,
+            Self::EachAccount | Self::EachPrincipal | Self::EachKeyStore => None,
+            Self::KeyStore(id) => Some(id.to_string()),
             Self::Account(account) => Some(account.to_string()),
             Self::Principal(arn) => Some(arn.to_string()),
         }
@@ -63,12 +81,17 @@ impl Scope {
             ("principal", Some(arn)) => {
                 arn.parse().map(Self::Principal).map_err(|e| format!("the principal is {e}"))
             }
-            ("each-account" | "each-principal", Some(_)) => {
+            ("each-key-store", None) => Ok(Self::EachKeyStore),
+            ("key-store", Some(id)) => {
+                id.parse().map(Self::KeyStore).map_err(|e| format!("the key store is {e}"))
+            }
+            ("each-account" | "each-principal" | "each-key-store", Some(_)) => {
                 Err(format!("scope {kind} takes no holder: leave it out"))
             }
-            ("account" | "principal", None) => Err(format!("name the {kind}")),
+            ("account" | "principal" | "key-store", None) => Err(format!("name the {kind}")),
             _ => Err(format!(
-                "unknown scope '{kind}': expected each-account, account, each-principal or principal"
+                "unknown scope '{kind}': expected each-account, account, each-principal, principal, \
+                 each-key-store or key-store"
             )),
         }
     }
@@ -207,6 +230,15 @@ pub struct QuotaName {
     pub covers: Covers,
 }
 
+impl QuotaName {
+    /// Returns whether only a Region that can have custom key stores can store such a quota.
+    #[must_use]
+    pub const fn needs_key_stores(&self) -> bool {
+        matches!(self.scope, Scope::EachKeyStore | Scope::KeyStore(_))
+            || matches!(self.covers, Covers::Pool(Pool::Operation(it)) if it.since() == 9)
+    }
+}
+
 impl fmt::Display for QuotaName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.scope.kind())?;
@@ -236,6 +268,11 @@ pub enum QuotaError {
     /// The quota has no limits.
     #[error("a quota needs at least one limit, such as 500 a second")]
     Empty,
+    /// The quota of a key store names a pool.
+    #[error(
+        "the quota of a key store covers all its cryptographic calls, not only {0}: leave the pool out"
+    )]
+    PoolOfKeyStore(Pool),
     /// A limit or a burst is zero.
     #[error(
         "a limit of 0 a {0} would reject every call: disable the principal instead (`keyward principal disable`), \
@@ -304,6 +341,11 @@ impl Quota {
         if limits.is_empty() {
             return Err(QuotaError::Empty);
         }
+        if let (Scope::EachKeyStore | Scope::KeyStore(_), Covers::Pool(pool)) =
+            (&name.scope, name.covers)
+        {
+            return Err(QuotaError::PoolOfKeyStore(pool));
+        }
         for limit in &limits {
             let window = limit.window;
             let most = if window == Window::Second { PER_SECOND_MAX } else { LIMIT_MAX };
@@ -357,6 +399,8 @@ pub enum Holder {
     Account(AccountId),
     /// A principal.
     Principal(PrincipalArn),
+    /// A custom key store.
+    KeyStore(#[serde(with = "Requires::<9>")] CustomKeyStoreId),
 }
 
 impl fmt::Display for Holder {
@@ -364,11 +408,12 @@ impl fmt::Display for Holder {
         match self {
             Self::Account(account) => write!(f, "account {account}"),
             Self::Principal(arn) => write!(f, "principal {arn}"),
+            Self::KeyStore(id) => write!(f, "key store {id}"),
         }
     }
 }
 
-/// Identifies a bucket: one limit of one quota, for one account or principal.
+/// Identifies a bucket: one limit of one quota, for one holder.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct BucketId {
     /// The holder.
@@ -386,6 +431,7 @@ impl BucketId {
         let [specific, general] = match &self.holder {
             Holder::Account(account) => [Scope::Account(*account), Scope::EachAccount],
             Holder::Principal(arn) => [Scope::Principal(arn.clone()), Scope::EachPrincipal],
+            Holder::KeyStore(id) => [Scope::KeyStore(*id), Scope::EachKeyStore],
         };
         let covers = self.covers;
         [QuotaName { scope: specific, covers }, QuotaName { scope: general, covers }]

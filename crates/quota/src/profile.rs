@@ -10,6 +10,8 @@ use crate::pool::Pool;
 pub const PROFILES_AS_OF: &str = "2026";
 
 const PREFIX: &str = "aws-";
+/// Cryptographic calls per second of each custom key store, in every Region.
+const KEY_STORE_RATE: u64 = 1800;
 
 /// Regions with 100,000 symmetric cryptographic calls per second.
 const LARGE: &[&str] = &["us-east-1", "us-west-2", "eu-west-1"];
@@ -90,16 +92,17 @@ impl Profile {
             .ok_or_else(|| ProfileError(name.to_owned()))
     }
 
-    /// Returns the quotas: one per pool, for each account. The burst is the limit per second.
+    /// Returns the quotas: one per pool for each account, and one for each custom key store. The
+    /// burst is the limit per second.
     pub fn quotas(&self) -> impl Iterator<Item = Quota> + '_ {
-        Pool::all().filter_map(|pool| {
-            let rate = self.rate(pool)?;
-            Some(Quota {
-                name: QuotaName { scope: Scope::EachAccount, covers: Covers::Pool(pool) },
-                limits: vec![Limit { window: Window::Second, limit: rate, burst: rate }],
-                profile: Some(self.name.clone()),
-                revision: 0,
-            })
+        let of_accounts = Pool::all()
+            .filter_map(|pool| Some((Scope::EachAccount, Covers::Pool(pool), self.rate(pool)?)));
+        let of_stores = (Scope::EachKeyStore, Covers::All, KEY_STORE_RATE);
+        of_accounts.chain([of_stores]).map(|(scope, covers, rate)| Quota {
+            name: QuotaName { scope, covers },
+            limits: vec![Limit { window: Window::Second, limit: rate, burst: rate }],
+            profile: Some(self.name.clone()),
+            revision: 0,
         })
     }
 
@@ -145,7 +148,13 @@ impl Profile {
             | Op::UntagResource
             | Op::UpdateAlias
             | Op::UpdateKeyDescription
-            | Op::UpdatePrimaryRegion => 5,
+            | Op::UpdatePrimaryRegion
+            | Op::CreateCustomKeyStore
+            | Op::DescribeCustomKeyStores
+            | Op::ConnectCustomKeyStore
+            | Op::DisconnectCustomKeyStore
+            | Op::UpdateCustomKeyStore
+            | Op::DeleteCustomKeyStore => 5,
             Op::GetParametersForImport => 1,
             Op::GetKeyDeletionStatus | Op::GetKeyReplicationStatus | Op::WaitForChange => {
                 return None;
@@ -190,6 +199,14 @@ mod tests {
         assert_eq!(rate("aws-us-east-1", Pool::Operation(Op::DescribeKey)), Some(2000));
         assert_eq!(rate("aws-us-east-1", Pool::Operation(Op::GetKeyDeletionStatus)), None);
         assert!(Profile::named("aws-mars-1").unwrap_err().to_string().contains("aws-us-east-1"));
+    }
+
+    #[test]
+    fn key_stores_have_a_quota_for_each_operation_and_one_for_their_keys() {
+        let profile = Profile::named("aws-eu-west-1").expect("known");
+        let later = profile.quotas().filter(|quota| quota.name.needs_key_stores());
+        let rates: Vec<_> = later.map(|quota| quota.limits[0].limit).collect();
+        assert_eq!(rates, [5, 5, 5, 5, 5, 5, 1800]);
     }
 
     #[test]

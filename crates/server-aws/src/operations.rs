@@ -1,7 +1,7 @@
 //! The operation that a request to KMS names: `X-Amz-Target: TrentService.Encrypt`.
 
 use http::HeaderMap;
-use keyward_api::{AWS_OPERATIONS, Operation};
+use keyward_api::Operation;
 use keyward_model::{ErrorCode, KmsError};
 
 use crate::sigv4::X_AMZ_TARGET;
@@ -20,10 +20,6 @@ pub(crate) fn operation(headers: &HeaderMap) -> Result<Operation, KmsError> {
     if let Some(operation) = Operation::named(name) {
         return Ok(operation);
     }
-    if AWS_OPERATIONS.contains(&name) {
-        let message = format!("Keyward does not support {name} yet");
-        return Err(KmsError::new(ErrorCode::UnsupportedOperationException, message));
-    }
     let message = "the header X-Amz-Target must be 'TrentService.' and an operation of AWS KMS, as \
                    in TrentService.Encrypt";
     Err(KmsError::new(ErrorCode::UnknownOperationException, message))
@@ -31,9 +27,7 @@ pub(crate) fn operation(headers: &HeaderMap) -> Result<Operation, KmsError> {
 
 /// Returns the name of the operation for the audit trail. Clients cannot put other text into it.
 pub(crate) fn recorded_name(headers: &HeaderMap) -> &'static str {
-    let name = target(headers).unwrap_or_default();
-    let known = Operation::named(name).map(Operation::name);
-    known.or_else(|| AWS_OPERATIONS.into_iter().find(|known| *known == name)).unwrap_or(UNKNOWN)
+    target(headers).and_then(Operation::named).map_or(UNKNOWN, Operation::name)
 }
 
 #[cfg(test)]
@@ -42,9 +36,9 @@ mod tests {
 
     use super::*;
 
-    fn headers(target: &'static str) -> HeaderMap {
+    fn headers(target: &str) -> HeaderMap {
         let mut headers = HeaderMap::new();
-        headers.insert(X_AMZ_TARGET, HeaderValue::from_static(target));
+        headers.insert(X_AMZ_TARGET, HeaderValue::from_str(target).expect("a value"));
         headers
     }
 
@@ -54,10 +48,10 @@ mod tests {
         assert_eq!(operation(&encrypt), Ok(Operation::Encrypt));
         assert_eq!(recorded_name(&encrypt), "Encrypt");
 
-        let unsupported = headers("TrentService.CreateCustomKeyStore");
-        let error = operation(&unsupported).expect_err("an unsupported operation");
-        assert_eq!(error.code, ErrorCode::UnsupportedOperationException);
-        assert_eq!(recorded_name(&unsupported), "CreateCustomKeyStore");
+        for name in keyward_api::AWS_OPERATIONS {
+            let target = headers(&format!("TrentService.{name}"));
+            assert_eq!(operation(&target).map(Operation::name), Ok(name));
+        }
 
         for unknown in ["", "Encrypt", "TrentService.encrypt", "DynamoDB_20120810.ListTables"] {
             let error = operation(&headers(unknown)).expect_err("an unknown operation");

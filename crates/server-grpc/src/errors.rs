@@ -27,7 +27,12 @@ const fn grpc_code(code: ErrorCode) -> Code {
         | ErrorCode::IncompleteSignatureException
         | ErrorCode::InvalidSignatureException
         | ErrorCode::MissingAuthenticationTokenException => Code::Unauthenticated,
-        ErrorCode::AlreadyExistsException => Code::AlreadyExists,
+        ErrorCode::AlreadyExistsException
+        | ErrorCode::CustomKeyStoreNameInUseException
+        | ErrorCode::CloudHsmClusterInUseException
+        | ErrorCode::XksKeyAlreadyInUseException
+        | ErrorCode::XksProxyUriInUseException
+        | ErrorCode::XksProxyUriEndpointInUseException => Code::AlreadyExists,
         ErrorCode::ConflictException => Code::Aborted,
         ErrorCode::DependencyTimeoutException | ErrorCode::KeyUnavailableException => {
             Code::Unavailable
@@ -36,6 +41,15 @@ const fn grpc_code(code: ErrorCode) -> Code {
         | ErrorCode::DeleteConflictException
         | ErrorCode::IDPCommunicationErrorException
         | ErrorCode::DryRunOperationException
+        | ErrorCode::CustomKeyStoreInvalidStateException
+        | ErrorCode::CustomKeyStoreHasCMKsException
+        | ErrorCode::CloudHsmClusterNotActiveException
+        | ErrorCode::CloudHsmClusterInvalidConfigurationException
+        | ErrorCode::CloudHsmClusterNotRelatedException
+        | ErrorCode::XksKeyInvalidConfigurationException
+        | ErrorCode::XksProxyUriUnreachableException
+        | ErrorCode::XksProxyInvalidConfigurationException
+        | ErrorCode::XksProxyInvalidResponseException
         | ErrorCode::KMSInvalidStateException => Code::FailedPrecondition,
         ErrorCode::IncorrectKeyException
         | ErrorCode::ExpiredImportTokenException
@@ -53,12 +67,18 @@ const fn grpc_code(code: ErrorCode) -> Code {
         | ErrorCode::InvalidGrantIdException
         | ErrorCode::MalformedPolicyDocumentException
         | ErrorCode::TagException
+        | ErrorCode::IncorrectTrustAnchorException
+        | ErrorCode::XksProxyIncorrectAuthenticationCredentialException
         | ErrorCode::ValidationException => Code::InvalidArgument,
         ErrorCode::KMSInternalException => Code::Internal,
         ErrorCode::LimitExceededException | ErrorCode::ThrottlingException => {
             Code::ResourceExhausted
         }
-        ErrorCode::NotFoundException => Code::NotFound,
+        ErrorCode::NotFoundException
+        | ErrorCode::CustomKeyStoreNotFoundException
+        | ErrorCode::CloudHsmClusterNotFoundException
+        | ErrorCode::XksKeyNotFoundException
+        | ErrorCode::XksProxyVpcEndpointServiceNotFoundException => Code::NotFound,
         ErrorCode::UnknownOperationException | ErrorCode::UnsupportedOperationException => {
             Code::Unimplemented
         }

@@ -318,7 +318,7 @@ mod tests {
             let path = format!("{SERVICE}{}", operation.name());
             assert_eq!(operation_at(&path), Some(Ok(*operation)));
         }
-        for unknown in ["", "encrypt", "Encrypt/", "CreateCustomKeyStore"] {
+        for unknown in ["", "encrypt", "Encrypt/", "CreateCluster"] {
             assert!(matches!(operation_at(&format!("{SERVICE}{unknown}")), Some(Err(_))));
         }
         assert_eq!(operation_at("/keyward.v1.OperatorService/Encrypt"), None);

@@ -461,7 +461,8 @@ async fn begin_call() -> (Vec<u8>, DuplexStream, impl Future<Output = Result<(),
     let call = <RealEnv as Env>::Runtime::spawn(async move {
         let endpoint = Endpoint::from_static("http://127.0.0.1");
         let channel = endpoint.connect_with_connector(connector).await.unwrap();
-        let request = v1::GenerateRandomRequest { number_of_bytes: Some(8) };
+        let request =
+            v1::GenerateRandomRequest { number_of_bytes: Some(8), custom_key_store_id: None };
         KeyServiceClient::new(channel).generate_random(request).await.map(drop)
     });
     // The preface comes before the frames.

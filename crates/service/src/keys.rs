@@ -15,6 +15,9 @@ pub(crate) mod permissions;
 pub(crate) mod policy;
 mod retries;
 pub(crate) mod rotation;
+mod store_keys;
+pub(crate) mod store_quota;
+mod stores;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -25,6 +28,7 @@ use keyward_model::{KeyState, KmsError};
 
 use crate::compute::Compute;
 use crate::host::Host;
+use crate::key_stores::KeyStores;
 use crate::links::RegionLinks;
 use crate::trails::Trails;
 use context::{CallContext, PermittedKey};
@@ -35,6 +39,7 @@ use multi_region::withdraws_offer;
 /// The keys on one node.
 pub(crate) struct Keys<E: Env> {
     host: Arc<Host<E>>,
+    key_stores: Arc<KeyStores<E>>,
     links: Arc<RegionLinks<E>>,
     trails: Arc<Trails<E>>,
     pub(crate) compute: Compute,
@@ -47,11 +52,13 @@ pub(crate) struct Keys<E: Env> {
 impl<E: Env> Keys<E> {
     pub(crate) fn new(
         host: &Arc<Host<E>>,
+        key_stores: &Arc<KeyStores<E>>,
         links: &Arc<RegionLinks<E>>,
         trails: &Arc<Trails<E>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             host: Arc::clone(host),
+            key_stores: Arc::clone(key_stores),
             links: Arc::clone(links),
             trails: Arc::clone(trails),
             compute: Compute::new(host.env()),
@@ -87,7 +94,7 @@ impl<E: Env> Keys<E> {
         {
             return check_state(ctx.operation, KeyState::PendingImport, arn.as_str());
         }
-        let allowed = check_state(ctx.operation, key.state, arn.as_str());
+        let allowed = check_state(ctx.operation, ctx.state.key_state(key), arn.as_str());
         if allowed.is_err()
             && ctx.operation.plane() == Plane::Use
             && permitted.key.state == KeyState::PendingDeletion

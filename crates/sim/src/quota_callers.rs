@@ -206,7 +206,8 @@ impl QuotaCallers {
     fn request(&self, kind: QuotaKind) -> Request {
         match kind {
             QuotaKind::Shared | QuotaKind::Small => {
-                GenerateRandomRequest { number_of_bytes: Some(16) }.into()
+                GenerateRandomRequest { number_of_bytes: Some(16), custom_key_store_id: None }
+                    .into()
             }
             QuotaKind::Change => {
                 let description = "metered".to_owned();

@@ -89,6 +89,9 @@ fn written(value: crate::Value<'_>) -> Json {
             json!({"EncryptionContextEquals": of.encryption_context_equals,
             "EncryptionContextSubset": of.encryption_context_subset, "SourceArn": of.source_arn})
         }
+        crate::Value::Credential(of) => {
+            json!({"AccessKeyId": of.access_key_id, "RawSecretAccessKey": of.raw_secret_access_key})
+        }
         crate::Value::Tags(tags) => {
             let tag = |tag: &Tag| json!({"TagKey": tag.tag_key, "TagValue": tag.tag_value});
             tags.iter().map(tag).collect()
@@ -122,12 +125,12 @@ fn a_member_that_changes_the_meaning_of_a_request_is_never_ignored() {
     let decode = |operation, body: &str| decode_json(operation, body.as_bytes());
     for (operation, body) in [
         (Operation::Decrypt, r#"{"CiphertextBlob": "AQID", "Recipient": {}}"#),
-        (Operation::GenerateRandom, r#"{"NumberOfBytes": 1, "CustomKeyStoreId": "cks-1"}"#),
+        (Operation::GenerateRandom, r#"{"NumberOfBytes": 1, "Recipient": {}}"#),
     ] {
         let error = decode(operation, body).expect_err(body);
         assert_eq!(error.code, ErrorCode::UnsupportedOperationException, "{body}");
     }
-    let body = r#"{"BypassPolicyLockoutSafetyCheck": false, "XksKeyId": null}"#;
+    let body = r#"{"BypassPolicyLockoutSafetyCheck": false, "Recipient": null}"#;
     assert!(decode(Operation::CreateKey, body).is_ok());
 }
 
@@ -729,6 +732,48 @@ fn responses_are_encoded_like_in_aws() {
             .into(),
             json!({"PolicyNames": ["t"], "Truncated": true}),
         ),
+        (
+            Operation::CreateCustomKeyStore,
+            CreateCustomKeyStoreResponse { custom_key_store_id: "t".to_owned() }.into(),
+            json!({"CustomKeyStoreId": "t"}),
+        ),
+        (
+            Operation::DescribeCustomKeyStores,
+            DescribeCustomKeyStoresResponse {
+                custom_key_stores: vec![CustomKeyStoresListEntry {
+                    custom_key_store_id: "t".to_owned(),
+                    connection_state: "FAILED".to_owned(),
+                    connection_error_code: Some("XKS_PROXY_TIMED_OUT".to_owned()),
+                    custom_key_store_type: "EXTERNAL_KEY_STORE".to_owned(),
+                    xks_proxy_configuration: Some(XksProxyConfigurationType {
+                        connectivity: "PUBLIC_ENDPOINT".to_owned(),
+                        access_key_id: "a".to_owned(),
+                        uri_endpoint: "e".to_owned(),
+                        uri_path: "p".to_owned(),
+                    }),
+                    ..Default::default()
+                }],
+                ..Default::default()
+            }
+            .into(),
+            json!({"Truncated": false, "CustomKeyStores": [{
+                "CustomKeyStoreId": "t", "ConnectionState": "FAILED",
+                "ConnectionErrorCode": "XKS_PROXY_TIMED_OUT",
+                "CustomKeyStoreType": "EXTERNAL_KEY_STORE",
+                "XksProxyConfiguration": {
+                    "Connectivity": "PUBLIC_ENDPOINT", "AccessKeyId": "a", "UriEndpoint": "e",
+                    "UriPath": "p",
+                },
+            }]}),
+        ),
+        (Operation::ConnectCustomKeyStore, ConnectCustomKeyStoreResponse {}.into(), json!({})),
+        (
+            Operation::DisconnectCustomKeyStore,
+            DisconnectCustomKeyStoreResponse {}.into(),
+            json!({}),
+        ),
+        (Operation::UpdateCustomKeyStore, UpdateCustomKeyStoreResponse {}.into(), json!({})),
+        (Operation::DeleteCustomKeyStore, DeleteCustomKeyStoreResponse {}.into(), json!({})),
     ];
     let mut operations: Vec<Operation> = cases.iter().map(|(operation, ..)| *operation).collect();
     operations.sort();

@@ -120,6 +120,9 @@ pub enum EncryptionCommand {
         /// Number of bytes (1 to 1024)
         #[arg(default_value_t = 32)]
         bytes: i32,
+        /// Take the bytes from the HSM of this custom key store: its id or name
+        #[arg(long, value_name = "STORE")]
+        key_store: Option<String>,
     },
 }
 
@@ -258,8 +261,13 @@ pub async fn run(
             }
             print_fields(format, &fields);
         }
-        EncryptionCommand::Random { bytes } => {
-            let request = v1::GenerateRandomRequest { number_of_bytes: Some(bytes) };
+        EncryptionCommand::Random { bytes, key_store } => {
+            let custom_key_store_id = match key_store {
+                Some(store) => Some(super::stores::id_of(client, &store).await?),
+                None => None,
+            };
+            let request =
+                v1::GenerateRandomRequest { number_of_bytes: Some(bytes), custom_key_store_id };
             let response = query!(client, generate_random, request);
             let text = BASE64.encode(&response.plaintext);
             print_result(format, &[("Plaintext", json!(text))]);

@@ -40,6 +40,8 @@ pub fn check_quotas(history: &DrillHistory, names: &ResourceNames) -> Option<Ver
             }
             Scope::Principal(arn) => [Some(arn.to_string())].into(),
             Scope::Account(_) | Scope::EachAccount => [None].into(),
+            // The history does not say which calls have reached a store.
+            Scope::KeyStore(_) | Scope::EachKeyStore => continue,
         };
         for principal in principals {
             let key = (step.region.clone(), quota.clone(), principal.clone());

@@ -172,6 +172,8 @@ pub struct CallRequest {
     pub(crate) new_key: OnceLock<KeyId>,
     /// The request id of the earlier attempt that has made the change.
     pub(crate) retry_of: OnceLock<String>,
+    /// The custom key store that a cryptographic call uses.
+    pub(crate) key_store: OnceLock<keyward_model::CustomKeyStoreId>,
 }
 
 impl std::ops::Deref for CallRequest {
@@ -219,6 +221,7 @@ impl Call {
                 request,
                 decisions: Decisions::default(),
                 new_key: OnceLock::new(),
+                key_store: OnceLock::new(),
                 retry_of: OnceLock::new(),
             }),
             timeout,

@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::KmsError;
 use keyward_quota::{
-    BucketId, Limit, PrepaidTokens, Quota, QuotaName, RateCell, Scope, Share, TakeResult, Window,
+    BucketId, Limit, PrepaidTokens, Quota, QuotaName, RateCell, Share, TakeResult, Window,
 };
 use keyward_raft::LeaderId;
 use parking_lot::Mutex;
@@ -130,11 +130,10 @@ pub struct BucketStats {
 }
 
 /// Returns a number that identifies a bucket's definition. Its lowest bit is 1 for the own quota of
-/// an account or principal, and 0 for a quota that applies to all of them. This is needed because
+/// a holder, and 0 for a quota that applies to all of them. This is needed because
 /// both may have the same revision.
 pub(crate) fn definition(quota: &Quota) -> u64 {
-    let own = matches!(quota.name.scope, Scope::Account(_) | Scope::Principal(_));
-    quota.revision << 1 | u64::from(own)
+    quota.revision << 1 | u64::from(quota.name.scope.is_specific())
 }
 
 fn token_source(

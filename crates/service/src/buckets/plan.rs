@@ -1,11 +1,12 @@
 //! The buckets that a caller's operations count against, cached with the connection so that a call
 //! needs no lookup.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use arc_swap::ArcSwapOption;
-use keyward_model::PrincipalArn;
+use arc_swap::{ArcSwap, ArcSwapOption};
+use keyward_model::{CustomKeyStoreId, PrincipalArn};
 use keyward_quota::{BucketId, Covers, Holder, Pool, Window};
 use keyward_state::State;
 
@@ -59,6 +60,40 @@ pub(crate) fn ids(
             })
         })
     })
+}
+
+/// The buckets of one custom key store, for one revision of the quotas.
+pub(crate) struct StorePlan {
+    revision: u64,
+    pub(crate) buckets: PoolBuckets,
+}
+
+/// Caches the buckets of custom key stores, so that a call takes no lock to find them.
+#[derive(Default)]
+pub(crate) struct StorePlans(ArcSwap<BTreeMap<CustomKeyStoreId, Arc<StorePlan>>>);
+
+impl StorePlans {
+    /// Returns the plan of a store, rebuilt if the quotas have changed.
+    pub(crate) fn get(
+        &self,
+        state: &State,
+        store: CustomKeyStoreId,
+        look_up: impl Fn(BucketId) -> Option<Arc<Bucket>>,
+    ) -> Arc<StorePlan> {
+        let (plans, revision) = (self.0.load(), state.quotas_revision);
+        if let Some(plan) = plans.get(&store).filter(|plan| plan.revision == revision) {
+            return Arc::clone(plan);
+        }
+        let id = |window| BucketId { holder: Holder::KeyStore(store), covers: Covers::All, window };
+        let buckets = Window::ALL.into_iter().map(id).filter_map(look_up).collect();
+        let plan = Arc::new(StorePlan { revision, buckets });
+        // A plan that a concurrent call adds may get lost. The next call then builds it again.
+        let mut plans = BTreeMap::clone(&plans);
+        plans.retain(|id, _| state.key_store(id).is_some());
+        plans.insert(store, Arc::clone(&plan));
+        self.0.store(Arc::new(plans));
+        plan
+    }
 }
 
 /// Caches a caller's plan with the connection.

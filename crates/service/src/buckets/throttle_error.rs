@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use keyward_model::{ErrorCode, KmsError, Text, Throttle};
-use keyward_quota::{BucketId, Limit, Quota, QuotaName, Scope};
+use keyward_quota::{BucketId, Limit, Quota, QuotaName};
 
 /// Builds the throttling errors of one bucket, and caches the texts that they share.
 pub(crate) struct ThrottleError {
@@ -21,12 +21,10 @@ pub(crate) struct ThrottleError {
 impl ThrottleError {
     pub(crate) fn new(id: &BucketId, quota: &Quota, limit: &Limit) -> Arc<Self> {
         let (name, scope) = (quota.name.clone(), id.holder.to_string());
-        let message = match name.scope {
-            // The quota's name includes the account or principal.
-            Scope::Account(_) | Scope::Principal(_) => {
-                format!("Rate exceeded: {limit} (quota '{name}')")
-            }
-            _ => format!("Rate exceeded: {limit} for {scope} (quota '{name}')"),
+        let message = match name.scope.is_specific() {
+            // The quota's name includes the holder.
+            true => format!("Rate exceeded: {limit} (quota '{name}')"),
+            false => format!("Rate exceeded: {limit} for {scope} (quota '{name}')"),
         };
         Arc::new(Self {
             quota: name.to_string().into(),

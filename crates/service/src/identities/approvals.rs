@@ -43,6 +43,7 @@ const GROUPS: [(&str, &[&str]); 4] = [
             "ImportKeyMaterial",
             "RemoveNode",
             "RemoveRoot",
+            "RemoveHsm",
             "ForgetRegion",
             "Reconcile",
         ],
@@ -61,6 +62,7 @@ const GROUPS: [(&str, &[&str]); 4] = [
             "UntagResource",
             "ReplicateKey",
             "UpdatePrimaryRegion",
+            "UpdateCustomKeyStore",
             IDENTITY_CHANGES,
         ],
     ),
@@ -72,7 +74,8 @@ const GROUPS: [(&str, &[&str]); 4] = [
 ];
 /// The RPCs with which one operator could become a second person, get a node's power, or make
 /// backups useless.
-const ALWAYS: [&str; 13] = [
+const ALWAYS: [&str; 14] = [
+    "RegisterHsm",
     "AddRoot",
     "SetRecoveryKey",
     "RemoveRecoveryKey",
@@ -189,6 +192,10 @@ impl GuardedCall {
                     return;
                 }
                 Member::Bytes(bytes) => format!("SHA-256 {}", hex::encode(sha256(bytes))),
+                Member::Text(_) if member.secret => "[secret]".to_owned(),
+                Member::Credential(credential) => {
+                    format!("access key {}", credential.access_key_id)
+                }
                 Member::Text(text) => text.to_owned(),
                 Member::Number(number) => number.to_string(),
                 Member::Flag(true) => "true".to_owned(),
@@ -251,7 +258,13 @@ impl GuardedCall {
     ) -> Option<Self> {
         let enables_key =
             rpc.name == "SetAccessKeyStatus" && field(fields, "status") == Some("Active");
+        // Taking a token from an account must not wait.
+        let offers_token = rpc.name == "UpdateHsm"
+            && fields
+                .iter()
+                .any(|(name, _)| name != "clusterId" && !name.starts_with("removeAccounts."));
         if !(is_named(state, rpc.name)
+            || offers_token
             || ALWAYS.contains(&rpc.name)
             || enables_key
             || locks_out(state, rpc, caller, fields, now))

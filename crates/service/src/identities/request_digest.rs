@@ -32,6 +32,9 @@ pub(crate) fn of_action(request: &ActionRequest, credential: Option<&[u8]>) -> [
 }
 
 /// Hashes a request of KMS. Absent members do not count, so a version can add one.
+///
+/// Of a password or a secret access key, only its presence counts. The hash is stored, and would
+/// let its reader test guesses.
 pub(crate) fn of_operation(request: &Request, key: Option<&KeyArn>) -> [u8; 32] {
     let map = |all: Frozen, map: &BTreeMap<String, String>| {
         all.each(map, |all, (name, value)| all.text(name).text(value))
@@ -43,6 +46,8 @@ pub(crate) fn of_operation(request: &Request, key: Option<&KeyArn>) -> [u8; 32] 
             Member::Absent | Member::Flag(false) | Member::Texts([]) | Member::Tags([]) => return,
             Member::Map(pairs) if pairs.is_empty() => return,
             Member::Flag(true) => new,
+            Member::Text(_) if member.secret => new,
+            Member::Credential(credential) => new.text(&credential.access_key_id),
             Member::Text(text) => new.text(text),
             Member::Number(number) => new.number(number.cast_unsigned()),
             Member::Date(time) => new.number(time.0.cast_unsigned()),
@@ -72,9 +77,29 @@ pub(crate) fn of_operation(request: &Request, key: Option<&KeyArn>) -> [u8; 32] 
 
 #[cfg(test)]
 mod tests {
-    use keyward_api::messages::{Tag, TagResourceRequest};
+    use keyward_api::messages::{
+        Tag, TagResourceRequest, UpdateCustomKeyStoreRequest, XksProxyAuthenticationCredentialType,
+    };
 
     use super::*;
+
+    #[test]
+    fn a_digest_reveals_nothing_about_a_password() {
+        let digest = |secret: Option<&str>, access_key_id: &str| {
+            let request = UpdateCustomKeyStoreRequest {
+                key_store_password: secret.map(str::to_owned),
+                xks_proxy_authentication_credential: Some(XksProxyAuthenticationCredentialType {
+                    access_key_id: access_key_id.to_owned(),
+                    raw_secret_access_key: secret.unwrap_or_default().to_owned(),
+                }),
+                ..Default::default()
+            };
+            of_operation(&request.into(), None)
+        };
+        assert_eq!(digest(Some("1234567"), "A"), digest(Some("another one"), "A"));
+        assert_ne!(digest(Some("1234567"), "A"), digest(None, "A"));
+        assert_ne!(digest(Some("1234567"), "A"), digest(Some("1234567"), "B"));
+    }
 
     #[test]
     fn the_encodings_never_change() {

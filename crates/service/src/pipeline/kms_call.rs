@@ -11,7 +11,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::{KeyArn, KmsError, Timestamp, key_arn};
 use keyward_quota::Pool;
 use keyward_raft::BoxFuture;
-use keyward_state::{KeyUse, State};
+use keyward_state::{KeyUse, RegionVersion, State};
 use keyward_usage::OwnedKey;
 
 use super::load::Load;
@@ -28,6 +28,7 @@ use crate::identities::approvals::GuardedCall;
 use crate::identities::request_digest;
 use crate::keys::context::{CallContext, PermittedKey};
 use crate::keys::grants::{check_tokens, named_by_token};
+use crate::keys::store_quota;
 use crate::kms::Kms;
 
 /// The entry of the operations into the pipeline. It is always ready.
@@ -117,6 +118,7 @@ fn context<'a, E: Env>(
         request: &call.request,
         decisions: &call.request.decisions,
         operation: call.request.operation(),
+        request_id: &call.trace.request_id,
         deadline: attempt.deadline,
         key: None,
         ciphertext_key: None,
@@ -152,6 +154,11 @@ impl<E: Env> Kind<E> for Call {
                 self.request.key().map_or("*", |name| name.text),
                 "because operators can neither use nor manage keys",
             ));
+        }
+        let operation = self.request.operation();
+        if operation.since() > 0 {
+            let since = RegionVersion::new(operation.since());
+            attempt.state.version().require(since, operation.name())?;
         }
         validate(&self.request)?;
         check_tokens(&self.request)
@@ -224,6 +231,10 @@ impl<E: Env> Kind<E> for Call {
             ))
             .await?;
         }
+        let stores = store_quota::stores_of(&ctx);
+        if stores != [None, None] {
+            Box::pin(store_quota::take(&attempt.kms.quotas, &ctx, stores)).await?;
+        }
         dispatch!(attempt.kms.keys, &ctx, &**self.request)
     }
 
@@ -277,6 +288,7 @@ impl<E: Env> Kind<E> for Call {
         let retired_grant = named_by_token(&self.request).map(|(_, id)| hex::encode(id));
         let response =
             [("keyId", first.into()), ("deletionDate", date), ("grantId", created_grant)];
+        let key_store = self.request.key_store.get().map(ToString::to_string);
         let elements = result.ok().and_then(elements_of);
         let now = Timestamp(kms.host.env().wall_now_ms());
         with_parameters(&self.request, |parameters| {
@@ -290,6 +302,7 @@ impl<E: Env> Kind<E> for Call {
                     elements: elements.as_ref(),
                     additional: &[
                         ("keyMaterialId", material),
+                        ("customKeyStoreId", key_store.as_deref().into()),
                         ("grantId", retired_grant.as_deref().into()),
                         ("retryOf", self.request.retry_of.get().map(String::as_str).into()),
                         reasons,

@@ -6,7 +6,7 @@ use keyward_model::{Algorithm, KeyArn};
 use keyward_state::State;
 
 use crate::access::call::Caller;
-use crate::keys::crypto::encryption::parse_blob;
+use crate::keys::crypto::encryption::key_of_blob;
 use crate::keys::grants::named_by_token;
 use crate::resolve::KeyResolver;
 
@@ -34,7 +34,7 @@ pub(super) fn with_parameters<T>(request: &Request, record: impl FnOnce(&[Pair<'
     request.visit(&mut |member, value| {
         let value = match value {
             _ if member.secret || member.name.starts_with("grantToken") => return,
-            Member::Bytes(_) => return,
+            Member::Bytes(_) | Member::Credential(_) => return,
             Member::Absent if member.name.ends_with("ncryptionAlgorithm") => {
                 Value::Str(Algorithm::SymmetricDefault.name())
             }
@@ -60,6 +60,7 @@ pub(super) fn with_parameters<T>(request: &Request, record: impl FnOnce(&[Pair<'
 pub(super) fn elements_of(response: &Response) -> Option<ResponseElements> {
     match response {
         Response::CreateKey(_)
+        | Response::CreateCustomKeyStore(_)
         | Response::ReplicateKey(_)
         | Response::ScheduleKeyDeletion(_)
         | Response::ImportKeyMaterial(_)
@@ -82,7 +83,7 @@ pub(super) fn arns_of(state: &State, caller: &Caller, request: &Request) -> [Opt
     };
     let source = request.ciphertext().and_then(|(blob, named)| match named {
         Some(name) => find(name.text),
-        None => state.key(&parse_blob(blob).ok()?.key_id()),
+        None => state.key(&key_of_blob(blob).ok()?),
     });
     let named = match request {
         Request::RetireGrant(request) => request.key_id.as_deref(),

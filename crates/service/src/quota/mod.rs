@@ -1,6 +1,6 @@
 //! Request quotas. Every node enforces them from its own memory (`docs/decisions/0012-quotas.md`).
 //!
-//! A *bucket* is one limit of one account or principal. The leader divides each bucket among the
+//! A *bucket* is one limit of one account, principal or key store. The leader divides it among the
 //! nodes. If the bucket is *shared*, each node gets a *share* of the rate and the burst. If the
 //! bucket is *prepaid*, because its limit is small or its window is long, the leader grants single
 //! tokens.
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use keyward_api::Operation;
 use keyward_env::Env;
-use keyward_model::{AccountId, KmsError};
+use keyward_model::{AccountId, CustomKeyStoreId, KmsError};
 use keyward_quota::{BucketId, Holder, Pool};
 use keyward_raft::LeaderId;
 use keyward_state::State;
@@ -38,7 +38,7 @@ use tokio::sync::Notify;
 use crate::access::call::Caller;
 use crate::buckets::bucket::{Bucket, BucketStats, Exhausted};
 use crate::buckets::plan;
-use crate::buckets::plan::QuotaPlan;
+use crate::buckets::plan::{QuotaPlan, StorePlans};
 use crate::host::Host;
 use allocator::QuotaAllocator;
 
@@ -116,11 +116,16 @@ impl NodeBuckets {
 pub struct Quotas<E: Env> {
     host: Arc<Host<E>>,
     local: NodeBuckets,
+    stores: StorePlans,
 }
 
 impl<E: Env> Quotas<E> {
     pub(crate) fn new(host: &Arc<Host<E>>) -> Arc<Self> {
-        Arc::new(Self { host: Arc::clone(host), local: NodeBuckets::default() })
+        Arc::new(Self {
+            host: Arc::clone(host),
+            local: NodeBuckets::default(),
+            stores: StorePlans::default(),
+        })
     }
 
     /// Counts the call against every quota that applies to it, or throttles it.
@@ -137,6 +142,21 @@ impl<E: Env> Quotas<E> {
         match self.take_tokens(buckets, now) {
             Ok(()) => Ok(()),
             Err(exhausted) => self.wait_for_tokens(buckets, exhausted, now, deadline).await,
+        }
+    }
+
+    /// Counts a cryptographic call against the quota of a custom key store, or throttles it.
+    pub(crate) async fn throttle_store(
+        &self,
+        state: &State,
+        store: CustomKeyStoreId,
+        deadline: Duration,
+    ) -> Result<(), KmsError> {
+        let now = self.host.boot_now();
+        let plan = self.stores.get(state, store, |id| self.local.bucket(state, id, now));
+        match self.take_tokens(&plan.buckets, now) {
+            Ok(()) => Ok(()),
+            Err(exhausted) => self.wait_for_tokens(&plan.buckets, exhausted, now, deadline).await,
         }
     }
 

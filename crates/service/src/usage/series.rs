@@ -28,6 +28,10 @@ impl<E: Env> Usage<E> {
             return;
         }
         let (hour, operation) = (Hour::of(now), request.operation());
+        // Until the upgrade is finalized, the totals cannot name a new operation.
+        if operation.since() > 0 && operation.since() > self.host.node.state().version().number() {
+            return;
+        }
         let count = |key: Option<OwnedKey>, kind| {
             let account = match (caller.principal.account(), key) {
                 // A service has no account.

@@ -112,7 +112,11 @@ async fn every_operation_is_open_to_exactly_the_callers_that_it_declares() {
             ]);
         }
         for (arn, policy, is_allowed) in cases {
-            let result = call(kms, arn, operation, &members_for_new_key(kms, policy).await).await;
+            let members = match operation.name().ends_with("CustomKeyStore") {
+                true => json!({"CustomKeyStoreId": "none", "CustomKeyStoreName": "none"}),
+                false => members_for_new_key(kms, policy).await,
+            };
+            let result = call(kms, arn, operation, &members).await;
             assert_eq!(!is_denied(&result), is_allowed, "{operation:?} by {arn}: {result:?}");
         }
     }

@@ -104,7 +104,7 @@ impl Regions {
     /// Makes a call as one of the callers in a Region. Returns true if it succeeds.
     pub(super) async fn call_as(&self, region: usize, number: usize) -> bool {
         let was_disabled = self.model.lock().disabled_callers.disabled.contains(&(region, number));
-        let request = GenerateRandomRequest { number_of_bytes: Some(8) };
+        let request = GenerateRandomRequest { number_of_bytes: Some(8), custom_key_store_id: None };
         let timeout = Duration::from_millis(1000);
         let caller = cross_region_caller(number);
         let result = self.call_region_as(&caller, region, request.into(), timeout).await;

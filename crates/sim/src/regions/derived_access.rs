@@ -346,7 +346,7 @@ impl Regions {
         caller: &Arc<Caller>,
         region: usize,
     ) -> Result<(), Option<KmsError>> {
-        let request = GenerateRandomRequest { number_of_bytes: Some(8) };
+        let request = GenerateRandomRequest { number_of_bytes: Some(8), custom_key_store_id: None };
         let result =
             self.call_region_as(caller, region, request.into(), TIMEOUT).await.ok_or(None)?;
         if let Err(error) = &result
