@@ -31,6 +31,7 @@ class Fault(enum.IntEnum):
     NO_KEY_PAIRS = 7
     REUSED_HANDLES = 8
     LOCKED = 9
+    BROKEN_LOGIN = 10
 
 
 class Control(ctypes.Structure):

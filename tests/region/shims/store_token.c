@@ -39,6 +39,7 @@ enum {
     NO_KEY_PAIRS,
     REUSED_HANDLES,       /* the handle of a deleted key names the key that was used last */
     LOCKED,
+    BROKEN_LOGIN,
 };
 static struct {
     atomic_ulong slot, fault, pulls;
@@ -87,6 +88,7 @@ static ul filter(int function, ul *a) {
     if (fault == NO_KEY_PAIRS && function == GENERATE_PAIR) return CKR_MECHANISM_INVALID;
     if (function == LOGIN) control->logins++;
     if (fault == LOCKED && function == LOGIN) return CKR_PIN_LOCKED;
+    if (fault == BROKEN_LOGIN && function == LOGIN) return CKR_GENERAL_ERROR;
     if (fault == EXTRACTABLE_KEYS && generates) {
         int at = function == GENERATE ? 2 : 4;
         for (struct attribute *one = (void *)a[at], *end = one + a[at + 1]; one < end; one++)

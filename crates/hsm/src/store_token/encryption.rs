@@ -1,0 +1,69 @@
+//! AES-256-GCM in the token.
+
+use cryptoki::object::ObjectHandle;
+use keyward_key_store::{Fault, StoreCiphertext, StoreError};
+
+use super::Result;
+use super::error::invalid_response;
+use super::worker::Worker;
+use crate::provider::GCM_NONCE_BYTES;
+use crate::root::pkcs11::gcm;
+
+fn not_authentic() -> StoreError {
+    StoreError::new(Fault::InvalidCiphertext, "the token rejects the ciphertext")
+}
+
+impl Worker<'_> {
+    /// Checks with a round trip that the key works, and learns who makes the IV.
+    pub(super) fn test_encryption(&self, key: ObjectHandle) -> Result<gcm::Iv> {
+        match self.checked(gcm::detect(self.session, key, &*self.login.place.entropy)) {
+            Ok(iv) => Ok(*self.login.iv.get_or_init(|| iv)),
+            // No ciphertext of a caller is involved.
+            Err(error) if error.fault == Fault::InvalidCiphertext => {
+                Err(invalid_response("a ciphertext that it cannot decrypt"))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) fn encrypt(
+        &self,
+        key: ObjectHandle,
+        plaintext: &[u8],
+        aad: &[u8],
+    ) -> Result<StoreCiphertext> {
+        let style = match self.login.iv.get() {
+            Some(style) => *style,
+            None => self.test_encryption(key)?,
+        };
+        let mut fresh = [0; GCM_NONCE_BYTES];
+        self.login.place.entropy.fill(&mut fresh);
+        let sealed = self.checked(gcm::encrypt(self.session, key, style, fresh, aad, plaintext))?;
+        let parts = sealed.split_at_checked(style.bytes()).and_then(|(iv, rest)| {
+            let (ciphertext, &tag) = rest.split_last_chunk()?;
+            let (iv, ciphertext) = (iv.to_vec(), ciphertext.to_vec());
+            Some(StoreCiphertext { iv, metadata: Vec::new(), ciphertext, tag })
+        });
+        parts.ok_or_else(|| invalid_response("a ciphertext of the wrong length"))
+    }
+
+    pub(super) fn decrypt(
+        &self,
+        key: ObjectHandle,
+        sealed: &StoreCiphertext,
+        aad: &[u8],
+    ) -> Result<Vec<u8>> {
+        let style = gcm::Iv::ALL.into_iter().find(|style| style.bytes() == sealed.iv.len());
+        let style = style.filter(|_| sealed.metadata.is_empty()).ok_or_else(not_authentic)?;
+        let joined = [&sealed.iv[..], &sealed.ciphertext, &sealed.tag].concat();
+        match self.checked(gcm::decrypt(self.session, key, style, aad, &joined)) {
+            Ok(mut plaintext) => Ok(std::mem::take(&mut *plaintext)),
+            // Many tokens return a general error for a wrong tag or a wrong length of the IV. If the
+            // key works, the ciphertext was wrong.
+            Err(error) if matches!(error.fault, Fault::Internal | Fault::Unsupported) => {
+                self.test_encryption(key).and(Err(not_authentic()))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
