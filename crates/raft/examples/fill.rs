@@ -62,6 +62,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             key_type: keyward_model::KeyType::default(),
             imports: Default::default(),
             policy: None,
+            store: None,
         };
         let row = [&[u8::from(id.is_multi_region())], id.bytes().as_slice()].concat();
         batch.put(Table::Keys, row, codec::encode(&key));

@@ -745,22 +745,25 @@ pub enum Command {
     },
     /// Stores the keys that a node has fetched from an issuer.
     StoreIssuerKeys(Box<crate::IssuerKeys>),
+    /// Changes a custom key store, a key in it, or a registered token.
+    KeyStore(#[serde(with = "crate::codec::Requires::<9>")] Box<crate::KeyStoreCommand>),
 }
 
 impl Command {
     /// Returns whether the command only leads up to the change of a call. It leaves no receipt.
     #[must_use]
     pub fn is_preliminary(&self) -> bool {
-        matches!(
-            self,
+        match self {
             Self::UseApproval(_)
-                | Self::RecordBreakGlassChange { .. }
-                | Self::ConsentToBreakGlass { .. }
-        )
+            | Self::RecordBreakGlassChange { .. }
+            | Self::ConsentToBreakGlass { .. } => true,
+            Self::KeyStore(command) => command.is_preliminary(),
+            _ => false,
+        }
     }
 
-    /// Removes imported material from the command unless `state` still has that material. `state`
-    /// must include the command. Returns whether the command changed.
+    /// Removes imported material, or a store's credential, from the command unless `state` still has
+    /// it. `state` must include the command. Returns whether the command changed.
     pub fn scrub_import(&mut self, state: &State) -> bool {
         match self {
             Self::ImportMaterial { key, material, token, .. }
@@ -769,6 +772,7 @@ impl Command {
                 *token = SealedToken::from_bytes(Vec::new());
                 true
             }
+            Self::KeyStore(command) => command.scrub_credential(state),
             _ => false,
         }
     }
@@ -795,6 +799,7 @@ impl Command {
                 }
                 found
             }
+            Self::KeyStore(command) => command.scrub_material(is_deleted),
             _ => false,
         }
     }
@@ -870,4 +875,8 @@ pub enum Reply {
     Approval(String, ApprovalStatus),
     /// Of any command of a call: another attempt has made the change, so this one did nothing.
     Overtaken(#[serde(with = "crate::codec::Requires::<6>")] ()),
+    /// Of the creation of a custom key store: its id.
+    KeyStore(#[serde(with = "crate::codec::Requires::<9>")] keyward_model::CustomKeyStoreId),
+    /// Of ClaimLogin.
+    Login(#[serde(with = "crate::codec::Requires::<9>")] crate::ClaimResult),
 }

@@ -112,6 +112,9 @@ fn formats() -> Formats {
 
     f.since(8);
     written(f, "issuer_keys", |tx, row| tx.put_issuer_keys(row));
+
+    f.since(9);
+    written(f, "key_stores", |tx, row| tx.put_store_row(row));
     formats
 }
 

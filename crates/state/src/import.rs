@@ -85,7 +85,7 @@ impl Key {
     #[must_use]
     pub fn has_token(&self, material: &KeyMaterialId) -> bool {
         match self.key_type.origin {
-            Origin::Generated => true,
+            Origin::Generated | Origin::CloudHsm | Origin::ExternalKeyStore => true,
             Origin::External => self.imports.get(material).is_some_and(|it| it.imported.is_some()),
         }
     }

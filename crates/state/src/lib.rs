@@ -11,6 +11,7 @@
 //! * `state.rs` and `state/` have the state in memory, its queries, and the feed for other Regions.
 //! * `rows.rs` has the main rows. `access/` has those of IAM, grants, sessions and approvals, and
 //!   `multi_region.rs` those about other Regions.
+//! * `key_store.rs` and `key_store/` have the rows and commands of custom key stores.
 //! * `budget.rs` and `budget/` estimate and limit the memory of each account's rows.
 //! * `receipt.rs` has what the state remembers of a call for its retries.
 //! * `codec.rs` encodes rows and commands, with the schemas that `version.rs` names. `frozen.rs`
@@ -33,6 +34,7 @@ mod holders;
 mod import;
 mod issuer_keys;
 mod key_map;
+mod key_store;
 mod link_trust;
 mod losses;
 mod mem_store;
@@ -71,6 +73,11 @@ pub use frozen::Frozen;
 pub use holders::{AuthorityHolders, Holders};
 pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
 pub use issuer_keys::{ISSUER_KEYS_BYTES_MAX, IssuerKeys, KeySource};
+pub use key_store::{
+    ClaimResult, HsmChange, HsmRegistration, KeyStore, KeyStoreCommand, LoginClaim, LoginOutcome,
+    NewStoredKey, PendingKey, PinStatus, StoreBackend, StoreChange, StoredKey, TokenTask,
+    store_credential_label,
+};
 pub use keyward_sealed::SealedToken;
 pub use link_trust::{LinkTrust, TrustedKeys};
 pub use losses::Loss;

@@ -132,7 +132,8 @@ pub struct Key {
     /// Tags by tag key.
     pub tags: BTreeMap<String, String>,
     /// All materials: those that only decrypt, the one that encrypts, and the pending one during a
-    /// rotation. Empty before the first import into a key of origin EXTERNAL.
+    /// rotation. Empty before the first import into a key of origin EXTERNAL, and for a signing
+    /// key in a token.
     pub materials: Vec<Material>,
     /// The index of the material that encrypts.
     pub current: u32,
@@ -149,6 +150,9 @@ pub struct Key {
     /// The key policy. `None` for the default one.
     #[serde(with = "crate::codec::Since::<3>")]
     pub policy: Option<Arc<BoundPolicy>>,
+    /// Where the key is in a custom key store. Callers see its [`crate::State::key_state`].
+    #[serde(with = "crate::codec::Since::<9>")]
+    pub store: Option<Arc<crate::StoredKey>>,
 }
 
 /// Stands in for the current material of a key that has none ([`Key::materials`]). No sealed key

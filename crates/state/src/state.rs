@@ -29,6 +29,7 @@ use crate::certificate_family::CertificateFamily;
 use crate::command::{CommandId, Outcome};
 use crate::import::MaterialDeletion;
 use crate::key_map::{KeyIdHashBuilder, KeyMap, empty_key_map};
+use crate::key_store::KeyStores;
 use crate::multi_region::{
     ChangeToken, Epoch, HistoryId, MultiRegionKey, PeerRegion, Reconciliation, RegionKey,
 };
@@ -124,6 +125,7 @@ pub struct State {
     pub(crate) entities: Arc<BTreeMap<HomeId, Entities>>,
     /// The fetched keys of OpenID Connect providers, by their home Region and ARN.
     pub(crate) issuer_keys: RedBlackTreeMapSync<(HomeId, String), Arc<crate::IssuerKeys>>,
+    pub(crate) key_stores: KeyStores,
     pub(crate) sessions: Sessions,
     /// The two-person rule. `None` while it is off.
     pub approval_rule: Option<Arc<ApprovalRule>>,
@@ -219,6 +221,7 @@ impl Default for State {
             grants: Grants::new(),
             entities: Arc::default(),
             issuer_keys: RedBlackTreeMapSync::new_sync(),
+            key_stores: KeyStores::default(),
             sessions: Sessions::new(),
             approval_rule: None,
             approvals: Arc::default(),
@@ -415,11 +418,13 @@ impl State {
         self.deletions_due.size()
     }
 
-    /// Returns the number of the last deletion of a key or of imported key material.
+    /// Returns the number of the last deletion of a key, of imported key material, or of the
+    /// credential of a custom key store.
     #[must_use]
     pub fn deletion_count(&self) -> u64 {
         let of_key = self.deletions.last().map_or(0, |(number, _)| *number);
-        of_key.max(self.material_deletions.last().map_or(0, |(number, _)| *number))
+        let of_material = self.material_deletions.last().map_or(0, |(number, _)| *number);
+        of_key.max(of_material).max(self.last_credential_deletion())
     }
 
     /// Returns the tombstones of the keys that were deleted after the deletion with that number.

@@ -70,6 +70,8 @@ pub enum Table {
     Receipts,
     /// State: the keys that were last fetched from each issuer.
     IssuerKeys,
+    /// State: custom key stores, registered tokens, and the keys that wait in tokens.
+    KeyStores,
     /// Log: entries by index.
     Log,
     /// Log: vote, committed index, purged index.
@@ -78,7 +80,7 @@ pub enum Table {
 
 impl Table {
     /// The tables of the state store.
-    pub const STATE: [Self; 30] = [
+    pub const STATE: [Self; 31] = [
         Self::Meta,
         Self::Keys,
         Self::Tokens,
@@ -109,6 +111,7 @@ impl Table {
         Self::CertificateFamilies,
         Self::Receipts,
         Self::IssuerKeys,
+        Self::KeyStores,
     ];
     /// The tables of the log store.
     pub const LOG: [Self; 2] = [Self::Log, Self::LogMeta];
@@ -120,6 +123,7 @@ impl Table {
             Self::CertificateFamilies => RegionVersion::CERTIFICATE_FAMILIES,
             Self::Receipts => RegionVersion::SAFE_RETRIES,
             Self::IssuerKeys => RegionVersion::WEB_IDENTITY,
+            Self::KeyStores => RegionVersion::KEY_STORES,
             _ => RegionVersion::OLDEST,
         }
     }
@@ -158,6 +162,7 @@ impl Table {
             Self::CertificateFamilies => "certificate_families",
             Self::Receipts => "receipts",
             Self::IssuerKeys => "issuer_keys",
+            Self::KeyStores => "key_stores",
             Self::Log => "log",
             Self::LogMeta => "log_meta",
         }

@@ -1,4 +1,5 @@
-//! Purges deleted keys and deleted imported key material from all files of this node.
+//! Purges deleted keys, deleted imported key material, and the former credentials of custom key
+//! stores from all files of this node.
 
 use super::*;
 
@@ -42,7 +43,11 @@ impl<E: Env> Node<E> {
             state.deleted_after(purged).map(|tombstone| tombstone.key).filter(|key| !exists(key));
         let deleted: BTreeSet<_> = deleted.collect();
         if !on(Bug::StateNotPurged) {
-            self.progress.purge(&self.env, &self.state_store, &[Table::Tokens]).await?;
+            let tables: &[Table] = match state.last_credential_deletion() > purged {
+                true => &[Table::Tokens, Table::KeyStores],
+                false => &[Table::Tokens],
+            };
+            self.progress.purge(&self.env, &self.state_store, tables).await?;
         }
         if !on(Bug::LogNotScrubbed) {
             self.log.scrub(&Arc::new(deleted), Arc::clone(state)).await?;

@@ -18,37 +18,47 @@ pub const BUILT_IN_PREFIX: &str = "arn:aws:iam::aws:policy/";
 const KEY_USER: &str = "KeywardKeyUser";
 const KEY_ADMINISTRATOR: &str = "KeywardKeyAdministrator";
 const DENY_KEY_USE: &str = "KeywardDenyKeyUse";
+/// The number of built-in policies that every Region version has.
+const OLDEST_COUNT: usize = 8;
 
 /// Returns the built-in policies that all nodes of a Region with this version know.
 #[must_use]
 pub fn built_in_policies(version: RegionVersion) -> &'static [Arc<Entity>] {
-    const OLDEST_COUNT: usize = 8;
-    static POLICIES: LazyLock<Vec<Arc<Entity>>> = LazyLock::new(|| {
-        let both = Access::KeyAdministratorOrUser;
-        let auditor = [
-            "keyward:ExplainRequest",
-            "keyward:SimulateRequest",
-            "keyward:WhoCan",
-            "keyward:LintPolicies",
-            "keyward:GetUsage",
-            "iam:Get*",
-            "iam:List*",
-        ];
-        let oldest: [_; OLDEST_COUNT] = [
-            policy(KEY_USER, "Allow", &actions(&[Access::KeyUser, both])),
-            policy(KEY_ADMINISTRATOR, "Allow", &actions(&[Access::KeyAdministrator, both])),
-            policy(DENY_KEY_USE, "Deny", &actions(&[Access::KeyUser])),
-            policy("KeywardAccessAuditor", "Allow", &auditor),
-            policy("IAMFullAccess", "Allow", &["iam:*"]),
-            policy("AmazonS3FullAccess", "Allow", &["s3:*"]),
-            policy("AmazonS3ReadOnlyAccess", "Allow", &["s3:Get*", "s3:List*"]),
-            policy("AdministratorAccess", "Allow", &["*"]),
-        ];
-        let later =
-            aws_policies::all().map(|(name, statements)| with_statements(name, &statements));
-        oldest.into_iter().chain(later).collect()
-    });
-    if version < RegionVersion::SAFE_RETRIES { &POLICIES[..OLDEST_COUNT] } else { &POLICIES }
+    static BEFORE_KEY_STORES: LazyLock<Vec<Arc<Entity>>> =
+        LazyLock::new(|| all(RegionVersion::WEB_IDENTITY));
+    static POLICIES: LazyLock<Vec<Arc<Entity>>> = LazyLock::new(|| all(RegionVersion::KEY_STORES));
+    match version {
+        _ if version < RegionVersion::SAFE_RETRIES => &BEFORE_KEY_STORES[..OLDEST_COUNT],
+        _ if version < RegionVersion::KEY_STORES => &BEFORE_KEY_STORES,
+        _ => &POLICIES,
+    }
+}
+
+/// Returns all built-in policies, with the operations that this version has.
+fn all(version: RegionVersion) -> Vec<Arc<Entity>> {
+    let actions = |access: &[Access]| actions(access, version);
+    let both = Access::KeyAdministratorOrUser;
+    let auditor = [
+        "keyward:ExplainRequest",
+        "keyward:SimulateRequest",
+        "keyward:WhoCan",
+        "keyward:LintPolicies",
+        "keyward:GetUsage",
+        "iam:Get*",
+        "iam:List*",
+    ];
+    let oldest: [_; OLDEST_COUNT] = [
+        policy(KEY_USER, "Allow", &actions(&[Access::KeyUser, both])),
+        policy(KEY_ADMINISTRATOR, "Allow", &actions(&[Access::KeyAdministrator, both])),
+        policy(DENY_KEY_USE, "Deny", &actions(&[Access::KeyUser])),
+        policy("KeywardAccessAuditor", "Allow", &auditor),
+        policy("IAMFullAccess", "Allow", &["iam:*"]),
+        policy("AmazonS3FullAccess", "Allow", &["s3:*"]),
+        policy("AmazonS3ReadOnlyAccess", "Allow", &["s3:Get*", "s3:List*"]),
+        policy("AdministratorAccess", "Allow", &["*"]),
+    ];
+    let later = aws_policies::all().map(|(name, statements)| with_statements(name, &statements));
+    oldest.into_iter().chain(later).collect()
 }
 
 /// Returns whether the ARN is that of a built-in policy which Regions of this version lack.
@@ -58,8 +68,10 @@ pub fn is_later_built_in(arn: &str, version: RegionVersion) -> bool {
     has(RegionVersion::NEWEST) && !has(version)
 }
 
-fn actions(access: &[Access]) -> Vec<&'static str> {
-    let operations = Operation::ALL.iter().filter(|one| access.contains(&one.rpc().access));
+fn actions(access: &[Access], version: RegionVersion) -> Vec<&'static str> {
+    let operations = Operation::ALL
+        .iter()
+        .filter(|one| one.since() <= version.number() && access.contains(&one.rpc().access));
     operations.flat_map(|operation| operation.actions()).collect()
 }
 
@@ -94,4 +106,18 @@ pub(crate) fn kinds_of_policies(attached: &BTreeSet<String>) -> PrincipalKinds {
     let has = |name| attached.contains(&format!("{BUILT_IN_PREFIX}{name}"));
     let (administrator, user) = (has(KEY_ADMINISTRATOR), has(KEY_USER));
     PrincipalKinds { administrator, user, ..PrincipalKinds::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn administrators_get_key_stores_only_with_their_region_version() {
+        let of = |version| actions(&[Access::KeyAdministrator], version);
+        let before = of(RegionVersion::WEB_IDENTITY);
+        assert_eq!(before, of(RegionVersion::OLDEST));
+        assert!(before.iter().all(|action| !action.contains("CustomKeyStore")));
+        assert_eq!(of(RegionVersion::KEY_STORES).len(), before.len() + 6);
+    }
 }

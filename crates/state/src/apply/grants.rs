@@ -62,7 +62,8 @@ mod tests {
     fn a_key_cannot_exceed_its_limit_on_grants() {
         let (key, account, now) = (KeyId::from_random([1; 16]), AccountId::NONE, Timestamp(0));
         let mut tx = Tx { state: &mut State::default(), batch: &mut Batch::default(), now };
-        tx.create_key(key, account, ("", &[].into(), &None), KeyType::default(), None).unwrap();
+        tx.create_key(key, account, ("", &[].into(), &None), KeyType::default(), None, None)
+            .unwrap();
         let created = Key::clone(tx.state.key(&key).unwrap());
         tx.put_key(Key { state: keyward_model::KeyState::Enabled, ..created });
         let mut create = |number: usize| {

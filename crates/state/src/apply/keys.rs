@@ -17,6 +17,7 @@ use keyward_sealed::SealedToken;
 use super::{DONE, Tx};
 use crate::access::BoundPolicy;
 use crate::command::{Outcome, Reply};
+use crate::key_store::StoredKey;
 use crate::rows::{Alias, Key, KeyUse, Material, Rotation, RotationKind, Tombstone};
 use crate::state::MATERIALS_MAX;
 
@@ -52,14 +53,8 @@ impl Tx<'_> {
         DONE
     }
 
-    pub(super) fn create_key(
-        &mut self,
-        id: KeyId,
-        account: AccountId,
-        (description, tags, policy): (&str, &BTreeMap<String, String>, &Option<Arc<BoundPolicy>>),
-        key_type: KeyType,
-        material: Option<(KeyMaterialId, &SealedToken)>,
-    ) -> Outcome {
+    /// Checks that the account may create a key with this id.
+    pub(super) fn check_new_key(&self, id: KeyId, account: AccountId) -> Result<(), KmsError> {
         if self.state.key(&id).is_some() {
             return Err(KmsError::new(
                 ErrorCode::AlreadyExistsException,
@@ -78,6 +73,19 @@ impl Tx<'_> {
                 format!("account {account} has {KEYS_PER_ACCOUNT_MAX} keys, the most allowed"),
             ));
         }
+        Ok(())
+    }
+
+    pub(super) fn create_key(
+        &mut self,
+        id: KeyId,
+        account: AccountId,
+        (description, tags, policy): (&str, &BTreeMap<String, String>, &Option<Arc<BoundPolicy>>),
+        key_type: KeyType,
+        material: Option<(KeyMaterialId, &SealedToken)>,
+        store: Option<Arc<StoredKey>>,
+    ) -> Outcome {
+        self.check_new_key(id, account)?;
         let (state, materials) = match material {
             Some((id, token)) => {
                 self.store_token(&id, token)?;
@@ -86,6 +94,7 @@ impl Tx<'_> {
                     vec![Material { id, introduced: self.now, rotated: None, kind: None }],
                 )
             }
+            None if store.is_some() => (KeyState::Enabled, Vec::new()),
             None => (KeyState::PendingImport, Vec::new()),
         };
         let key = Key {
@@ -103,6 +112,7 @@ impl Tx<'_> {
             key_type,
             imports: BTreeMap::new(),
             policy: policy.clone(),
+            store,
         };
         if id.is_multi_region() {
             self.create_primary(&key)?;
@@ -123,7 +133,7 @@ impl Tx<'_> {
             return DONE;
         }
         let properties = (description, &BTreeMap::new(), &Some(Arc::clone(policy)));
-        self.create_key(id, account, properties, KeyType::default(), Some(material))?;
+        self.create_key(id, account, properties, KeyType::default(), Some(material), None)?;
         // Neither step can fail for a new key.
         self.enable_rotation(id, ROTATION_PERIOD_DAYS_DEFAULT.unsigned_abs())?;
         self.create_alias(account, alias, id)
@@ -521,7 +531,14 @@ mod tests {
         let mut tx = Tx { state: &mut state, batch: &mut batch, now };
         let mut create = |number| {
             let id = KeyId::from_random([number; 16]);
-            tx.create_key(id, account, ("", &BTreeMap::new(), &None), KeyType::default(), None)
+            tx.create_key(
+                id,
+                account,
+                ("", &BTreeMap::new(), &None),
+                KeyType::default(),
+                None,
+                None,
+            )
         };
         create(1).unwrap();
         assert_eq!(create(2).unwrap_err().code, ErrorCode::LimitExceededException);

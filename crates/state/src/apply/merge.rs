@@ -307,6 +307,7 @@ impl Tx<'_> {
             key_type: shared.key_type,
             imports: BTreeMap::new(),
             policy,
+            store: None,
         };
         if key.key_type.origin.is_imported() {
             key.imports

@@ -13,6 +13,7 @@ mod entities;
 mod grants;
 mod holders;
 mod import;
+mod key_stores;
 mod keys;
 mod merge;
 mod multi_region;
@@ -121,9 +122,10 @@ impl Tx<'_> {
                 (description, tags, policy),
                 *key_type,
                 Some((*material, token)),
+                None,
             ),
             Command::CreateExternalKey { key, account, description, tags, key_type, policy } => {
-                self.create_key(*key, *account, (description, tags, policy), *key_type, None)
+                self.create_key(*key, *account, (description, tags, policy), *key_type, None, None)
             }
             Command::CreateManagedKey {
                 key,
@@ -312,6 +314,7 @@ impl Tx<'_> {
             Command::ChangeNothing { reply } => Ok(reply.clone()),
             Command::RecordBackup(record) => self.record_backup(record),
             Command::StoreIssuerKeys(row) => self.store_issuer_keys(row),
+            Command::KeyStore(command) => self.run_key_store_command(command),
             Command::SetRecoveryKey { public_key, authority } => {
                 self.set_recovery_key(public_key, authority)
             }
@@ -422,6 +425,7 @@ impl Tx<'_> {
         self.update_lifetime(key, key.deletion_date, key.deletion_date.or(Some(self.now)));
         self.batch.delete(Table::Keys, key_row(key));
         self.state.remove_key(key);
+        self.destroy_in_token(key);
     }
 
     pub(crate) fn put_tombstone(&mut self, tombstone: Tombstone) {
@@ -448,6 +452,7 @@ impl Tx<'_> {
     pub(crate) fn put_history(&mut self, history: [u8; 16]) {
         self.batch.put(Table::Meta, META_HISTORY, codec::encode(&history));
         self.state.history = Some(history);
+        self.forget_key_intents();
     }
 
     pub(crate) fn put_counters(&mut self, counters: BTreeMap<NodeId, DiskCounter>) {

@@ -9,16 +9,25 @@ use keyward_quota::{BucketId, Quota, QuotaName, Scope, WindowUse};
 use super::{DONE, Tx};
 use crate::command::{Outcome, Reply};
 use crate::state::State;
+use crate::version::RegionVersion;
 
 impl State {
-    /// Checks that a quota may be set: its limits are consistent, and the principal that it names
-    /// exists.
+    /// Checks that a quota may be set: its limits are consistent, and the principal or key store
+    /// that it names exists.
     ///
     /// # Errors
-    /// `ValidationException` or `NotFoundException`.
+    /// `ValidationException`, `NotFoundException` or `UnsupportedOperationException`.
     pub fn check_quota(&self, quota: &Quota) -> Result<(), KmsError> {
         quota.check().map_err(|error| KmsError::validation(error.to_string()))?;
+        if quota.name.needs_key_stores() {
+            self.version().require(RegionVersion::KEY_STORES, "a quota for custom key stores")?;
+        }
         match &quota.name.scope {
+            Scope::KeyStore(id) if self.key_store(id).is_none() => {
+                Err(KmsError::not_found(format!(
+                    "custom key store {id} does not exist: `keyward key-store list` lists an account's stores"
+                )))
+            }
             Scope::Principal(arn) if !self.has_principal(arn) => Err(KmsError::new(
                 ErrorCode::NotFoundException,
                 format!(

@@ -14,6 +14,7 @@ use super::Tx;
 use crate::access::{Approval, Entity, EntityChange};
 use crate::codec;
 use crate::command::{Command, Outcome, Reply};
+use crate::key_store::KeyStoreCommand;
 use crate::receipt::{CallAttempt, CallId, Receipt, Subject};
 use crate::rows::{AccessKey, Key};
 use crate::state::State;
@@ -28,11 +29,16 @@ fn subject(command: &Command, before: &State, after: &State) -> Option<Subject> 
         let row = Entity::clone(after.entity(&after.region_id(), arn)?);
         Some(Subject::Entity(Arc::new(Entity { inline: BTreeMap::new(), ..row })))
     };
+    let new_key = |key| {
+        let row = Key::clone(after.key(key)?);
+        Some(Subject::Key(Arc::new(Key { policy: None, tags: BTreeMap::new(), ..row })))
+    };
     Some(match command {
-        Command::CreateKey { key, .. } | Command::CreateExternalKey { key, .. } => {
-            let row = Key::clone(after.key(key)?);
-            Subject::Key(Arc::new(Key { policy: None, tags: BTreeMap::new(), ..row }))
-        }
+        Command::CreateKey { key, .. } | Command::CreateExternalKey { key, .. } => new_key(key)?,
+        Command::KeyStore(command) => match &**command {
+            KeyStoreCommand::CreateKey(new) => new_key(&new.key)?,
+            _ => return None,
+        },
         Command::ImportMaterial { material, .. }
         | Command::DeleteImportedMaterial { material, .. } => Subject::Material(*material),
         Command::CreateGrant(grant) => Subject::Grant(grant.id),

@@ -1,7 +1,7 @@
 //! Restoring a Region from a backup: how its state changes before the first node starts. This is
 //! not a command, because the restored Region has no log yet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyward_model::{
     DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KmsError, NodeId, PrincipalArn, Timestamp,
@@ -29,7 +29,7 @@ pub struct RestorePlan {
     /// Copies of domain keys, sealed for the roots in `roots` that have no copy in the backup.
     pub copies: Vec<(DomainKeyId, RootCopy)>,
     /// Tombstones of keys that were deleted after the backup. The restored Region deletes these
-    /// keys.
+    /// keys. The number is zero if only a log has the deletion.
     pub deleted: Vec<Tombstone>,
     /// Imported materials that were deleted after the backup ([`State::imports_deleted_later`]).
     pub deleted_materials: Vec<(KeyId, KeyMaterialId)>,
@@ -41,7 +41,7 @@ pub struct RestorePlan {
 }
 
 /// Changes `state` as the plan says, and adds the changed rows to `batch`. Sessions, approvals,
-/// invitations and break-glass seals always end.
+/// invitations and break-glass seals always end, and custom key stores are disconnected.
 ///
 /// # Errors
 /// There is a domain key that none of the node's roots can open.
@@ -52,8 +52,13 @@ pub fn restore(
 ) -> Result<EndedAccess, KmsError> {
     let now = state.time;
     let mut tx = Tx { state, batch, now };
+    let mut certainly_deleted = BTreeSet::new();
     for tombstone in &plan.deleted {
         tx.keep_deleted(tombstone)?;
+        match tombstone.number {
+            0 => tx.leave_in_token(tombstone.key),
+            _ => drop(certainly_deleted.insert(tombstone.key)),
+        }
     }
     for (key, material) in &plan.deleted_materials {
         if let Some(key) = tx.state.key(key) {
@@ -74,8 +79,11 @@ pub fn restore(
     tx.put_recovery(plan.history, lost);
     let mut ended = EndedAccess::default();
     tx.end_temporary_access(&mut ended)?;
+    tx.disconnect_restored_stores(&mut ended);
+    tx.spare_keys_in_tokens(&mut ended)?;
     for later in &plan.later {
         tx.keep_revoked(later, &mut ended);
+        tx.keep_store_restrictions(later, &certainly_deleted);
         // A recovery key that was replaced may be in the wrong hands.
         if let Some(known) = tx.state.recovery_key.clone()
             && later.recovery_key.as_ref().is_none_or(|key| key.public_key != known.public_key)

@@ -108,7 +108,11 @@ impl Charged for Key {
     fn charge(&self) -> (AccountId, u64) {
         let imports = self.imports.values();
         let imports = imports.map(|one| 256 + strings(&one.description) + one.public_key.len());
+        let stored = self.store.as_ref().map_or(0, |stored| {
+            320 + 2 * strings(&stored.external_key) + stored.public_key.as_ref().map_or(0, Vec::len)
+        });
         let bytes = 1024
+            + stored
             + self.description.len()
             + pairs(&self.tags)
             + self.materials.len() * 128

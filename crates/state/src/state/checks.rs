@@ -97,6 +97,7 @@ fn defect_of(shared: &SharedProperties, counter_max: u64) -> Option<&'static str
     let can_rotate_automatically = can_rotate && key_type.origin.is_generated();
     [
         (!key_type.algorithms().is_empty(), "with a key usage that does not fit its key spec"),
+        (key_type.origin.store_type().is_none(), "with the origin of a custom key store"),
         (can_rotate || materials.len() == 1, "with several materials, but it cannot be rotated"),
         (can_rotate_automatically || !shared.rotation.enabled, "with an impossible rotation"),
         (materials.contains(&shared.current), "without the key material that encrypts"),

@@ -140,6 +140,10 @@ impl State {
             state.index_issuer_keys(row(Table::IssuerKeys, bytes)?);
             Ok(())
         })?;
+        store.scan(Table::KeyStores, &mut |_, bytes| {
+            state.index_store_row(row(Table::KeyStores, bytes)?);
+            Ok(())
+        })?;
         if let Some(bytes) = store.get(Table::Meta, META_APPROVAL_RULE)? {
             state.approval_rule = row(Table::Meta, &bytes)?;
         }
@@ -223,6 +227,7 @@ impl State {
         match old {
             Some(old) => self.unschedule(&old),
             None => {
+                self.key_stores.add_key(&key);
                 self.account_keys.insert_mut((key.account, key.id), ());
                 let count = self.key_counts.get(&key.account).copied().unwrap_or(0);
                 self.key_counts.insert_mut(key.account, count + 1);
@@ -375,6 +380,7 @@ impl State {
     pub(crate) fn remove_key(&mut self, key: &Key) {
         self.unschedule(key);
         self.footprint.remove_key(key);
+        self.key_stores.remove_key(key);
         self.account_keys.remove_mut(&(key.account, key.id));
         match self.account_key_count(key.account) {
             0 | 1 => {

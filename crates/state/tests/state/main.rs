@@ -1,5 +1,6 @@
 //! Tests of the state of one Region.
 
+mod key_stores;
 mod memory;
 mod model;
 #[path = "../../../../benches/figures/report.rs"]

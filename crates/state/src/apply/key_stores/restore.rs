@@ -1,0 +1,72 @@
+//! What a restore changes about custom key stores.
+
+use std::collections::BTreeSet;
+
+use keyward_model::{ConnectionState, KeyId, KmsError, Origin};
+
+use crate::apply::{EndedAccess, Tx};
+use crate::key_store::{HsmRegistration, KeyStore, PendingKey, PinStatus, StoreRow, TokenTask};
+use crate::state::State;
+
+impl Tx<'_> {
+    /// Disconnects all stores. They may have been disconnected since the backup, their PINs may
+    /// have changed, and a rehearsal must not touch the tokens of the living Region.
+    pub(in crate::apply) fn disconnect_restored_stores(&mut self, ended: &mut EndedAccess) {
+        for store in self.state.key_stores().cloned().collect::<Vec<_>>() {
+            let mut store = KeyStore { claim: None, ..KeyStore::clone(&store) };
+            store.enter(ConnectionState::Disconnected, None);
+            store.change_token();
+            ended.key_stores.insert(store.id);
+            self.put_key_store(store);
+        }
+    }
+
+    /// Cancels the scheduled deletions of keys in tokens. Each may have been cancelled since the
+    /// backup, and no backup brings back a key that is destroyed in its token.
+    pub(in crate::apply) fn spare_keys_in_tokens(
+        &mut self,
+        ended: &mut EndedAccess,
+    ) -> Result<(), KmsError> {
+        let scheduled = self.state.deletions_due.keys().filter_map(|(_, id)| self.state.key(id));
+        let in_tokens = scheduled.filter(|key| key.key_type.origin == Origin::CloudHsm);
+        ended.spared_keys = in_tokens.map(|key| key.id).collect();
+        ended.spared_keys.iter().try_for_each(|key| self.cancel_deletion(*key).map(drop))
+    }
+
+    /// Leaves a key in its token as an orphan. Only the log of a lost node has its deletion, which may
+    /// have been rejected or never committed.
+    pub(in crate::apply) fn leave_in_token(&mut self, key: KeyId) {
+        let rows = self.state.hsms().filter_map(|hsm| self.state.pending_key(&hsm.cluster, key));
+        for row in rows.cloned().collect::<Vec<_>>() {
+            self.remove_store_row(&StoreRow::Pending(row));
+        }
+    }
+
+    /// Takes over from a later state: the accounts that have lost a token, rejected PINs, and which
+    /// of the keys that are certainly `deleted` wait to be destroyed.
+    pub(in crate::apply) fn keep_store_restrictions(
+        &mut self,
+        later: &State,
+        deleted: &BTreeSet<KeyId>,
+    ) {
+        for known in self.state.hsms().cloned().collect::<Vec<_>>() {
+            let same = later
+                .hsm(&known.cluster)
+                .filter(|hsm| (&hsm.module, &hsm.label) == (&known.module, &known.label));
+            let accounts = same.map(|hsm| &hsm.accounts & &known.accounts).unwrap_or_default();
+            let restricted = HsmRegistration { accounts, ..HsmRegistration::clone(&known) };
+            self.replace_registration(&known, restricted);
+            for row in later.pending_keys(&known.cluster).filter(|_| same.is_some()) {
+                if row.task == TokenTask::Destroy && deleted.contains(&row.key) {
+                    self.put_pending_key(PendingKey { since: self.now, ..PendingKey::clone(row) });
+                }
+            }
+        }
+        for known in self.state.key_stores().cloned().collect::<Vec<_>>() {
+            let same = later.key_store(&known.id).filter(|it| it.credential == known.credential);
+            if let Some(pin @ PinStatus::Rejected(_)) = same.map(|store| store.pin) {
+                self.put_key_store(KeyStore { pin, ..KeyStore::clone(&known) });
+            }
+        }
+    }
+}
