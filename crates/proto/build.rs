@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         KEY_SERVICE,
         "keyward/v1/access.proto",
         "keyward/v1/audit.proto",
+        "keyward/v1/hsm.proto",
         "keyward/v1/operator.proto",
         "keyward/v1/peer.proto",
         "keyward/v1/join.proto",

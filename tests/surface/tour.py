@@ -12,6 +12,8 @@ import metrics
 from issuer import Issuer
 from shell import Shell
 from support import ACCOUNT, OTHER_REGION, REGION, Regions, reserve_ports, run, wait_until
+from xks_proxy import XksProxy, dev_options
+from tokens import SoftHsm
 
 NOT_RUN = {
     "keyward-s3": "it prints a log",
@@ -57,7 +59,7 @@ def signed_by(name: str) -> dict[str, str]:
 
 def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
     """Returns the entries of the metrics."""
-    with Regions(k.binary) as regions:
+    with Regions(k.binary, *dev_options()) as regions:
         k.env = regions.env[REGION]
         config = next(file for file in regions.data.glob(f"{REGION}/**/keyward.toml"))
         key = keys(k)
@@ -65,7 +67,9 @@ def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
         identities(k, key)
         oidc_providers(k, root)
         credentials(k)
+        key_stores(k)
         quotas(k, key)
+        hsms(k)
         records(k, key, config)
         found = metrics.entries(root, tomllib.loads(config.read_text())["observe"]["listen"])
         k("parity")
@@ -252,6 +256,26 @@ def credentials(k: Shell) -> None:
     """)
 
 
+def key_stores(k: Shell) -> None:
+    with XksProxy() as proxy:
+        k.write("xks.secret", proxy.credential["RawSecretAccessKey"])
+        credential = f"--access-key-id {proxy.credential['AccessKeyId']} --secret-file xks.secret"
+        k(f"key-store create external --xks-endpoint {proxy.endpoint} {credential}")
+        k("key-store connect external")
+        key = k(f"key create --key-store external --xks-key-id {proxy.add_key()}")["KeyId"]
+        k.script(f"""
+            key describe {key}
+            key encrypt {key} plain
+            key-store update external --name vault
+            key-store disconnect vault
+        """)
+        proxy.mode = "down"
+        k("key-store connect vault", status=1)
+        k("key-store describe vault")
+        k("key-store list")
+        k("key-store disconnect vault")
+
+
 def quotas(k: Shell, key: str) -> None:
     k.script(f"""
         quota set --each-account --limit 1000/s
@@ -267,6 +291,21 @@ def quotas(k: Shell, key: str) -> None:
         quota budget reset --account {ACCOUNT}
         quota profile list
         quota profile apply aws-us-east-1
+    """)
+
+
+def hsms(k: Shell) -> None:
+    cluster = "cluster-operatortour"
+    k(f"hsm register {cluster} --module /absent.so --label tour --account {ACCOUNT}")
+    k(f"hsm update {cluster} --serial 1234 --trust-anchor {k.env['KEYWARD_CA']}")
+    k(f"key-store create operator-tour --hsm {cluster} --pin-file - --trust-anchor {k.env['KEYWARD_CA']}", "1234567")
+    k("key-store connect operator-tour", status=1)
+    k("key-store describe operator-tour")
+    k.script(f"""
+        hsm list
+        key-store disconnect operator-tour
+        key-store delete operator-tour
+        hsm remove {cluster}
     """)
 
 
@@ -435,6 +474,12 @@ def roots(k: Shell) -> None:
     k(f"root give-share 1 {root}", stdin=share)
     k("root list")
     k("root status")
+    hsm = SoftHsm(k.directory / "probed")
+    hsm.create("probed", "pin-271828")
+    key = ["--key-type", "AES:32", "--sensitive", "--usage-decrypt", "--label", "a", "--id", "01" * 16]
+    hsm.tool("probed", "pin-271828", "--keygen", *key)
+    k.write("pin", "pin-271828")
+    k(f"root probe --module {hsm.module('luna')} --token-label probed --key-label a --pin-file pin", **hsm.env)
     k(f"root remove 1 {root}")
 
 

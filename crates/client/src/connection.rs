@@ -16,6 +16,7 @@ use keyward_input::{Input, InputError, Kind, encode_certificates};
 use keyward_model::{describe, with_causes};
 use keyward_proto::v1::access_service_client::AccessServiceClient;
 use keyward_proto::v1::audit_service_client::AuditServiceClient;
+use keyward_proto::v1::hsm_service_client::HsmServiceClient;
 use keyward_proto::v1::join_service_client::JoinServiceClient;
 use keyward_proto::v1::key_service_client::KeyServiceClient;
 use keyward_proto::v1::operator_service_client::OperatorServiceClient;
@@ -538,6 +539,8 @@ services! {
     region: RegionServiceClient, run;
     /// Calls the snapshot service.
     snapshot: SnapshotServiceClient, run;
+    /// Calls the service that registers tokens for custom key stores.
+    hsm: HsmServiceClient, run;
     /// Calls the audit service.
     audit: AuditServiceClient, run;
     /// Calls the join service.

@@ -17,7 +17,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The services that a client can ask about. The empty name stands for the whole process.
-const SERVICES: [&str; 9] = [
+const SERVICES: [&str; 10] = [
     "",
     "keyward.v1.KeyService",
     "keyward.v1.DataPlane",
@@ -27,6 +27,7 @@ const SERVICES: [&str; 9] = [
     "keyward.v1.RegionService",
     "keyward.v1.SnapshotService",
     "keyward.v1.AuditService",
+    "keyward.v1.HsmService",
 ];
 
 /// The health of one node.

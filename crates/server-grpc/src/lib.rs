@@ -29,6 +29,7 @@ mod connection;
 mod data_plane;
 mod errors;
 mod health;
+mod hsm;
 mod join;
 mod key_service;
 mod link;

@@ -13,6 +13,7 @@ use keyward_proto::DESCRIPTOR_SET;
 use keyward_proto::v1::access_service_server::AccessServiceServer;
 use keyward_proto::v1::audit_service_server::AuditServiceServer;
 use keyward_proto::v1::data_plane_server::DataPlaneServer;
+use keyward_proto::v1::hsm_service_server::HsmServiceServer;
 use keyward_proto::v1::join_service_server::JoinServiceServer;
 use keyward_proto::v1::link_service_server::LinkServiceServer;
 use keyward_proto::v1::operator_service_server::OperatorServiceServer;
@@ -31,6 +32,7 @@ use crate::audit::AuditServiceHandler;
 use crate::connection::{self, Services};
 use crate::data_plane::DataPlaneHandler;
 use crate::health::HealthHandler;
+use crate::hsm::HsmServiceHandler;
 use crate::join::JoinServiceHandler;
 use crate::key_service::KeyService;
 use crate::link::{LINK_REQUEST_BYTES_MAX, LinkServiceHandler};
@@ -145,6 +147,8 @@ impl GrpcServer {
             .max_decoding_message_size(REQUEST_BYTES_MAX);
         let audit = AuditServiceServer::new(AuditServiceHandler(Arc::clone(&operator_service)))
             .max_decoding_message_size(REQUEST_BYTES_MAX);
+        let hsm = HsmServiceServer::new(HsmServiceHandler(Arc::clone(&operator_service)))
+            .max_decoding_message_size(REQUEST_BYTES_MAX);
         let snapshot = SnapshotServiceHandler {
             operator: Arc::clone(&operator_service),
             spool: self.config.spool,
@@ -177,6 +181,7 @@ impl GrpcServer {
             .add_service(region)
             .add_service(snapshot)
             .add_service(audit)
+            .add_service(hsm)
             .add_service(link)
             .add_service(join)
             .add_service(peer)

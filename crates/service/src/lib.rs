@@ -11,7 +11,7 @@
 //! * `host`: the node, the HSM and the audit trail, which all parts use.
 //! * `access`: authentication and authorization.
 //! * The parts, each with its own state: `searches`, `quota`, `usage`, `trails`, `certificates`,
-//!   `issuers`, `identities`, `analysis`, `links`, `keys`, `cluster`.
+//!   `issuers`, `key_stores`, `identities`, `analysis`, `links`, `keys`, `cluster`.
 //! * [`Kms`] composes the parts. `pipeline` serves calls with them, `peer` the requests of other
 //!   nodes, and `housekeeping` does their periodic work. `multiplex` serves streams of calls,
 //!   and `readiness` health checks.
@@ -31,6 +31,7 @@ mod host;
 mod housekeeping;
 mod identities;
 mod issuers;
+mod key_stores;
 mod keys;
 mod kms;
 mod links;
@@ -58,6 +59,7 @@ pub use certificates::outside::AuthorityInfo;
 pub use cluster::founding::{ClaimedCertificate, Founding};
 pub use cluster::joining::{InvitationBundle, JoinedNode};
 pub use cluster::last_backup::StoredBackup;
+pub use cluster::root_needs::{NEEDS_HEADER, parse_needs};
 pub use cluster::roots::{RootStore, StoredRoot};
 pub use cluster::snapshot::{SnapshotJob, snapshot_error};
 pub use cluster::status::{ClusterStatus, MemberStatus};
@@ -70,6 +72,9 @@ pub use identities::development::FIXED_ACCESS_KEY;
 pub use identities::principals::QueuedOperator;
 pub use issuers::Issuers;
 pub use issuers::fetch::{FetchError, FetchTurn, IssuerClient, IssuerRequest};
+pub use key_stores::KeyStores;
+pub use key_stores::operator::StoreOverview;
+pub use key_stores::report::StoreReport;
 pub use keyward_audit::{ClientDetails, EventSource};
 pub use keyward_regions::{ForwardedRequest, ForwardedResponse, SecretBody};
 pub use kms::Kms;

@@ -117,8 +117,9 @@ pub async fn replicas_agree(sim: &Simulation) {
 }
 
 fn compare_rows(sim: &Simulation) {
-    const TABLES: [Table; 16] = [
+    const TABLES: [Table; 17] = [
         Table::IssuerKeys,
+        Table::KeyStores,
         Table::Keys,
         Table::Tokens,
         Table::Aliases,

@@ -212,6 +212,14 @@ impl SnapshotContent {
                     .into(),
             );
         }
+        for store in state.key_stores() {
+            let (id, label) = (store.id, keyward_state::store_credential_label(store.id));
+            if let Err(error) = hsm.open_secret(&store.credential, &label) {
+                return invalid(format!(
+                    "the credential of custom key store {id} cannot be unsealed: {error}"
+                ));
+            }
+        }
         if let Some(key) = state.resurrected_key() {
             return invalid(format!("key {key} exists although it has a tombstone"));
         }

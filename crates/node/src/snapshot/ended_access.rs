@@ -10,7 +10,7 @@ pub fn strings<T: ToString>(items: impl Iterator<Item = T>) -> Value {
 }
 
 /// Returns the fields of the command's output.
-pub fn fields(ended: &EndedAccess) -> [(&'static str, Value); 11] {
+pub fn fields(ended: &EndedAccess) -> [(&'static str, Value); 13] {
     let certificates =
         ended.certificates.iter().map(|(arn, serial)| format!("{arn} {}", hex::encode(serial)));
     let grants = ended.grants.iter().map(|(key, id)| format!("{key} {}", hex::encode(id)));
@@ -26,6 +26,8 @@ pub fn fields(ended: &EndedAccess) -> [(&'static str, Value); 11] {
         ("OidcProvidersDeletedLater", strings(ended.providers.iter())),
         ("KeysChangedLater", strings(ended.changed_keys.iter())),
         ("EntitiesChangedLater", strings(ended.changed_entities.iter())),
+        ("KeyStoresDisconnected", strings(ended.key_stores.iter())),
+        ("KeyDeletionsCancelled", strings(ended.spared_keys.iter())),
     ]
 }
 
@@ -54,6 +56,23 @@ pub fn warnings(ended: &EndedAccess, later: &[State], restored: &State) -> Vec<S
         warnings.push(
             "The two-person rule or the links with other Regions were changed after the backup, and \
              are as in the backup again. Check `keyward approval list` and `keyward region status`."
+                .to_owned(),
+        );
+    }
+    if !ended.key_stores.is_empty() {
+        warnings.push(
+            "The keys in the stores in KeyStoresDisconnected are unavailable, and the stores have the \
+             credentials of the backup. Update those that have changed since, then run `keyward \
+             key-store connect`. In a rehearsal, do not connect them: deleting a key here would \
+             destroy it in the token of the living Region."
+                .to_owned(),
+        );
+    }
+    if !ended.spared_keys.is_empty() {
+        warnings.push(
+            "The keys in KeyDeletionsCancelled were pending deletion, and are disabled. Their \
+             deletion may have been cancelled after the backup, and would destroy them in their \
+             token. Schedule it again if it is still wanted."
                 .to_owned(),
         );
     }

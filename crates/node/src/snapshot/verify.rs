@@ -88,12 +88,15 @@ pub async fn verify(
         offline_hsm.recovery_key.iter().map(|key| format!("recovery key {}", key.fingerprint()));
     let domain_keys = content.state.domain_keys.keys();
     let opened = domain_keys.filter(|id| offline_hsm.hsm.has_domain_key(**id)).count();
+    let in_stores = content.state.keys().filter(|key| key.store.is_some()).count();
     let mut shown = fields(&header);
     shown.extend([
         ("OpenedWith", json!(roots.chain(key).collect::<Vec<_>>())),
         ("KeyMaterialsVerified", json!(content.token_count)),
         ("DomainKeysOpened", json!(opened)),
         ("Tombstones", json!(content.state.deleted_after(0).count())),
+        ("KeyStores", json!(content.state.key_stores().count())),
+        ("KeysThatNeedTheirStore", json!(in_stores)),
         ("Signed", json!("by this Region's authority")),
         ("AuditTrailHere", trail),
         ("Restores", json!(true)),

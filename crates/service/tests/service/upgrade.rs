@@ -41,6 +41,10 @@ async fn new_formats_are_rejected_until_the_upgrade_is_finalized() {
         kms.cluster.set_recovery_key(call, &[], None)
     });
     assert_names_the_command(&set_recovery_key.await.unwrap_err());
+    let remove_hsm = kms.operate("RemoveHsm", &operator, TIMEOUT, |call| {
+        kms.key_stores.remove_hsm(call, "cluster-aaaaaaaaaaa".to_owned(), false)
+    });
+    assert_names_the_command(&remove_hsm.await.unwrap_err());
     let kinds = ["backup".to_owned()];
     let create_backup_identity = kms.operate("CreatePrincipal", &operator, TIMEOUT, |call| {
         let arn = "arn:aws:iam::111122223333:user/backup";
