@@ -8,6 +8,7 @@ use toml::Spanned;
 
 use super::check::check;
 use super::diagnostics::{Diagnostic, Diagnostics};
+use super::key_store::{DEFAULT_DELAY, StoreAction, StoreCondition};
 use super::upgrade::UpgradeAction;
 
 /// A string with its position in the file.
@@ -31,6 +32,9 @@ pub struct Drill {
     pub topology: Option<Topology>,
     /// The existing deployment that the drill uses instead.
     pub attach: Option<Attach>,
+    /// External key stores, which the drill runs itself.
+    #[serde(default)]
+    pub key_store: Vec<KeyStoreDefinition>,
     /// The keys. The drill creates them, unless it uses an existing deployment.
     #[serde(default)]
     pub key: Vec<KeyDefinition>,
@@ -119,6 +123,16 @@ pub struct CustomCommand {
     pub run: SpannedString,
 }
 
+/// An external key store, with a proxy of its own.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeyStoreDefinition {
+    /// The name that keys and steps use. In the command of a step, `{name}` is the store's id.
+    pub name: SpannedString,
+    /// The Region that has the store.
+    pub region: SpannedString,
+}
+
 /// A key.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -130,6 +144,8 @@ pub struct KeyDefinition {
     pub regions: Spanned<Vec<SpannedString>>,
     /// The id, ARN or alias of an existing key, in an existing deployment.
     pub id: Option<SpannedString>,
+    /// The key store in which the drill creates the key.
+    pub key_store: Option<SpannedString>,
 }
 
 /// A principal.
@@ -205,7 +221,8 @@ pub struct ChangesDefinition {
     pub until: Option<SpannedString>,
 }
 
-/// A step. It has exactly one of `run`, `command`, `metric`, `upgrade`, `downgrade` and `finalize`.
+/// A step. It has exactly one of `run`, `command`, `metric`, `key_store`, `upgrade`, `downgrade` and
+/// `finalize`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StepDefinition {
@@ -222,6 +239,12 @@ pub struct StepDefinition {
     pub command: Option<SpannedString>,
     /// A metric that must be above zero, summed over the Region's nodes.
     pub metric: Option<SpannedString>,
+    /// A key store whose condition changes.
+    pub key_store: Option<SpannedString>,
+    /// The new condition of that store.
+    pub becomes: Option<Spanned<StoreCondition>>,
+    /// How late a slow store responds.
+    pub delay: Option<SpannedString>,
     /// A node that restarts with the new binary.
     pub upgrade: Option<Spanned<u16>>,
     /// A node that restarts with the old binary.
@@ -328,6 +351,8 @@ pub enum Action {
     Custom(String, String),
     /// Checks that a metric is above zero.
     Metric(String),
+    /// Changes the condition of a key store.
+    KeyStore(StoreAction),
     /// Changes the binary of a node, or finalizes an upgrade.
     Upgrade(UpgradeAction),
 }
@@ -421,6 +446,13 @@ impl Drill {
         }
         if let Some(action) = step.upgrade_action() {
             return Action::Upgrade(action);
+        }
+        if let (Some(store), Some(becomes)) = (&step.key_store, &step.becomes) {
+            return Action::KeyStore(StoreAction {
+                store: store.get_ref().clone(),
+                becomes: *becomes.get_ref(),
+                delay: step.delay.as_ref().map_or(DEFAULT_DELAY, duration_of),
+            });
         }
         if let Some(metric) = &step.metric {
             return Action::Metric(metric.get_ref().clone());

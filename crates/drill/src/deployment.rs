@@ -1,7 +1,7 @@
 //! The deployment that a drill uses: Regions with its keys and principals. Steps run their commands
 //! here, as a user would type them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -14,6 +14,7 @@ use tokio::process::Command;
 
 use super::command_text::{fill_placeholders, split_words};
 use super::definition::{Action, Drill, KeyDefinition, SpannedString};
+use super::key_store::KeyStores;
 use super::provision::DevProcess;
 use super::region_access::{CredentialFiles, RegionAccess};
 use super::upgrade::Upgrade;
@@ -39,6 +40,10 @@ pub struct Deployment {
     pub regions: Vec<RegionAccess>,
     /// The ids of the keys, by name.
     pub keys: BTreeMap<String, String>,
+    /// The names of the keys in custom key stores.
+    pub keys_in_stores: BTreeSet<String>,
+    /// The key stores that the drill runs.
+    pub key_stores: KeyStores,
     /// The principals, by name.
     pub principals: BTreeMap<String, DrillPrincipal>,
     /// The process of the Regions, if the drill has started them.
@@ -91,6 +96,8 @@ impl Deployment {
             program: std::env::current_exe().map_err(|e| Failure::new(e.to_string()))?,
             regions,
             keys: drill.key.iter().map(id).collect(),
+            keys_in_stores: BTreeSet::new(),
+            key_stores: KeyStores::default(),
             principals: principals.collect(),
             dev: None,
             upgrade: None,
@@ -135,6 +142,7 @@ impl Deployment {
                         "point the alias at the same multi-Region key in all Regions; {unchanged}"
                     )));
                 }
+                self.keys_in_stores.extend(metadata.custom_key_store_id.map(|_| name.clone()));
                 id = Some(metadata.key_id);
             }
             self.keys.insert(name.clone(), id.unwrap_or_default());
@@ -197,6 +205,12 @@ impl Deployment {
                 let (Ok(output) | Err(output)) = result;
                 CommandResult { command, succeeded, exit_status: None, output, stdout: Vec::new() }
             }
+            Action::KeyStore(action) => {
+                let result = self.key_stores.run(action);
+                let (command, succeeded) = (action.describe(), result.is_ok());
+                let (Ok(output) | Err(output)) = result;
+                CommandResult { command, succeeded, exit_status: None, output, stdout: Vec::new() }
+            }
             Action::Metric(name) => {
                 let sum = match &self.dev {
                     Some(dev) => dev.metric(region, name).await,
@@ -229,7 +243,8 @@ impl Deployment {
             }
             name => {
                 let arn = self.principals.get(name).map(|principal| principal.arn.clone());
-                arn.or_else(|| self.keys.get(name).cloned())
+                let store = || self.key_stores.id(name).map(str::to_owned);
+                arn.or_else(|| self.keys.get(name).cloned()).or_else(store)
             }
         });
         let command_line = match command_line {

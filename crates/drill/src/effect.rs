@@ -1,7 +1,7 @@
 //! What the steps of a drill do to keys, principals and quotas. `invariants` checks that later
 //! calls agree with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Parser;
 use keyward_check::OperationOutcome;
@@ -116,6 +116,8 @@ pub fn outcome_of(step: &StepRecord) -> OperationOutcome {
 pub struct ResourceNames {
     pub keys: BTreeMap<String, String>,
     pub principals: BTreeMap<String, String>,
+    /// The names of the keys in custom key stores.
+    pub keys_in_stores: BTreeSet<String>,
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use super::ciphertext_sample::{CiphertextSample, SampledCiphertext};
 use super::definition::Action;
 use super::deployment::Deployment;
 use super::history::{CallRecord, CallSource, NO_RESPONSE, SUCCEEDED, SourceKind};
+use super::key_store::retry;
 use super::load_generator::{
     CallRecords, CallResult, ClientRetries, decrypt, encrypt, micros, micros_since,
 };
@@ -46,7 +47,12 @@ pub async fn create_initial_ciphertexts(
         let client = deployment.client(&source.region, None, &[])?;
         let plaintext = format!("drill {number} before").into_bytes();
         let (key_id, sent) = (deployment.key_id(&source.key), RealEnv.boot_now());
-        let blob = encrypt(&client, ClientRetries::On, key_id, plaintext.clone()).await?;
+        let attempt =
+            async || Ok(encrypt(&client, ClientRetries::On, key_id, plaintext.clone()).await?);
+        let blob = match deployment.keys_in_stores.contains(&source.key) {
+            true => retry(attempt).await?,
+            false => attempt().await?,
+        };
         let ciphertext = SampledCiphertext::new(blob, &plaintext);
         records.lock().push(CallRecord {
             source: number,
@@ -79,6 +85,7 @@ pub async fn run(
         let heal = Action::Run("dev fault heal".to_owned());
         deployment.run_action(&first.name, &heal).await;
     }
+    deployment.key_stores.heal();
     let end = RealEnv.boot_now() + RECOVERY_TIMEOUT;
     let final_sources =
         sources.iter().enumerate().filter(|(_, source)| source.kind == SourceKind::Final);
@@ -86,7 +93,9 @@ pub async fn run(
         let client = deployment.client(&source.region, None, &[])?;
         let has_changes =
             sources.iter().any(|s| s.kind == SourceKind::Changes && s.key == source.key);
-        let check = FinalCheck { source: number, client: &client, began, end, records };
+        let is_in_store = deployment.keys_in_stores.contains(&source.key);
+        let check =
+            FinalCheck { source: number, is_in_store, client: &client, began, end, records };
         check.decrypt_sample(samples.get(&source.key)).await;
         if has_changes {
             check.read_rotation_period(deployment.key_id(&source.key)).await;
@@ -99,6 +108,7 @@ pub async fn run(
 /// Checks one key in one Region.
 struct FinalCheck<'a> {
     source: usize,
+    is_in_store: bool,
     client: &'a Client,
     began: Duration,
     end: Duration,
@@ -139,7 +149,8 @@ impl FinalCheck<'_> {
                     | "ThrottlingException"
                     | "InvalidCiphertextException"
                     | "KMSInternalException"
-            );
+            ) || (self.is_in_store
+                && result.outcome == "KMSInvalidStateException");
             if !is_transient || RealEnv.boot_now() >= self.end {
                 return self.record("Decrypt", sent_us, result);
             }

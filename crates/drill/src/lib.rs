@@ -6,6 +6,7 @@
 //! * `provision.rs` starts the Regions. `runner.rs` runs the loads and steps, and records them in
 //!   `history.rs`.
 //! * `limits.rs` checks the drill's promises, and `invariants/` what must hold in every drill.
+//! * `key_store.rs` runs the proxies of external key stores.
 //! * `upgrade/` changes the binaries of nodes, for a rolling upgrade.
 //! * `report.rs` writes the report, and `sign.rs` signs it.
 
@@ -20,6 +21,7 @@ mod effect;
 mod final_checks;
 mod history;
 mod invariants;
+mod key_store;
 mod limits;
 mod load_end;
 mod load_generator;
@@ -273,7 +275,11 @@ fn resource_names(deployment: &Deployment) -> ResourceNames {
     let principals = deployment.principals.iter();
     let principals = principals.map(|(name, principal)| (principal.arn.clone(), name.clone()));
     let user = deployment.dev.as_ref().map(|dev| (dev.user(), String::new()));
-    ResourceNames { keys: keys.collect(), principals: principals.chain(user).collect() }
+    ResourceNames {
+        keys: keys.collect(),
+        principals: principals.chain(user).collect(),
+        keys_in_stores: deployment.keys_in_stores.clone(),
+    }
 }
 
 fn print_verdicts(format: Format, verdicts: &[Verdict]) {

@@ -1,7 +1,7 @@
-//! Provisions the deployment of a drill: starts Regions with `keyward dev up`, and creates keys,
-//! principals and files.
+//! Provisions the deployment of a drill: starts Regions with `keyward dev up`, and creates key
+//! stores, keys, principals and files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use tokio::process::{Child, Command};
 
 use super::definition::{Action, Drill, FileDefinition, KeyDefinition, duration_of};
 use super::deployment::{COMMAND_TIMEOUT, Deployment, DrillPrincipal};
+use super::key_store::{KeyStores, retry};
 use super::region_access::{CredentialFiles, RegionAccess};
 use super::upgrade::{Binaries, Upgrade};
 
@@ -38,6 +39,7 @@ impl DevProcess {
         dir: &Path,
         program: &Path,
         port_base: u16,
+        key_stores: &KeyStores,
     ) -> Result<Self, Failure> {
         let failure =
             |error: &dyn std::fmt::Display| Failure::new(format!("cannot start Regions: {error}"));
@@ -48,7 +50,8 @@ impl DevProcess {
             .args(["dev", "up", "--regions", &drill.regions().join(",")])
             .args(["--nodes", &topology.nodes.get_ref().to_string()])
             .args(["--port-base", &port_base.to_string(), "--data"])
-            .arg(dir);
+            .arg(dir)
+            .args(key_stores.dev_options());
         if let Some(grace) = &topology.root_grace {
             let seconds = duration_of(grace).as_secs().max(1);
             command.args(["--root-grace", &seconds.to_string()]);
@@ -156,7 +159,8 @@ impl Deployment {
         let data = dir.join("regions");
         // In an upgrade, the Regions have the old binary's Region version and configuration files.
         let creator = binaries.map_or(&program, |binaries| &binaries.old.path);
-        let dev = DevProcess::start(drill, &data, creator, port_base).await?;
+        let key_stores = KeyStores::start(drill, dir).await?;
+        let dev = DevProcess::start(drill, &data, creator, port_base, &key_stores).await?;
         let regions = drill.regions().into_iter().map(|region| {
             let environment = dev.regions.region(&data, &region)?.environment();
             Ok(RegionAccess::new(&region, environment))
@@ -167,12 +171,24 @@ impl Deployment {
             program,
             regions,
             keys: BTreeMap::new(),
+            keys_in_stores: BTreeSet::new(),
+            key_stores,
             principals: BTreeMap::new(),
             dev: Some(dev),
             upgrade: None,
         };
-        for key in &drill.key {
-            let id = deployment.create_key(key).await?;
+        for store in &drill.key_store {
+            let client = deployment.client(store.region.get_ref(), None, &[])?;
+            deployment.key_stores.create(store.name.get_ref(), &client).await?;
+        }
+        for (number, key) in drill.key.iter().enumerate() {
+            let id = match &key.key_store {
+                Some(store) => {
+                    deployment.keys_in_stores.insert(key.name.get_ref().clone());
+                    deployment.create_key_in_store(key, store.get_ref(), number).await?
+                }
+                None => deployment.create_key(key).await?,
+            };
             deployment.keys.insert(key.name.get_ref().clone(), id);
         }
         for principal in &drill.principal {
@@ -199,7 +215,8 @@ impl Deployment {
         let data = old.dir.clone();
         old.stop().await;
         let upgrade = Upgrade::new(binaries, &data)?;
-        self.dev = Some(DevProcess::start(drill, &data, &self.program, port_base).await?);
+        let dev = DevProcess::start(drill, &data, &self.program, port_base, &self.key_stores);
+        self.dev = Some(dev.await?);
         for region in drill.regions() {
             upgrade.record_start(&region).await.map_err(Failure::new)?;
         }
@@ -238,6 +255,31 @@ impl Deployment {
             self.wait_for_key(&self.client(region, None, &[])?, &id, region).await?;
         }
         Ok(id)
+    }
+
+    /// Creates a key in a store. Returns its id. `number` makes its external key unique.
+    async fn create_key_in_store(
+        &self,
+        key: &KeyDefinition,
+        store: &str,
+        number: usize,
+    ) -> Result<String, Failure> {
+        let region = key.regions.get_ref().first().map_or("", |region| region.get_ref());
+        let client = self.client(region, None, &[])?;
+        let request = v1::CreateKeyRequest {
+            description: Some(key.name.get_ref().clone()),
+            origin: Some("EXTERNAL_KEY_STORE".to_owned()),
+            custom_key_store_id: self.key_stores.id(store).map(str::to_owned),
+            xks_key_id: Some(format!("drill-{number}")),
+            ..v1::CreateKeyRequest::default()
+        };
+        let created = retry(async || {
+            let call = client.key(Retry::IfUnsent, request.clone(), |mut c, r| async move {
+                c.create_key(r).await
+            });
+            Ok(call.await?)
+        });
+        Ok(created.await?.key_metadata.unwrap_or_default().key_id)
     }
 
     /// Creates a principal of kind `user`, and waits until every Region knows it.

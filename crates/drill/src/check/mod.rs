@@ -1,6 +1,7 @@
 //! Checks a drill before it runs, and finds all errors in its file.
 
 mod attach;
+mod key_stores;
 mod promises;
 mod steps;
 #[cfg(test)]
@@ -44,6 +45,7 @@ pub fn check(drill: &Drill) -> Vec<Diagnostic> {
         regions: drill.regions(),
         keys: names(drill.key.iter().map(|key| &key.name).collect()),
         principals: names(drill.principal.iter().map(|principal| &principal.name).collect()),
+        key_stores: names(drill.key_store.iter().map(|store| &store.name).collect()),
         duration: Duration::ZERO,
         diagnostics: Vec::new(),
     };
@@ -57,6 +59,7 @@ struct DrillChecker<'a> {
     regions: Vec<String>,
     keys: Vec<String>,
     principals: Vec<String>,
+    key_stores: Vec<String>,
     duration: Duration,
     diagnostics: Vec<Diagnostic>,
 }
@@ -159,6 +162,7 @@ impl DrillChecker<'_> {
             (None, None) => self.file_error("the drill has no Regions: add topology or [attach]"),
         }
         self.check_resources();
+        self.check_key_stores();
         if drill.load.is_empty() {
             self.file_error("the drill has no load: add [[load]]");
         }
@@ -205,8 +209,9 @@ impl DrillChecker<'_> {
         let drill = self.drill;
         let keys = drill.key.iter().map(|key| &key.name);
         let principals = drill.principal.iter().map(|principal| &principal.name);
-        // Placeholders use both kinds of names.
-        self.check_unique("name", keys.chain(principals));
+        let stores = drill.key_store.iter().map(|store| &store.name);
+        // Placeholders use all these names.
+        self.check_unique("name", keys.chain(principals).chain(stores));
         for key in &drill.key {
             for region in key.regions.get_ref() {
                 self.check_region(region);

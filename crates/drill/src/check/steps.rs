@@ -10,8 +10,9 @@ use crate::diagnostics::closest_name;
 use crate::step_command::{StepCommand, StepCommandLine};
 
 /// The `keyward` commands that a step can run, by their first words.
-const STEP_COMMANDS: [&str; 14] = [
+const STEP_COMMANDS: [&str; 15] = [
     "key",
+    "key-store",
     "alias",
     "file",
     "principal",
@@ -56,9 +57,15 @@ impl DrillChecker<'_> {
             self.check_file_name(file);
         }
         self.check_upgrade_step(step);
-        let upgrades = [step.upgrade.is_some(), step.downgrade.is_some(), step.finalize];
-        let upgrades = upgrades.into_iter().filter(|is_set| *is_set).count();
-        match (&step.run, &step.command, &step.metric, upgrades) {
+        self.check_key_store_step(step);
+        let others = [
+            step.key_store.is_some(),
+            step.upgrade.is_some(),
+            step.downgrade.is_some(),
+            step.finalize,
+        ];
+        let others = others.into_iter().filter(|is_set| *is_set).count();
+        match (&step.run, &step.command, &step.metric, others) {
             (Some(run), None, None, 0) => self.check_run(run),
             (None, Some(name), None, 0) => self.check_custom_command(name),
             (None, None, Some(metric), 0) if self.drill.attach.is_some() => {
@@ -68,7 +75,8 @@ impl DrillChecker<'_> {
             }
             (None, None, Some(_), 0) | (None, None, None, 1) => {}
             _ => {
-                let help = "run, command, metric, upgrade, downgrade or finalize".to_owned();
+                let help =
+                    "run, command, metric, key_store, upgrade, downgrade or finalize".to_owned();
                 self.error(&step.at, "a step needs exactly one action", Some(help));
             }
         }
@@ -77,6 +85,7 @@ impl DrillChecker<'_> {
     fn check_run(&mut self, run: &SpannedString) {
         // Valid values for all placeholders, so that the command line can be parsed.
         let (keys, principals) = (self.keys.clone(), self.principals.clone());
+        let stores = self.key_stores.clone();
         let command_line = fill_placeholders(run.get_ref(), |name| match name {
             "leader" => Some("1".to_owned()),
             name if name.starts_with("config:") => Some("keyward.toml".to_owned()),
@@ -86,14 +95,17 @@ impl DrillChecker<'_> {
             name if principals.iter().any(|principal| principal == name) => {
                 Some("arn:aws:iam::111122223333:user/x".to_owned())
             }
+            name if stores.iter().any(|store| store == name) => {
+                Some("cks-00000000000000000".to_owned())
+            }
             _ => None,
         });
         let command_line = match command_line {
             Ok(command_line) => command_line,
             Err(name) => {
-                let help = closest_name(&name, &[keys, principals].concat()).map_or_else(
+                let help = closest_name(&name, &[keys, principals, stores].concat()).map_or_else(
                     || {
-                        "{leader} is the number of the Region's leader, {NAME} the id of a key or the ARN of a \
+                        "{leader} is the number of the Region's leader, {NAME} the id of a key or key store or the ARN of a \
                          principal, {config:REGION/NODE} the configuration file of a node"
                             .to_owned()
                     },

@@ -92,6 +92,36 @@ fn orders_the_steps_of_a_valid_drill_by_time() {
 }
 
 #[test]
+fn errors_in_key_stores() {
+    let valid = crate::shipped::text("key-store").expect("a shipped drill");
+    let (store, gone) = ("key_store = \"vault\"", "key_store = \"vault\"\nbecomes = \"gone\"");
+    let regions = "regions = [\"us-east-1\"]\nkey_store";
+    let changes =
+        "[[changes]]\nname = \"c\"\nregion = \"us-east-1\"\nkey = \"secrets\"\nrate = 1\n[[step]]";
+    check_errors(
+        valid,
+        &[
+            (store, "key_store = \"valt\"", "did you mean vault?"),
+            (gone, "key_store = \"safe\"\nbecomes = \"gone\"", "unknown key store 'safe'"),
+            (gone, store, "key_store needs becomes"),
+            (gone, "run = \"key list\"\nbecomes = \"gone\"", "becomes needs key_store"),
+            (gone, "finalize = true", "key stores and upgrades exclude each other"),
+            (gone, "run = \"key describe {valt}\"", "did you mean {vault}?"),
+            ("\"gone\"", "\"gone\"\nrun = \"key list\"", "a step needs exactly one action"),
+            ("\"gone\"", "\"lost\"", "expected one of `healthy`, `slow`, `gone`, `wrong`"),
+            ("\"gone\"", "\"gone\"\ndelay = \"1s\"", "delay has no effect"),
+            ("delay = \"1s\"", "delay = \"late\"", "for example 500ms"),
+            ("name = \"vault\"", "name = \"orders\"", "duplicate name 'orders'"),
+            ("name = \"vault\"", "name = \"\"", "has 1 to 256 characters"),
+            (regions, "regions = []\nkey_store", "can only be in the Region of its key store"),
+            ("[[step]]", changes, "has no rotation period"),
+        ],
+    );
+    let added = "[[key_store]]\nname = \"vault\"\nregion = \"us-east-1\"\n[[key]]";
+    check_errors(ATTACHED, &[("[[key]]", added, "cannot add a key store")]);
+}
+
+#[test]
 fn errors_in_the_steps_of_an_upgrade() {
     let run = "run = \"dev fault kill us-east-1/{leader}\"";
     check_errors(

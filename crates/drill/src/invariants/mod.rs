@@ -186,6 +186,10 @@ fn check_key_states(history: &DrillHistory, names: &ResourceNames) -> Verdict {
         let (Some(state), Some(writes)) = (observed_state(&call.outcome), states.get(&key)) else {
             continue;
         };
+        // A store that fails gives the same error as a key that is pending deletion.
+        if state == ObservedKeyState::Pending && names.keys_in_stores.contains(&source.key) {
+            continue;
+        }
         checked += 1;
         if let Err(error) = writes.check_read(&state, call.sent_us, call.ended_us()) {
             violations.push(format!("{} in {}: {error} (microseconds)", source.key, source.region));

@@ -34,6 +34,7 @@ fn names() -> ResourceNames {
     ResourceNames {
         keys: [(KEY.to_owned(), "orders".to_owned())].into(),
         principals: [(CLERK.to_owned(), "clerk".to_owned())].into(),
+        keys_in_stores: BTreeSet::new(),
     }
 }
 
@@ -79,6 +80,23 @@ fn broken(history: &DrillHistory) -> Vec<String> {
 }
 
 const KEY_STATE: &str = "no call uses an outdated key state";
+
+#[test]
+fn only_a_key_in_a_store_may_fail_while_it_is_enabled() {
+    let mut history = history();
+    history.calls = vec![call(0, "Encrypt", 500, "KMSInvalidStateException")];
+    assert_eq!(broken(&history), [KEY_STATE]);
+    let names = ResourceNames { keys_in_stores: ["orders".to_owned()].into(), ..names() };
+    let holds = |history: &DrillHistory| check_all(history, &names).iter().all(|one| one.held);
+    assert!(holds(&history));
+    // At the end, the store must work again.
+    let mut unrecovered = history.clone();
+    unrecovered.calls.push(call(4, "Decrypt", 2000, "KMSInvalidStateException"));
+    assert!(!holds(&unrecovered));
+    history.steps = vec![step(1000, &format!("key disable {KEY}"))];
+    history.calls.push(call(0, "Encrypt", 1200, "succeeded"));
+    assert!(!holds(&history));
+}
 
 #[test]
 fn finds_a_success_after_an_acknowledged_disable() {
