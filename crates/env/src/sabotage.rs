@@ -247,6 +247,14 @@ bugs! {
     SecretAdmitsAnyKey "secret-admits-any-key"
     /// A member that was not the founder answers its peers as if it had no data.
     MemberAnswersAsEmpty "member-answers-as-empty"
+
+    // Custom key stores.
+    /// A node returns a token's signature without verifying it.
+    SignatureNotVerified "signature-not-verified"
+    /// A node logs in to a token without a claim, so several nodes try a wrong PIN.
+    LoginWithoutClaim "login-without-claim"
+    /// A node admits any number of calls to a store.
+    UnboundedStoreCalls "unbounded-store-calls"
 }
 
 /// The names that bugs had before version 0.1.0.

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 
 use crate::audit_disk::AuditDisk;
 use crate::env::{GeneratedKeys, SimEntropy, SimEnv};
+use crate::key_stores::SimStores;
 use crate::network::{SimNetwork, SimTransport, raft_handler};
 use crate::plan::Plan;
 use crate::regions::InterRegionNetwork;
@@ -126,6 +127,8 @@ pub struct Cluster {
     pub network: Arc<SimNetwork>,
     /// The machines' wall clocks.
     pub wall_clocks: Arc<WallClocks>,
+    /// The token and the proxy that all nodes reach.
+    pub key_stores: SimStores,
     /// The upgrade of the Region, if it starts on old binaries.
     pub upgrade: Option<SharedUpgrade>,
     seed: u64,
@@ -224,6 +227,7 @@ impl Cluster {
                 Arc::clone(world),
                 plan.clocks.iter().map(|(_, error_ms)| *error_ms),
             ),
+            key_stores: SimStores::new(seed, world),
             upgrade: plan.upgrade.then(|| Upgrade::shared(plan.clocks.len(), seed)),
             seed,
             region,
@@ -409,6 +413,7 @@ impl Cluster {
             inter_region.register(&self.region, index, process, (&kms, &edge));
         }
         kms.issuers.set_client(Arc::new(crate::web_identity_callers::SimulatedIssuers));
+        kms.key_stores.set_connector(self.key_stores.connector(index));
         kms.start();
         self.network.register(id, process, edge.peer_handler(raft_handler(node)));
         Ok(Running { process, pipeline: Arc::new(Pipeline::new(Arc::clone(&kms))), kms })

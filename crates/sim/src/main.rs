@@ -22,6 +22,7 @@ mod final_checks;
 mod founding;
 mod invalid_requests;
 mod invariants;
+mod key_stores;
 mod network;
 mod plan;
 mod quota_callers;
@@ -77,6 +78,7 @@ where
 mod tests {
     mod between_regions;
     mod founding;
+    mod key_stores;
     #[cfg(any(debug_assertions, feature = "sabotage"))]
     mod known_bugs;
     mod limits;

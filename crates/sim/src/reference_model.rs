@@ -2,6 +2,8 @@
 //! invariants that were violated.
 
 pub use keyward_check::ObservedKeyState;
+use std::collections::BTreeSet;
+
 use keyward_check::{History, OperationOutcome, Step, WriteId};
 use keyward_model::{ErrorCode, KmsError};
 use parking_lot::Mutex;
@@ -102,6 +104,8 @@ const VIOLATIONS_MAX: usize = 16;
 pub struct ReferenceModel {
     /// Keys whose creation was acknowledged.
     pub keys: Vec<KeyHistory>,
+    /// The keys in custom key stores whose deletion was requested.
+    pub scheduled_in_stores: BTreeSet<String>,
     /// The key that each alias points at.
     pub aliases: Vec<History<Option<usize>>>,
     /// Ciphertexts to decrypt at random, and at the end.

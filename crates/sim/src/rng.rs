@@ -39,6 +39,8 @@ pub enum RngStream {
     RetryingCallers,
     /// Workloads with web identities.
     WebIdentityCallers,
+    /// The keys, delays and wrong responses of custom key stores.
+    KeyStores,
     /// What a power cut leaves on the disks of audit trails.
     AuditDisks,
     /// Failures of the disks of audit trails.
@@ -90,6 +92,7 @@ impl RngStream {
             Self::AccessCallers => 28,
             Self::RetryingCallers => 40,
             Self::WebIdentityCallers => 41,
+            Self::KeyStores => 42,
             Self::AuditDisks => 13,
             Self::AuditFaults => 14,
             Self::DiskFaults => 20,

@@ -9,6 +9,7 @@ mod availability;
 mod cold_starts;
 mod disks;
 mod elections;
+mod key_stores;
 mod leases;
 mod members;
 mod quotas;
@@ -114,13 +115,21 @@ pub enum Scene {
     OnlyCopy,
     /// A change is retried before its fence, on two nodes at once, and after a restart.
     RetriedChanges,
+    /// Custom key stores are slow, hang, are gone, lose a key, and respond wrongly.
+    FaultyStores,
+    /// Nodes crash while they log in to a token, and its PIN changes.
+    StoreLogins,
+    /// A key in a store is disabled, and a store is disconnected, while a follower hears nothing.
+    RevokedStores,
+    /// Nodes crash between generating a key in a token and creating it.
+    OrphanedKeys,
     /// A moment between three Regions.
     Regions(RegionsScene),
 }
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 41] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -152,6 +161,10 @@ impl Scene {
         Self::LongestLogBeforeUpgrade,
         Self::OnlyCopy,
         Self::RetriedChanges,
+        Self::FaultyStores,
+        Self::StoreLogins,
+        Self::RevokedStores,
+        Self::OrphanedKeys,
         Self::Regions(RegionsScene::ReturningPrimary),
         Self::Regions(RegionsScene::LateEpoch),
         Self::Regions(RegionsScene::LateEnabling),
@@ -195,6 +208,10 @@ impl Scene {
             Self::LongestLogBeforeUpgrade => "longest-log-before-upgrade",
             Self::OnlyCopy => "only-copy",
             Self::RetriedChanges => "retried-changes",
+            Self::FaultyStores => "faulty-stores",
+            Self::StoreLogins => "store-logins",
+            Self::RevokedStores => "revoked-stores",
+            Self::OrphanedKeys => "orphaned-keys",
             Self::Regions(RegionsScene::ReturningPrimary) => "returning-primary",
             Self::Regions(RegionsScene::LateEpoch) => "late-epoch",
             Self::Regions(RegionsScene::LateEnabling) => "late-enabling",
@@ -238,6 +255,9 @@ impl Scene {
                 snapshots: SnapshotConfig { logs_since_last: 10, logs_to_keep: 0 },
                 ..plan
             },
+            Self::StoreLogins | Self::OrphanedKeys => {
+                Plan { deletions: Deletions::ClockAdvanced, ..plan }
+            }
             Self::LongestLogBeforeUpgrade => Plan { upgrade: true, ..plan },
             _ => plan,
         }
@@ -279,6 +299,10 @@ impl Scene {
             (Self::StopDuringTransfer, _) => context.a_stop_during_a_transfer().await,
             (Self::LongestLog | Self::LongestLogBeforeUpgrade, _) => context.a_longest_log().await,
             (Self::RetriedChanges, _) => context.retried_changes().await,
+            (
+                Self::FaultyStores | Self::StoreLogins | Self::RevokedStores | Self::OrphanedKeys,
+                _,
+            ) => context.with_key_stores(self).await,
             (Self::OnlyCopy, _) => context.an_only_copy().await,
             (Self::UnreachableHolder, Some(quota_callers)) => {
                 context.an_unreachable_holder(quota_callers).await

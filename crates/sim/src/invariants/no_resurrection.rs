@@ -93,6 +93,9 @@ impl NoResurrection {
         let text = id.to_string();
         let mut deleted = DeletedKey { applied, key: None, aliases: Vec::new(), everywhere: false };
         model.counters.deleted += 1;
+        if model.scheduled_in_stores.contains(&text) {
+            return deleted;
+        }
         // Clients know all keys but those whose creation had an unknown outcome. No client can have
         // requested the deletion of such a key.
         let Some(key) = model.keys.iter().position(|key| key.id == text) else {

@@ -19,6 +19,8 @@ const THREADS: usize = 2;
 const FOUND: [u64; 10] = [204, 464, 541, 625, 809, 912, 914, 1431, 1448, 1653];
 /// How often each scene is played.
 const SCENES: u64 = 8;
+/// Set this environment variable to names of scenes, separated by commas, to play only these.
+const ONLY_SCENES: &str = "KEYWARD_ONLY_SCENES";
 
 /// The environment variable with the seed whose trace the test prints. The test sets it for the
 /// processes that it starts.
@@ -46,10 +48,12 @@ fn run_all(seeds: u64, options: &Options) -> Vec<Outcome> {
 
 #[test]
 fn no_scene_violates_an_invariant() {
-    let runs: Vec<(Scene, u64)> = Scene::ALL
-        .into_iter()
-        .flat_map(|scene| (0..SCENES).map(move |seed| (scene, seed)))
-        .collect();
+    let named = |name| Scene::by_name(name).expect("the name of a scene");
+    let only = std::env::var(ONLY_SCENES);
+    let scenes =
+        only.as_ref().map_or(Scene::ALL.into(), |only| Vec::from_iter(only.split(',').map(named)));
+    let runs: Vec<(Scene, u64)> =
+        scenes.into_iter().flat_map(|scene| (0..SCENES).map(move |seed| (scene, seed))).collect();
     let (next, broken) = (AtomicUsize::new(0), Mutex::new(String::new()));
     std::thread::scope(|scope| {
         for _ in 0..THREADS {
