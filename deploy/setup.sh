@@ -34,6 +34,9 @@ if [ "${1:-build}" = containers ]; then
         need $tool command -v $tool
     done
     need systemd-container command -v systemd-nspawn
+    # The PKCS#11 module of a TPM.
+    need libtpm2-pkcs11-1 sh -c 'ls /usr/lib/*/libtpm2_pkcs11.so.1'
+    need libtss2-tcti-swtpm0 sh -c 'ls /usr/lib/*/libtss2-tcti-swtpm.so.0'
     need iproute2 command -v ip
     need procps command -v pgrep
     need nginx test -x /usr/sbin/nginx

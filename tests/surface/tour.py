@@ -26,7 +26,7 @@ NOT_RUN = {
     "keyward bench": "serde_types.py has its report",
     "keyward cluster (add|remove)": "it prints no fields",
     "keyward audit tail": "it does not end, and prints the records of `audit query`",
-    "keyward root (add|rotate) (passphrase|pkcs11|shamir)": "it prints the same as with the provider `file`",
+    "keyward root (add|rotate) (passphrase|pkcs11|shamir|tpm|aws-kms)": "it prints the same as with the provider `file`",
 }
 # Its promise is broken on a fast machine and on a slow one.
 DRILL = f"""

@@ -4,16 +4,18 @@ use std::io::IsTerminal;
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
 use keyward_console::output::{
     Format, check_secret_output, format_fields, outln, print_done, print_fields, print_list,
     print_secret,
 };
+use keyward_console::{ConnectArgs, Failure};
 use keyward_hsm::Sharing;
 use keyward_input::{Input, Kind};
 use keyward_node::{RootSpec, prompt};
 use keyward_proto::v1;
 use serde_json::{Value, json};
+
+use crate::root_probe::{ProbeArgs, probe};
 
 /// The commands of `keyward root`.
 #[derive(Subcommand)]
@@ -22,12 +24,18 @@ pub enum RootCommand {
     List,
     /// List the roots, and fail if one is unavailable or lacks a copy of a domain key. For scripts
     Status,
+    /// Say whether a PKCS#11 token on this host works as a root or for a custom key store, and how
+    /// fast it is. Changes nothing in the token
+    Probe(ProbeArgs),
     /// Add a root to a node: open an existing one, or create it. Returns once every domain key is
     /// sealed for it
     #[command(after_help = "Examples:
   keyward root add 2 file --path /etc/keyward/second.key
   keyward root add 2 pkcs11 --module /usr/lib/softhsm/libsofthsm2.so --token-label keyward --key-label root-2 \\
       --pin-file /etc/keyward/pin
+  keyward root add 2 tpm --path /etc/keyward/root.tpm
+  keyward root add 2 aws-kms --path /etc/keyward/root.kms --credentials-file /etc/keyward/root.credentials \\
+      --key-arn arn:aws:kms:us-east-1:111122223333:alias/keyward-root
   keyward root add 2 shamir --path /etc/keyward/shares.root --needed 2 \\
       --keeper arn:aws:iam::111122223333:user/ada --keeper arn:aws:iam::111122223333:user/max \\
       --keeper arn:aws:iam::111122223333:user/lee
@@ -122,6 +130,13 @@ fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
         let nodes: Vec<String> = listed.missing_nodes.iter().map(ToString::to_string).collect();
         outln!("\nno response from node {}", nodes.join(", "));
     }
+    warn_of_cycle(listed);
+}
+
+fn warn_of_cycle(listed: &v1::ListRootsResponse) {
+    if !listed.cycle_warning.is_empty() {
+        keyward_console::output::errln!("warning: {}", listed.cycle_warning);
+    }
 }
 
 /// Adds a root to a node. All paths are those of the node.
@@ -146,14 +161,23 @@ async fn remove(client: &Client, node: u64, root: String) -> Result<(), Failure>
     client
         .operator(Retry::IfUnsent, request, |mut c, r| async move { c.remove_root(r).await })
         .await?;
+    // Only a removal can close a cycle. It has succeeded, even if this call fails.
+    if let Ok(listed) = roots(client).await {
+        warn_of_cycle(&listed);
+    }
     Ok(())
 }
 
-pub async fn root(client: &Client, format: Format, command: RootCommand) -> Result<(), Failure> {
+pub async fn root(
+    connect: &ConnectArgs,
+    format: Format,
+    command: RootCommand,
+) -> Result<(), Failure> {
     match command {
-        RootCommand::List => print_roots(format, &roots(client).await?),
+        RootCommand::Probe(args) => probe(format, args).await?,
+        RootCommand::List => print_roots(format, &roots(&connect.operator()?).await?),
         RootCommand::Status => {
-            let listed = roots(client).await?;
+            let listed = roots(&connect.operator()?).await?;
             print_roots(format, &listed);
             // The health of a root is unknown until its first probe. That is no failure: each copy
             // of a domain key was opened as soon as it was sealed for the new root.
@@ -168,7 +192,7 @@ pub async fn root(client: &Client, format: Format, command: RootCommand) -> Resu
         }
         RootCommand::Add { node, spec } => {
             let shares = matches!(spec, RootSpec::Shamir(_));
-            let id = add(client, node, spec).await?;
+            let id = add(&connect.operator()?, node, spec).await?;
             print_fields(format, &[("NodeId", json!(node)), ("RootId", json!(id))]);
             if shares && format == Format::Table {
                 outln!(
@@ -180,10 +204,11 @@ pub async fn root(client: &Client, format: Format, command: RootCommand) -> Resu
             }
         }
         RootCommand::Remove { node, root } => {
-            remove(client, node, root).await?;
+            remove(&connect.operator()?, node, root).await?;
             print_done(format, "removed; its key file or token stays, but is not used any more");
         }
         RootCommand::Rotate { node, root, spec } => {
+            let client = &connect.operator()?;
             let id = add(client, node, spec).await?;
             remove(client, node, root.clone()).await.map_err(|failure| {
                 failure.next(format!(
@@ -197,6 +222,7 @@ pub async fn root(client: &Client, format: Format, command: RootCommand) -> Resu
             );
         }
         RootCommand::TakeShare { node, root } => {
+            let client = connect.operator()?;
             check_secret_output()?;
             let request = v1::TakeShareRequest { node_id: node, root_id: root };
             let share = client
@@ -214,6 +240,7 @@ pub async fn root(client: &Client, format: Format, command: RootCommand) -> Resu
             )?;
         }
         RootCommand::SubmitShare { node, root } => {
+            let client = connect.operator()?;
             let sharing = Sharing::new().map_err(Failure::from_error)?;
             let input = match std::io::stdin().is_terminal() {
                 true => prompt::paste("Share", &|input| sharing.find(input).is_ok())?,

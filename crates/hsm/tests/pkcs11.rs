@@ -18,12 +18,15 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use common::SeededEntropy;
+use keyward_crypto::PublicKey;
 use keyward_env::{Entropy, Env, OsEntropy, RealEnv};
 use keyward_hsm::{
-    ARENA_BYTES_MIN, ArenaConfig, Hsm, HsmConfig, HsmError, PinSource, Pkcs11Config, Pkcs11Error,
-    Pkcs11Mechanism, Pkcs11Root, RootClock, RootError, RootKind, RootProvider, SealedDomainKey,
-    SecretVec, TokenName, finalize_pkcs11_modules,
+    ARENA_BYTES_MIN, Arena, ArenaConfig, CryptoProvider, Hsm, HsmConfig, HsmError, PinSource,
+    Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root, RingProvider, RootClock, RootError,
+    RootKind, RootProvider, SealedDomainKey, SecretVec, TokenName, TokenNotes,
+    finalize_pkcs11_modules,
 };
+use keyward_model::{Algorithm, KeySpec};
 use parking_lot::Mutex;
 
 const CHILD: &str = "KEYWARD_TEST_SOFTHSM_DIR";
@@ -161,6 +164,9 @@ impl TestToken {
             pin_retry: false,
             timeout: Duration::from_secs(20),
             mechanism: None,
+            root: None,
+            notes: TokenNotes::default(),
+            reversible: false,
         }
     }
 
@@ -318,6 +324,122 @@ fn altered_and_foreign_copies_are_rejected_with_every_mechanism() {
             let usage = if code == 1 { "encrypt, decrypt\n" } else { "wrap, unwrap\n" };
             assert!(listed.contains(usage), "{listed}");
         }
+    });
+}
+
+fn opens(root: &Pkcs11Root, sealed: &[u8], aad: &[u8]) -> bool {
+    let config = ArenaConfig { bytes: ARENA_BYTES_MIN, grows: false, allow_unlocked: true };
+    match block_on(root.unwrap(sealed, aad, &Arena::new(&config).unwrap())) {
+        Ok(_) => true,
+        Err(RootError::UnwrapFailed(_)) => false,
+        Err(error) => panic!("another error: {error}"),
+    }
+}
+
+/// The copy is built here from the documented format, which is that of all releases.
+#[test]
+fn a_copy_in_the_first_format_opens_and_the_key_is_found_by_its_id() {
+    with_token(
+        "a_copy_in_the_first_format_opens_and_the_key_is_found_by_its_id",
+        1,
+        |fixture, _| {
+            let (key, iv, id, file) = ([7; 32], [8; 12], "09".repeat(16), fixture.dir.join("key"));
+            fs::write(&file, key).unwrap();
+            let import =
+                ["--write-object", file.to_str().unwrap(), "--type", "secrkey", "--id", &id];
+            let attributes =
+                ["--key-type", "AES:32", "--label", KEY, "--sensitive", "--usage-decrypt"];
+            fixture.pkcs11_tool(&[&import[..], &attributes].concat());
+            let mut secret = [10; 32];
+            let binding = b"keyward pkcs11 v1\0\x01purpose";
+            let tag = RingProvider.aes_256_gcm_seal(&key, &iv, binding, &mut secret).unwrap();
+            let sealed = [&[1, 1], &iv[..], &secret, &tag].concat();
+
+            let root = fixture.open(fixture.config(bytes(PIN))).unwrap();
+            assert_eq!(root.identity().as_str(), format!("pkcs11:{id}"));
+            assert!(opens(&root, &sealed, b"purpose") && !opens(&root, &sealed, b"another"));
+            let (key_label, root) = ("renamed".to_owned(), Some(root.identity().clone()));
+            let renamed =
+                fixture.open(Pkcs11Config { key_label, root, ..fixture.config(bytes(PIN)) });
+            assert!(opens(&renamed.unwrap(), &sealed, b"purpose"));
+        },
+    );
+}
+
+#[test]
+fn only_the_token_can_make_a_copy_for_an_rsa_root() {
+    with_token("only_the_token_can_make_a_copy_for_an_rsa_root", 1, |fixture, _| {
+        let generate = |label: &str, id: &str, usage: &str| {
+            let kind = ["--keypairgen", "--key-type", "rsa:2048", "--sensitive", usage];
+            fixture.pkcs11_tool(&[&kind[..], &["--label", label, "--id", id]].concat());
+        };
+        let signing = format!("{KEY}sign");
+        generate(KEY, "01", "--usage-decrypt");
+        generate(&signing, "02", "--usage-sign");
+        generate("foreign", "03", "--usage-sign");
+        let root = fixture.open(fixture.config(bytes(PIN))).unwrap();
+        let hsm = hsm(root.clone());
+        let sealed = block_on(hsm.generate_domain_key()).unwrap();
+        assert_eq!(sealed.copies[0].sealed[..2], [1, 7]);
+        reopens(&hsm, &sealed).unwrap();
+
+        // Anybody can get this far, with the public key.
+        let (input, output) = (fixture.dir.join("in"), fixture.dir.join("out"));
+        let result_of = |arguments: &[&str]| {
+            fixture.pkcs11_tool(&[arguments, &["-o", output.to_str().unwrap()]].concat());
+            fs::read(&output).unwrap()
+        };
+        let public = result_of(&["--read-object", "--type", "pubkey", "--id", "01"]);
+        let binding = b"keyward pkcs11 v1\0\x07purpose";
+        let payload = [RingProvider.sha256(&[binding]), [10; 32]].concat();
+        let public = PublicKey::parse(KeySpec::Rsa2048, &public).unwrap();
+        let encrypted = public.encrypt(Algorithm::RsaOaepSha1, &payload).unwrap();
+        fs::write(&input, [&binding[..], &encrypted].concat()).unwrap();
+        let signature_by = |id| {
+            result_of(&[
+                "--sign",
+                "-m",
+                "SHA256-RSA-PKCS",
+                "--id",
+                id,
+                "-i",
+                input.to_str().unwrap(),
+            ])
+        };
+        let copy = |signature: &[u8]| [&[1, 7], &encrypted[..], signature].concat();
+
+        let genuine = copy(&signature_by("02"));
+        assert!(opens(&root, &genuine, b"purpose") && !opens(&root, &genuine, b"another"));
+        for signature in [&[][..], &signature_by("03"), &sealed.copies[0].sealed[2 + 256..]] {
+            assert!(!opens(&root, &copy(signature), b"purpose"));
+        }
+        for at in 0..genuine.len() {
+            let mut altered = genuine.clone();
+            altered[at] ^= 1;
+            assert!(!opens(&root, &altered, b"purpose"), "byte {at}");
+        }
+        for code in 0..7 {
+            for copy in [genuine.clone(), copy(&[])] {
+                assert!(!opens(&root, &[&[1, code], &copy[2..]].concat(), b"purpose"), "{code}");
+            }
+        }
+
+        // The id finds both keys without their label, and public objects do not matter.
+        let reopen = |label: &str| {
+            let (key_label, root) = (label.to_owned(), Some(root.identity().clone()));
+            fixture.open(Pkcs11Config { key_label, root, ..fixture.config(bytes(PIN)) })
+        };
+        fixture.pkcs11_tool(&["--delete-object", "--type", "pubkey", "--id", "02"]);
+        assert!(opens(&reopen("renamed").unwrap(), &genuine, b"purpose"));
+        // With another signing key, it is another root.
+        fixture.pkcs11_tool(&["--delete-object", "--type", "privkey", "--id", "02"]);
+        generate(&signing, "04", "--usage-sign");
+        assert!(matches!(pkcs11_error(reopen(KEY)), Pkcs11Error::KeyChanged { .. }));
+        // An AES key cannot take its place either.
+        let id = root.identity().as_str().strip_prefix("pkcs11:").unwrap();
+        let aes = ["--keygen", "--key-type", "AES:32", "--sensitive", "--usage-decrypt"];
+        fixture.pkcs11_tool(&[&aes[..], &["--label", KEY, "--id", id]].concat());
+        assert!(matches!(pkcs11_error(reopen(KEY)), Pkcs11Error::KeyUnsuitable { .. }));
     });
 }
 

@@ -5,9 +5,12 @@ mod file;
 mod memory;
 mod params;
 mod passphrase;
-mod pkcs11;
+pub(crate) mod pkcs11;
+mod remote;
 mod shamir;
 mod shares;
+mod split_file;
+mod tpm;
 
 use std::fmt;
 use std::future::Future;
@@ -26,9 +29,13 @@ pub use self::pkcs11::{
     PKCS11_TIMEOUT_DEFAULT, PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root,
     TokenName,
 };
+pub use self::pkcs11::{TokenFinding, TokenNotes, TokenReport, probe_token};
+pub use self::remote::{RemoteCall, RemoteKey, RemoteRoot};
 pub use self::shamir::{ShamirRoot, ShareProgress};
 pub use self::shares::SHARE_CHARS;
 pub use self::shares::{SHARES_MAX, Share, ShareText, Shares, Sharing};
+pub use self::split_file::RootBinding;
+pub use self::tpm::{Sealer, TpmRoot};
 use crate::arena::{Arena, Secret};
 use crate::error::RootError;
 
@@ -90,10 +97,14 @@ pub enum RootKind {
     Shamir,
     /// [`Pkcs11Root`].
     Pkcs11,
+    /// [`TpmRoot`].
+    Tpm,
+    /// [`RemoteRoot`].
+    AwsKms,
 }
 
 impl RootKind {
-    /// Returns the name that configuration files and root ids use.
+    /// Returns the name that root ids begin with.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -102,7 +113,15 @@ impl RootKind {
             Self::Memory => "memory",
             Self::Shamir => "shamir",
             Self::Pkcs11 => "pkcs11",
+            Self::Tpm => "tpm",
+            Self::AwsKms => "awskms",
         }
+    }
+
+    /// Returns whether a root is of this kind.
+    #[must_use]
+    pub fn is_of(self, root: &RootId) -> bool {
+        root.as_str().split_once(':').is_some_and(|(name, _)| name == self.name())
     }
 }
 

@@ -1,6 +1,7 @@
 //! The roots of this node. The data directory has a record of them. This module creates, opens and
 //! removes roots, and retries those that are unavailable.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,19 +10,29 @@ use std::time::Duration;
 use keyward_console::Failure;
 use keyward_console::output::errln;
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::{Hsm, RootError, RootId, RootProvider, SecretVec, ShamirRoot, Shares, Sharing};
+use keyward_hsm::{
+    Hsm, RootError, RootId, RootProvider, SecretVec, ShamirRoot, Shares, Sharing, TokenNotes,
+};
 use keyward_input::{Input, InputError, Kind};
 use keyward_model::PrincipalArn;
 use keyward_raft::BoxFuture;
 use keyward_service::{RootShare, RootStore, ShareState, StoredRoot};
+use keyward_state::RegionVersion;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+mod aws_kms;
+mod blocking;
+mod pkcs11;
 mod spec;
+mod tpm;
 
-pub use self::spec::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirOptions};
+pub use self::aws_kms::AwsKmsOptions;
+pub use self::pkcs11::Pkcs11Options;
+pub use self::spec::{FileOptions, PassphraseOptions, RootSpec, ShamirOptions};
 use self::spec::{OpenedRoot, ShamirParts};
+pub use self::tpm::TpmOptions;
 use crate::config::{Config, Overrides};
 
 /// The record of the roots, in the data directory.
@@ -37,6 +48,21 @@ struct RecordedRoot {
     /// The shares of a Shamir root, in the order of their numbers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     shares: Vec<RecordedShare>,
+    /// What a PKCS#11 root has learned about its token.
+    #[serde(default, skip_serializing_if = "TokenNotes::is_empty")]
+    token: TokenNotes,
+}
+
+impl RecordedRoot {
+    /// Returns the entry of a root that `spec` has just opened.
+    fn new(id: RootId, mut spec: RootSpec, shares: Vec<RecordedShare>) -> Self {
+        Self { id, token: spec.take_notes(), spec, shares }
+    }
+
+    /// Returns the root as it is opened.
+    fn complete(&self) -> RootSpec {
+        self.spec.with_notes(&self.id, &self.token)
+    }
 }
 
 /// A share of a Shamir root in the record.
@@ -74,6 +100,7 @@ pub struct Roots {
     change_lock: tokio::sync::Mutex<()>,
     entries: Mutex<Vec<RecordedRoot>>,
     ceremonies: Mutex<Vec<(RootId, Arc<Ceremony>)>>,
+    needs: Mutex<BTreeMap<RootId, aws_kms::Needs>>,
 }
 
 /// The node's roots, and those of them that are open.
@@ -113,6 +140,8 @@ pub struct OfflineRoots {
     pub others: Vec<Arc<dyn RootProvider>>,
     /// Roots that could not be opened, with the reason.
     pub unavailable: Vec<String>,
+    /// The descriptions of the roots in `own`.
+    pub own_specs: Vec<RootSpec>,
 }
 
 fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, InputError> {
@@ -132,11 +161,15 @@ fn read_root_sections(path: &Path) -> Result<Vec<RootSpec>, Failure> {
         return Ok(vec![config.root]);
     }
     let record: RootsFile = read_toml(path).map_err(wrong)?;
-    Ok(record.root.into_iter().map(|entry| entry.spec).collect())
+    Ok(record.root.iter().map(RecordedRoot::complete).collect())
 }
 
 /// Opens the root that the configuration names. Creates it if the node has never started. Blocks.
 pub fn open_first_root(config: &Config) -> Result<Arc<dyn RootProvider>, Failure> {
+    Ok(open_configured(config)?.provider)
+}
+
+fn open_configured(config: &Config) -> Result<OpenedRoot, Failure> {
     if matches!(config.root, RootSpec::Shamir(_)) {
         return Err(Failure::new(
             "a node cannot start with a Shamir root: nobody could take the shares",
@@ -144,7 +177,7 @@ pub fn open_first_root(config: &Config) -> Result<Arc<dyn RootProvider>, Failure
         .next("start with another root, then run `keyward root add NODE shamir`"));
     }
     let first_start = !config.node.data.join("state").exists();
-    Ok(config.root.open(first_start, config.hsm.allow_unlocked)?.provider)
+    config.root.open(first_start, config.hsm.allow_unlocked)
 }
 
 /// Returns the record of a node's roots, a table with the entry `root`. It is empty before the
@@ -248,7 +281,10 @@ pub fn open_offline(
             None => Ok(opened),
         });
         match opened {
-            Ok(opened) if is_own => roots.own.push(opened.provider),
+            Ok(opened) if is_own => {
+                roots.own.push(opened.provider);
+                roots.own_specs.push(spec.clone());
+            }
             Ok(opened) => roots.others.push(opened.provider),
             Err(why) => roots.unavailable.push(format!("{}: {why}", spec.location())),
         }
@@ -268,6 +304,7 @@ impl Roots {
             change_lock: tokio::sync::Mutex::new(()),
             entries: Mutex::default(),
             ceremonies: Mutex::default(),
+            needs: Mutex::default(),
         };
         let recorded = match read_toml::<RootsFile>(&path) {
             Ok(record) => Some(record.root),
@@ -288,10 +325,10 @@ impl Roots {
         let mut open_roots = Vec::new();
         match recorded {
             None => {
-                let provider = open_first_root(config)?;
+                let provider = roots.register(open_configured(config)?);
                 let id = provider.identity().clone();
                 roots
-                    .save(vec![RecordedRoot { id, spec: config.root.clone(), shares: Vec::new() }])
+                    .save(vec![RecordedRoot::new(id, config.root.clone(), Vec::new())])
                     .map_err(Failure::new)?;
                 open_roots.push(provider);
             }
@@ -312,6 +349,7 @@ impl Roots {
                     }
                 }
                 *roots.entries.lock() = entries;
+                roots.save_notes();
                 if open_roots.is_empty() {
                     return Err(Failure::new(format!(
                         "cannot open any of this node's roots:\n  {}",
@@ -325,7 +363,7 @@ impl Roots {
     }
 
     fn open_entry(&self, entry: &RecordedRoot) -> Result<Arc<dyn RootProvider>, Failure> {
-        let opened = entry.spec.open(false, self.allow_unlocked)?;
+        let opened = entry.complete().open(false, self.allow_unlocked)?;
         let found = opened.provider.identity();
         if *found != entry.id {
             return Err(Failure::new(format!("this is now a different root: {found}")));
@@ -334,6 +372,9 @@ impl Roots {
     }
 
     fn register(&self, opened: OpenedRoot) -> Arc<dyn RootProvider> {
+        if let Some(needs) = opened.needs {
+            self.needs.lock().insert(opened.provider.identity().clone(), needs);
+        }
         if let Some(ShamirParts { root, shares }) = opened.shamir {
             let id = opened.provider.identity().clone();
             let ceremony = Ceremony { root, untaken: Mutex::new(shares) };
@@ -352,6 +393,17 @@ impl Roots {
         write().map_err(|e| format!("cannot write {}: {e}", self.path.display()))?;
         *self.entries.lock() = entries;
         Ok(())
+    }
+
+    /// Saves the record if a root has learned something about its token. Roots work without that.
+    fn save_notes(&self) {
+        let entries = self.entries.lock().clone();
+        let changed = entries.iter().filter(|entry| entry.token.take_change()).count();
+        if changed > 0
+            && let Err(why) = self.save(entries)
+        {
+            tracing::warn!(%why, "cannot record what is known about a root's token");
+        }
     }
 
     fn ceremony(&self, id: &RootId) -> Result<Arc<Ceremony>, String> {
@@ -396,6 +448,8 @@ impl Roots {
                     Err(why) => tracing::debug!(root = %id, %why, "a root is still unavailable"),
                 }
             }
+            let _guard = self.change_lock.lock().await;
+            self.save_notes();
         }
     }
 }
@@ -404,7 +458,7 @@ impl RootStore for Roots {
     fn list(&self) -> Vec<StoredRoot> {
         let entries = self.entries.lock().clone();
         let stored = |entry: RecordedRoot| StoredRoot {
-            location: entry.spec.location(),
+            location: entry.complete().location(),
             shares: self.shares_of(&entry),
             id: entry.id,
         };
@@ -415,10 +469,11 @@ impl RootStore for Roots {
         &self,
         spec: String,
         keepers: Vec<PrincipalArn>,
+        version: RegionVersion,
     ) -> BoxFuture<'_, Result<Arc<dyn RootProvider>, String>> {
         Box::pin(async move {
             let _guard = self.change_lock.lock().await;
-            let spec: RootSpec = toml::from_str(&spec)
+            let mut spec: RootSpec = toml::from_str(&spec)
                 .map_err(|e| format!("invalid description of the root: {e}"))?;
             if let Some(path) = spec.relative_path() {
                 return Err(format!("{} is not an absolute path on the node", path.display()));
@@ -431,6 +486,8 @@ impl RootStore for Roots {
                 );
             }
             check_keepers(&spec, &keepers)?;
+            spec.check_version(version)?;
+            spec.add_at(version);
             let (wanted, allow_unlocked) = (spec.clone(), self.allow_unlocked);
             let opened = RealEnv
                 .blocking(move || wanted.open(true, allow_unlocked))
@@ -442,10 +499,14 @@ impl RootStore for Roots {
                 return Err(format!("this node already has root {id}"));
             }
             let shares = keepers.into_iter().map(|keeper| RecordedShare { keeper, taken: false });
-            entries.push(RecordedRoot { id, spec, shares: shares.collect() });
+            entries.push(RecordedRoot::new(id, spec, shares.collect()));
             self.save(entries)?;
             Ok(self.register(opened))
         })
+    }
+
+    fn needs(&self, root: &RootId) -> Vec<String> {
+        self.needs.lock().get(root).map(|needs| needs.lock().clone()).unwrap_or_default()
     }
 
     fn forget(&self, id: RootId) -> BoxFuture<'_, Result<(), String>> {
@@ -454,6 +515,7 @@ impl RootStore for Roots {
             let mut entries = self.entries.lock().clone();
             entries.retain(|entry| entry.id != id);
             self.save(entries)?;
+            self.needs.lock().remove(&id);
             self.ceremonies.lock().retain(|(known, _)| *known != id);
             Ok(())
         })
@@ -533,6 +595,7 @@ mod tests {
             change_lock: tokio::sync::Mutex::new(()),
             entries: Mutex::default(),
             ceremonies: Mutex::default(),
+            needs: Mutex::default(),
         }
     }
 
@@ -554,10 +617,11 @@ mod tests {
         let spec = spec.unwrap();
         let (ada, kim, lee) = (keeper("ada"), keeper("kim"), keeper("lee"));
         for named in [vec![], vec![ada.clone()], vec![ada.clone(), kim.clone(), lee.clone()]] {
-            let error = roots.add(spec.clone(), named).await.err().unwrap();
+            let error = roots.add(spec.clone(), named, RegionVersion::NEWEST).await.err().unwrap();
             assert!(error.contains("a keeper of its own"), "{error}");
         }
-        let root = roots.add(spec, vec![ada.clone(), kim.clone()]).await.unwrap();
+        let root =
+            roots.add(spec, vec![ada.clone(), kim.clone()], RegionVersion::NEWEST).await.unwrap();
         let id = root.identity().clone();
         let states = |roots: &Roots| -> Vec<ShareState> {
             roots.list()[0].shares.iter().map(|share| share.state).collect()

@@ -3,18 +3,21 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
-    ArgonParams, EnvClock, FileRoot, PKCS11_TIMEOUT_DEFAULT, PassphraseRoot, PinSource,
-    Pkcs11Config, Pkcs11Error, Pkcs11Root, RootError, RootProvider, SecretVec, ShamirRoot, Shares,
-    TokenName,
+    ArgonParams, FileRoot, PassphraseRoot, RootError, RootProvider, SecretVec, ShamirRoot, Shares,
 };
 use keyward_input::{Bytes, Input, Kind, earlier_readings};
+use keyward_state::RegionVersion;
 use serde::{Deserialize, Serialize};
+
+use super::aws_kms::{AwsKmsOptions, Needs};
+use super::tpm::TpmOptions;
+
+use super::pkcs11::Pkcs11Options;
 
 /// A root: its provider, and where its key is.
 ///
@@ -31,12 +34,19 @@ pub enum RootSpec {
     Pkcs11(Pkcs11Options),
     /// A key that is split into shares (Shamir's secret sharing)
     Shamir(ShamirOptions),
+    /// A key that is sealed to a TPM 2.0
+    Tpm(TpmOptions),
+    /// A key in AWS KMS, or in another Region of Keyward
+    #[serde(rename = "aws-kms")]
+    AwsKms(AwsKmsOptions),
 }
 
 /// A root that was opened or created.
 pub(super) struct OpenedRoot {
     pub(super) provider: Arc<dyn RootProvider>,
     pub(super) shamir: Option<ShamirParts>,
+    /// The Regions that a root in another Region needs.
+    pub(super) needs: Option<Needs>,
 }
 
 /// A Shamir root, and its shares if it was just created.
@@ -47,12 +57,12 @@ pub(super) struct ShamirParts {
 
 impl<P: RootProvider> From<P> for OpenedRoot {
     fn from(provider: P) -> Self {
-        Self { provider: Arc::new(provider), shamir: None }
+        Self { provider: Arc::new(provider), shamir: None, needs: None }
     }
 }
 
 /// The options of one provider.
-trait RootOptions {
+pub(super) trait RootOptions {
     /// Opens the root. With `create`, creates it if it does not exist. Without `allow_unlocked`,
     /// fails if the memory for the root key cannot be locked. Blocks.
     fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure>;
@@ -67,6 +77,11 @@ trait RootOptions {
     fn new_file(&self) -> Option<&Path> {
         None
     }
+
+    /// Returns the first Region version whose binaries can open this root.
+    fn needs_version(&self) -> RegionVersion {
+        RegionVersion::OLDEST
+    }
 }
 
 impl RootSpec {
@@ -76,6 +91,8 @@ impl RootSpec {
             Self::Passphrase(options) => options,
             Self::Pkcs11(options) => options,
             Self::Shamir(options) => options,
+            Self::Tpm(options) => options,
+            Self::AwsKms(options) => options,
         }
     }
 
@@ -85,12 +102,20 @@ impl RootSpec {
             Self::Passphrase(options) => options,
             Self::Pkcs11(options) => options,
             Self::Shamir(options) => options,
+            Self::Tpm(options) => options,
+            Self::AwsKms(options) => options,
         }
     }
 
     /// Opens the root. With `create`, creates it if it does not exist. Blocks.
     pub(super) fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure> {
         self.options().open(create, allow_unlocked)
+    }
+
+    /// Fails if a node with this root could not go back to the binary of a Region's `version`.
+    pub(crate) fn check_version(&self, version: RegionVersion) -> Result<(), String> {
+        let needed = self.options().needs_version();
+        version.require(needed, "this kind of root").map_err(|error| error.message.to_string())
     }
 
     /// Returns the paths in the options.
@@ -205,7 +230,7 @@ impl PassphraseOptions {
     }
 }
 
-fn warn_if_exposed(path: &Path) {
+pub(super) fn warn_if_exposed(path: &Path) {
     if let Some(exposure) = keyward_input::exposure(path) {
         tracing::warn!("{exposure}");
     }
@@ -245,95 +270,6 @@ impl RootOptions for PassphraseOptions {
 
     fn new_file(&self) -> Option<&Path> {
         Some(&self.params)
-    }
-}
-
-/// A key in a PKCS#11 token.
-#[derive(Clone, Debug, Args, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub struct Pkcs11Options {
-    /// Path of the PKCS#11 module, a shared library
-    #[arg(long, value_name = "FILE")]
-    pub module: PathBuf,
-    /// Label of the token
-    #[arg(long, required_unless_present = "token_serial", conflicts_with = "token_serial")]
-    pub token_label: Option<String>,
-    /// Serial number of the token
-    #[arg(long)]
-    pub token_serial: Option<String>,
-    /// Label of the key in the token; created if it does not exist
-    #[arg(long)]
-    pub key_label: String,
-    /// File with mode 0600 that holds the user PIN. It is read at each login
-    #[arg(long, value_name = "FILE")]
-    pub pin_file: PathBuf,
-    /// Use the PIN although the token has seen a wrong one. Only set this if the PIN is right, and
-    /// for one start
-    #[arg(long)]
-    #[serde(default)]
-    pub pin_retry: bool,
-    /// Timeout of a call to the token, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = pkcs11_timeout())]
-    #[serde(default = "pkcs11_timeout")]
-    pub timeout_seconds: u64,
-}
-
-const fn pkcs11_timeout() -> u64 {
-    PKCS11_TIMEOUT_DEFAULT.as_secs()
-}
-
-impl Pkcs11Options {
-    fn config(&self) -> Result<Pkcs11Config, Failure> {
-        let token = match (&self.token_label, &self.token_serial) {
-            (Some(label), None) => TokenName::Label(label.clone()),
-            (None, Some(serial)) => TokenName::Serial(serial.clone()),
-            _ => {
-                return Err(Failure::new("name the token with either token_label or token_serial"));
-            }
-        };
-        Ok(Pkcs11Config {
-            module: self.module.clone(),
-            token,
-            key_label: self.key_label.clone(),
-            pin: PinSource::File(self.pin_file.clone()),
-            pin_retry: self.pin_retry,
-            timeout: Duration::from_secs(self.timeout_seconds),
-            mechanism: None,
-        })
-    }
-}
-
-impl RootOptions for Pkcs11Options {
-    fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure> {
-        warn_if_exposed(&self.pin_file);
-        let (entropy, clock) = (RealEnv.entropy(), EnvClock::shared(RealEnv));
-        let opened = Pkcs11Root::open(
-            self.config()?,
-            Arc::clone(&clock),
-            Arc::clone(&entropy),
-            allow_unlocked,
-        );
-        let root = match opened {
-            Err(RootError::Pkcs11(Pkcs11Error::KeyMissing(_))) if create => {
-                Pkcs11Root::create(self.config()?, clock, entropy, allow_unlocked)
-            }
-            opened => opened,
-        };
-        root.map(OpenedRoot::from).map_err(|error| match error {
-            RootError::Pkcs11(Pkcs11Error::PinRejected | Pkcs11Error::PinLength { .. }) => {
-                Failure::from_error(error).about(self.pin_file.display())
-            }
-            _ => Failure::from_error(error),
-        })
-    }
-
-    fn paths(&mut self) -> Vec<&mut PathBuf> {
-        vec![&mut self.module, &mut self.pin_file]
-    }
-
-    fn location(&self) -> String {
-        let name = self.token_label.as_deref().or(self.token_serial.as_deref());
-        format!("token {}, key {}", name.unwrap_or("?"), self.key_label)
     }
 }
 
@@ -381,7 +317,7 @@ impl RootOptions for ShamirOptions {
         .map_err(Failure::from_error)?;
         let root = Arc::new(root);
         let provider: Arc<dyn RootProvider> = Arc::<ShamirRoot>::clone(&root);
-        Ok(OpenedRoot { provider, shamir: Some(ShamirParts { root, shares }) })
+        Ok(OpenedRoot { provider, shamir: Some(ShamirParts { root, shares }), needs: None })
     }
 
     fn paths(&mut self) -> Vec<&mut PathBuf> {

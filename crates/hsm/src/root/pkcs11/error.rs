@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use crate::error::RootError;
 use crate::root::RootId;
 
 /// A PKCS#11 token or module rejected a request, is unavailable or is misconfigured.
@@ -27,10 +28,29 @@ pub enum Pkcs11Error {
     #[error("no token with {0} is present: connect it, or list the tokens with `pkcs11-tool -L`")]
     TokenMissing(String),
     /// Several tokens match.
-    #[error("several tokens have {0}: configure the serial number of one of them")]
+    #[error("several tokens have {0}: name one of them by both token_label and token_serial")]
     TokenAmbiguous(String),
+    /// A token with the root's label and another serial number rejected the PIN.
+    #[error(
+        "the token with the serial number {0:?} has the root's label but rejected its PIN, so it is \
+         not tried again: connect the root's token. If this is that token, restored, correct the \
+         PIN file, remove the serial number from `refused` in roots.toml, and restart the node"
+    )]
+    TokenRefused(String),
+    /// This process uses the token for a custom key store.
+    #[error(
+        "the token {0:?} is used by a custom key store, whose users know its PIN: give the root a \
+         token of its own"
+    )]
+    TokenOfStore(String),
+    /// The previous release could not open the root, and the Region may still return to it.
+    #[error(
+        "the previous release could not use this token as a root, because {0}: finalize the upgrade \
+         to Region version 9 first, with `keyward cluster upgrade finalize`"
+    )]
+    Irreversible(String),
     /// The root key is not in the token.
-    #[error("the token has no AES key with the label {0:?}: create the root first")]
+    #[error("the token has no key with the label {0:?}: create the root first")]
     KeyMissing(String),
     /// The token already has a key with this label.
     #[error(
@@ -39,9 +59,7 @@ pub enum Pkcs11Error {
     )]
     KeyExists(String),
     /// Several keys match.
-    #[error(
-        "the token has several AES keys with the label {0:?}: give the root's key a unique label"
-    )]
+    #[error("the token has several keys with the label {0:?}: give the root's key a unique label")]
     KeyAmbiguous(String),
     /// The key does not have the attributes of a root key.
     #[error("the key with the label {label:?} cannot be a root: {requirement}")]
@@ -51,7 +69,7 @@ pub enum Pkcs11Error {
         /// The attribute that the key must have.
         requirement: &'static str,
     },
-    /// The token contains another key than when this process started.
+    /// The token contains another key than the root's.
     #[error(
         "the key with the label {label:?} is root {found} instead of {expected}: connect the \
          original token"
@@ -59,17 +77,22 @@ pub enum Pkcs11Error {
     KeyChanged {
         /// The key's label.
         label: String,
-        /// The root that this process started with.
+        /// The root that was expected.
         expected: RootId,
         /// The root that the key is now.
         found: RootId,
     },
     /// The key and the token have no usable wrapping mechanism in common.
     #[error(
-        "the key with the label {0:?} and its token allow neither AES-GCM nor AES key wrap, or not \
-         the configured mechanism: create a key for a mechanism that `pkcs11-tool -M` lists"
+        "no mechanism works for the key with the label {label:?} ({reasons}): `keyward root probe` \
+         shows what the token can do"
     )]
-    NoMechanism(String),
+    NoMechanism {
+        /// The key's label.
+        label: String,
+        /// Why each mechanism failed.
+        reasons: String,
+    },
     /// The secret's length does not suit the mechanism.
     #[error("the secret has {bytes} bytes: AES key wrap requires a multiple of 8")]
     SecretLength {
@@ -123,4 +146,70 @@ pub enum Pkcs11Error {
         /// The error of the last attempt.
         reason: String,
     },
+}
+
+/// An error in a session.
+pub(super) enum SessionError {
+    /// The session, the token or the module failed. A new session may work.
+    Broken(Pkcs11Error),
+    /// A new session would fail in the same way.
+    Permanent(RootError),
+}
+
+impl SessionError {
+    pub(super) fn broken(reason: &str) -> Self {
+        Self::Broken(Pkcs11Error::Failed(reason.to_owned()))
+    }
+
+    pub(super) fn of_token(&self) -> Option<&Pkcs11Error> {
+        match self {
+            Self::Broken(error) | Self::Permanent(RootError::Pkcs11(error)) => Some(error),
+            Self::Permanent(_) => None,
+        }
+    }
+
+    /// Returns a text for a list of attempts.
+    pub(super) fn reason(&self) -> String {
+        match self {
+            Self::Broken(Pkcs11Error::Failed(reason)) => reason.clone(),
+            Self::Broken(error) => error.to_string(),
+            Self::Permanent(RootError::UnwrapFailed(_) | RootError::RoundTripMismatch(_)) => {
+                "the token does not unwrap what it has wrapped".to_owned()
+            }
+            Self::Permanent(error) => error.to_string(),
+        }
+    }
+}
+
+impl From<cryptoki::error::Error> for SessionError {
+    fn from(error: cryptoki::error::Error) -> Self {
+        Self::Broken(Pkcs11Error::Failed(match error {
+            // The crate's own text for a code is a paragraph of the standard.
+            cryptoki::error::Error::Pkcs11(code, function) => {
+                format!("C_{function:?} returned {code:?}")
+            }
+            error => error.to_string(),
+        }))
+    }
+}
+
+impl From<Pkcs11Error> for SessionError {
+    fn from(error: Pkcs11Error) -> Self {
+        Self::Permanent(error.into())
+    }
+}
+
+impl From<RootError> for SessionError {
+    fn from(error: RootError) -> Self {
+        Self::Permanent(error)
+    }
+}
+
+impl From<SessionError> for RootError {
+    fn from(error: SessionError) -> Self {
+        match error {
+            SessionError::Broken(error) => error.into(),
+            SessionError::Permanent(error) => error,
+        }
+    }
 }

@@ -7,29 +7,43 @@
 //! Calls into the library block and may hang. Each root has two threads for them, which take calls
 //! from a queue of 16. A caller waits for the configured timeout, then gets an error. So a hanging
 //! token costs two threads and at most 18 calls, and all later calls fail immediately.
+//!
+//! `token.rs` finds the token and logs in, `key.rs` finds or generates the key, `trial.rs` picks a
+//! mechanism, and `sealer.rs` wraps with it. `probe.rs` reports what a token can do.
 
 mod error;
+pub(crate) mod gcm;
+mod key;
+mod mechanism;
 mod module;
+mod notes;
 mod pin;
 mod pool;
+mod probe;
+mod rsa;
+mod sealer;
 mod token;
+mod trial;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cryptoki::mechanism::{Mechanism, MechanismType};
 use keyward_env::Entropy;
 
 pub use self::error::Pkcs11Error;
-use self::module::Module;
+use self::error::SessionError;
+pub use self::mechanism::Pkcs11Mechanism;
 pub use self::module::finalize_pkcs11_modules;
-use self::pin::Pin;
+pub(crate) use self::module::{Module, TokenClaim, TokenUser};
+pub use self::notes::TokenNotes;
 pub use self::pin::PinSource;
+pub(crate) use self::pool::start_thread;
 use self::pool::{SessionPool, SessionWork};
-use self::token::TokenConnector;
-use super::core::root_arena;
+pub use self::probe::{TokenFinding, TokenReport, probe_token};
+pub(crate) use self::rsa::rsa_spki;
+use self::token::{GENERATION_TIME, TokenConnector};
 use super::{RootFuture, RootId, RootKind, RootProvider};
 use crate::arena::{Arena, Secret};
 use crate::error::RootError;
@@ -40,58 +54,17 @@ use crate::watch::{RootClock, with_timeout};
 pub enum TokenName {
     /// By its label.
     Label(String),
-    /// By its serial number.
+    /// By its serial number, or else by the label that it had.
     Serial(String),
+    /// By its label, and by its serial number if several tokens have that label.
+    LabelAndSerial(String, String),
 }
 
 impl fmt::Display for TokenName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Label(label) => write!(f, "the label {label:?}"),
+            Self::Label(label) | Self::LabelAndSerial(label, _) => write!(f, "the label {label:?}"),
             Self::Serial(serial) => write!(f, "the serial number {serial:?}"),
-        }
-    }
-}
-
-/// The mechanism that a token wraps with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pkcs11Mechanism {
-    /// `CKM_AES_GCM` (SP 800-38D) with a random 96-bit initialization vector and a 128-bit tag.
-    AesGcm,
-    /// `CKM_AES_KEY_WRAP` (RFC 3394).
-    AesKeyWrap,
-    /// `CKM_AES_KEY_WRAP_PAD` (RFC 5649).
-    AesKeyWrapPad,
-}
-
-impl Pkcs11Mechanism {
-    /// All mechanisms, in order of preference.
-    const ALL: [Self; 3] = [Self::AesGcm, Self::AesKeyWrap, Self::AesKeyWrapPad];
-
-    const fn code(self) -> u8 {
-        match self {
-            Self::AesGcm => 1,
-            Self::AesKeyWrap => 2,
-            Self::AesKeyWrapPad => 3,
-        }
-    }
-
-    fn from_code(code: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|mechanism| mechanism.code() == code)
-    }
-
-    const fn kind(self) -> MechanismType {
-        match self {
-            Self::AesGcm => MechanismType::AES_GCM,
-            Self::AesKeyWrap => MechanismType::AES_KEY_WRAP,
-            Self::AesKeyWrapPad => MechanismType::AES_KEY_WRAP_PAD,
-        }
-    }
-
-    fn key_wrap(self) -> Mechanism<'static> {
-        match self {
-            Self::AesKeyWrapPad => Mechanism::AesKeyWrapPad,
-            Self::AesGcm | Self::AesKeyWrap => Mechanism::AesKeyWrap,
         }
     }
 }
@@ -111,11 +84,17 @@ pub struct Pkcs11Config {
     pub pin_retry: bool,
     /// Maximum time that a call waits for the token, including the time in the queue.
     pub timeout: Duration,
-    /// The mechanism to wrap with, and to create the key for. `None` selects the first of AES-GCM,
-    /// AES key wrap and AES key wrap with padding that the token supports and the key allows.
-    /// Values that were wrapped with another mechanism can still be unwrapped, as far as the key
-    /// allows it.
+    /// The mechanism to wrap with, and to create the key for. `None` selects the one in `notes`, or
+    /// else the first of [`Pkcs11Mechanism::ALL`] that works. Values that were wrapped with another
+    /// mechanism can still be unwrapped, as far as the key allows it.
     pub mechanism: Option<Pkcs11Mechanism>,
+    /// The root's id, if it is known. The key is then found even if its label has changed, or if
+    /// several tokens have the same label.
+    pub root: Option<RootId>,
+    /// What the root has learned before. It adds to these notes for as long as it is open.
+    pub notes: TokenNotes,
+    /// Whether to fail with [`Pkcs11Error::Irreversible`] if release 0.6.0 could not use the root.
+    pub reversible: bool,
 }
 
 /// Default of [`Pkcs11Config::timeout`].
@@ -153,8 +132,8 @@ impl Pkcs11Root {
         Self::start(config, clock, entropy, allow_unlocked, false)
     }
 
-    /// Generates the root key in the token, then opens it like [`Pkcs11Root::open`]. The key's id
-    /// (`CKA_ID`) is 16 random bytes, and is the root's identity.
+    /// Generates the root key in the token, then opens it like [`Pkcs11Root::open`]. Blocks for
+    /// up to five minutes, since some tokens generate RSA keys slowly.
     ///
     /// # Errors
     /// [`Pkcs11Error::KeyExists`] if the token has a key with this label, and the errors of
@@ -175,23 +154,12 @@ impl Pkcs11Root {
         allow_unlocked: bool,
         create: bool,
     ) -> Result<Self, RootError> {
-        let arena = root_arena(allow_unlocked)?;
-        let pin = Pin::new(config.pin, &arena)?;
         let timeout = config.timeout;
-        let module_path = config.module;
-        let module = pool::run_with_timeout(timeout, move || Module::load(&module_path))??;
-        let connector = TokenConnector {
-            module,
-            token: config.token,
-            key_label: config.key_label,
-            pin,
-            pin_retry: config.pin_retry,
-            mechanism: config.mechanism,
-            arena: Arc::clone(&arena),
-            entropy,
-        };
+        let connector = TokenConnector::new(config, entropy, allow_unlocked)?;
+        let arena = Arc::clone(&connector.arena);
         let pool = SessionPool::new(connector, Arc::clone(&clock))?;
-        let id = pool.identify(create, timeout)?;
+        let id =
+            pool.identify(create, if create { timeout.max(GENERATION_TIME) } else { timeout })?;
         Ok(Self { id, pool, arena, clock, timeout })
     }
 
@@ -211,7 +179,7 @@ impl RootProvider for Pkcs11Root {
     fn wrap<'a>(&'a self, plaintext: &'a Secret, aad: &'a [u8]) -> RootFuture<'a, Vec<u8>> {
         Box::pin(async move {
             let (secret, aad) = (self.arena.copy_in(plaintext.expose())?, aad.to_vec());
-            self.call(Box::new(move |session| session.wrap(&secret, &aad))).await
+            self.call(Box::new(move |session| session.sealer().wrap(&secret, &aad))).await
         })
     }
 
@@ -224,13 +192,15 @@ impl RootProvider for Pkcs11Root {
         Box::pin(async move {
             let (sealed, aad, arena) = (sealed.to_vec(), aad.to_vec(), Arc::clone(arena));
             let (id, own) = (self.id.clone(), Arc::clone(&self.arena));
-            self.call(Box::new(move |session| match session.unwrap(&sealed, &aad, &arena) {
-                // Many tokens return a general error even if only the tag is wrong. If the session
-                // passes its self-test, the sealed bytes were wrong.
-                Err(token::SessionError::Broken(_)) if session.self_test(&own).is_ok() => {
-                    Err(token::SessionError::Permanent(RootError::UnwrapFailed(id.clone())))
+            self.call(Box::new(move |session| {
+                match session.sealer().unwrap(&sealed, &aad, &arena) {
+                    // Many tokens return a general error even if only the tag is wrong. If the session
+                    // passes its self-test, the sealed bytes were wrong.
+                    Err(SessionError::Broken(_)) if session.sealer().self_test(&own).is_ok() => {
+                        Err(SessionError::Permanent(RootError::UnwrapFailed(id.clone())))
+                    }
+                    result => result,
                 }
-                result => result,
             }))
             .await
         })
@@ -247,7 +217,7 @@ impl RootProvider for Pkcs11Root {
     fn health(&self) -> RootFuture<'_, ()> {
         Box::pin(async move {
             let arena = Arc::clone(&self.arena);
-            self.call(Box::new(move |session| session.self_test(&arena))).await
+            self.call(Box::new(move |session| session.sealer().self_test(&arena).map(drop))).await
         })
     }
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_channel::oneshot;
 use parking_lot::Mutex;
 
-use super::error::Pkcs11Error;
-use super::token::{RootSession, SessionError, TokenConnector};
+use super::error::{Pkcs11Error, SessionError};
+use super::token::{RootSession, TokenConnector};
 use crate::error::RootError;
 use crate::root::RootId;
 use crate::watch::RootClock;
@@ -22,6 +22,8 @@ const THREADS: usize = 2;
 const QUEUE: usize = 16;
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// Minimum time between two restarts of a module that custom key stores use too.
+const SHARED_RESTART_INTERVAL: Duration = Duration::from_secs(60);
 
 /// All threads that may be inside a module.
 static MODULE_THREADS: Mutex<Vec<ModuleThread>> = Mutex::new(Vec::new());
@@ -51,7 +53,7 @@ struct QueuedCall {
 
 /// Starts a thread that blocks in a foreign library. `work` sets the flag after its last call into
 /// the library.
-fn start_thread(
+pub(crate) fn start_thread(
     name: &str,
     work: impl FnOnce(&AtomicBool) + Send + 'static,
 ) -> Result<(), RootError> {
@@ -100,7 +102,6 @@ pub(super) fn run_with_timeout<T: Send + 'static>(
 
 pub(super) struct SessionPool {
     calls: SyncSender<QueuedCall>,
-    inner: Arc<PoolInner>,
 }
 
 struct PoolInner {
@@ -109,8 +110,8 @@ struct PoolInner {
     /// Counts broken sessions. Sessions of an earlier generation are not used any more.
     generation: AtomicU64,
     backoff: Mutex<Backoff>,
-    /// The id of the root, once it is known.
-    id: Mutex<Option<RootId>>,
+    /// When this root last restarted the module.
+    restarted_at: Mutex<Option<Duration>>,
 }
 
 /// When the next attempt to connect may start.
@@ -131,7 +132,7 @@ impl SessionPool {
             clock,
             generation: AtomicU64::new(0),
             backoff: Mutex::default(),
-            id: Mutex::default(),
+            restarted_at: Mutex::default(),
         });
         let (calls, queue) = sync_channel::<QueuedCall>(QUEUE);
         let queue = Arc::new(Mutex::new(queue));
@@ -141,7 +142,7 @@ impl SessionPool {
                 SessionWorker { inner, session: None }.run(&queue, ending);
             })?;
         }
-        Ok(Self { calls, inner })
+        Ok(Self { calls })
     }
 
     fn enqueue(&self, call: QueuedCall) -> Result<(), RootError> {
@@ -181,14 +182,12 @@ impl SessionPool {
         let (sender, receiver) = sync_channel(1);
         let run = Box::new(move |worker: &mut SessionWorker| {
             let created = if create { worker.create_key() } else { Ok(()) };
-            let id =
-                created.and_then(|()| worker.run_with_retry(&mut |session| Ok(session.id.clone())));
+            let id = created
+                .and_then(|()| worker.run_with_retry(&mut |session| Ok(session.key.id.clone())));
             let _ = sender.send(id);
         });
         self.enqueue(QueuedCall { is_awaited: Box::new(|| true), run })?;
-        let id = receiver.recv_timeout(limit).map_err(|_| RootError::Timeout { limit })??;
-        *self.inner.id.lock() = Some(id.clone());
-        Ok(id)
+        receiver.recv_timeout(limit).map_err(|_| RootError::Timeout { limit })?
     }
 }
 
@@ -228,7 +227,7 @@ impl SessionWorker {
         let epoch = inner.connector.module.enter();
         let created = inner.connector.create_key();
         drop(epoch);
-        created.map_err(final_error)
+        Ok(created?)
     }
 
     /// Runs `work`, and runs it once more in a new session if this one breaks.
@@ -239,9 +238,9 @@ impl SessionWorker {
         match self.attempt(work) {
             Ok(value) => Ok(value),
             Err((SessionError::Broken(_), generation)) if generation.is_some() => {
-                self.attempt(work).map_err(|(error, _)| final_error(error))
+                self.attempt(work).map_err(|(error, _)| error.into())
             }
-            Err((error, _)) => Err(final_error(error)),
+            Err((error, _)) => Err(error.into()),
         }
     }
 
@@ -256,11 +255,11 @@ impl SessionWorker {
         let module = &inner.connector.module;
         let epoch = module.enter();
         let Some((_, session)) = &self.session else {
-            return Err((broken("the session is closed"), Some(generation)));
+            return Err((SessionError::broken("the session is closed"), Some(generation)));
         };
         // Another root may have restarted the module since this session was opened.
         if session.epoch != *epoch {
-            return Err((broken("the module was restarted"), Some(generation)));
+            return Err((SessionError::broken("the module was restarted"), Some(generation)));
         }
         work(session).map_err(|error| {
             if let SessionError::Broken(_) = &error {
@@ -322,39 +321,28 @@ impl PoolInner {
         let module = &self.connector.module;
         let try_connect = || {
             let epoch = module.enter();
-            let session = self.connector.connect(*epoch);
-            (*epoch, session.and_then(|session| self.check_id(session, *epoch)))
+            (*epoch, self.connector.connect(*epoch))
         };
         match try_connect() {
-            (epoch, Err(SessionError::Broken(error))) => match module.restart(epoch) {
-                Ok(()) => try_connect().1,
-                Err(_) => Err(SessionError::Broken(error)),
-            },
+            (epoch, Err(SessionError::Broken(error))) if self.may_restart(&error) => {
+                *self.restarted_at.lock() = Some(self.clock.boot_now());
+                match module.restart(epoch) {
+                    Ok(()) => try_connect().1,
+                    Err(_) => Err(SessionError::Broken(error)),
+                }
+            }
             (_, outcome) => outcome,
         }
     }
 
-    fn check_id(&self, session: RootSession, epoch: u64) -> Result<RootSession, SessionError> {
-        let expected = self.id.lock().clone();
-        match expected {
-            Some(expected) if expected != session.id => {
-                let (label, found) = (self.connector.key_label.clone(), session.id.clone());
-                session.end(epoch);
-                Err(Pkcs11Error::KeyChanged { label, expected, found }.into())
-            }
-            _ => Ok(session),
-        }
-    }
-}
-
-fn broken(reason: &str) -> SessionError {
-    SessionError::Broken(Pkcs11Error::Failed(reason.to_owned()))
-}
-
-fn final_error(error: SessionError) -> RootError {
-    match error {
-        SessionError::Broken(error) => error.into(),
-        SessionError::Permanent(error) => error,
+    /// A restart logs all stores out. So with stores in the module it is rare, and a root that is
+    /// not open yet never causes one because its key is missing.
+    fn may_restart(&self, error: &Pkcs11Error) -> bool {
+        let is_due = match *self.restarted_at.lock() {
+            Some(at) => self.clock.boot_now() >= at + SHARED_RESTART_INTERVAL,
+            None => self.connector.was_open() || !matches!(error, Pkcs11Error::KeyMissing(_)),
+        };
+        is_due || !self.connector.module.has_stores()
     }
 }
 

@@ -1,117 +1,186 @@
-//! A session with the root key, and the operations in it. A wrapped value has this format:
+//! Finds a root's token, logs in, and opens a session with the root's key.
 //!
-//! | offset | bytes | what |
-//! |---|---|---|
-//! | 0 | 1 | version, 1 |
-//! | 1 | 1 | mechanism: 1 AES-GCM, 2 AES key wrap (RFC 3394), 3 the same with padding (RFC 5649) |
-//! | 2 | 12 | AES-GCM only: the initialization vector |
-//! | 14 or 2 | n | what the token returned |
-//!
-//! A wrapped value is bound to its purpose. The *binding* is a label, the mechanism and the
-//! caller's AAD. AES-GCM takes the binding as AAD. Key wrap has no AAD, so the SHA-256 of the
-//! binding is wrapped in front of the secret, in the same key object, and checked after unwrapping
-//! (`docs/decisions/0007-roots.md`).
+//! The label selects tokens, and the key's id decides which of them is the right one. A serial
+//! number only says which to try first. A token with another serial number is a *stranger*: it may
+//! be a restored HSM, or somebody else's token. Keys are visible only after a login, so a stranger
+//! gets the PIN, but never again once it has rejected it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cryptoki::error::{Error, RvError};
-use cryptoki::mechanism::aead::GcmParams;
-use cryptoki::mechanism::{Mechanism, MechanismType};
-use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass, ObjectHandle};
 use cryptoki::session::{Session, SessionState, UserType};
 use cryptoki::slot::{Slot, TokenInfo};
 use cryptoki::types::RawAuthPin;
 use keyward_env::Entropy;
-use zeroize::{Zeroize, Zeroizing};
+use parking_lot::Mutex;
 
-use super::error::Pkcs11Error;
-use super::module::Module;
+use super::error::{Pkcs11Error, SessionError};
+use super::key::{KeyMaker, RootKey};
+use super::mechanism::Pkcs11Mechanism;
+use super::module::{Module, RootUse, TokenClaim, TokenUser};
+use super::notes::TokenNotes;
 use super::pin::{Login, Pin, PinFlags};
-use super::{Pkcs11Mechanism, TokenName};
-use crate::arena::{Arena, SLOT_BYTES, Secret};
+use super::pool::run_with_timeout;
+use super::sealer::Sealer;
+use super::trial::Trial;
+use super::{Pkcs11Config, TokenName};
+use crate::arena::{Arena, Secret};
 use crate::error::RootError;
-use crate::provider::{
-    AES_256_KEY_BYTES, CryptoProvider, GCM_NONCE_BYTES, GCM_TAG_BYTES, RingProvider, SHA_256_BYTES,
-};
-use crate::root::{RootId, RootKind};
+use crate::root::RootId;
+use crate::root::core::root_arena;
 
-const VERSION: u8 = 1;
-const HEADER_BYTES: usize = 2;
-const BINDING_LABEL: &[u8] = b"keyward pkcs11 v1";
-const ID_BYTES: usize = 16;
-
-/// An error in a session.
-pub(super) enum SessionError {
-    /// The session, the token or the module failed. A new session may work.
-    Broken(Pkcs11Error),
-    /// A new session would fail in the same way.
-    Permanent(RootError),
-}
-
-impl From<Error> for SessionError {
-    fn from(error: Error) -> Self {
-        Self::Broken(Pkcs11Error::Failed(error.to_string()))
-    }
-}
-
-impl From<Pkcs11Error> for SessionError {
-    fn from(error: Pkcs11Error) -> Self {
-        Self::Permanent(error.into())
-    }
-}
-
-impl From<RootError> for SessionError {
-    fn from(error: RootError) -> Self {
-        Self::Permanent(error)
-    }
-}
+/// The least time that generating keys may take. Small devices need a minute for an RSA key.
+pub(super) const GENERATION_TIME: Duration = Duration::from_secs(300);
 
 /// Everything that is needed to open a session with the root key.
 pub(super) struct TokenConnector {
     pub(super) module: Arc<Module>,
-    pub(super) token: TokenName,
+    _use: RootUse,
+    token: TokenName,
     pub(super) key_label: String,
-    pub(super) pin: Pin,
-    pub(super) pin_retry: bool,
+    pin: Pin,
+    pin_retry: bool,
     pub(super) mechanism: Option<Pkcs11Mechanism>,
+    reversible: bool,
+    notes: TokenNotes,
+    /// The id of the root, once it is known.
+    id: Mutex<Option<RootId>>,
+    /// The token of the last session. No store gets it between two sessions.
+    claim: Mutex<Option<TokenClaim>>,
     pub(super) arena: Arc<Arena>,
     pub(super) entropy: Arc<dyn Entropy>,
 }
 
+/// A token that may have the root's key.
+pub(super) struct Candidate {
+    pub(super) slot: Slot,
+    pub(super) info: TokenInfo,
+    is_stranger: bool,
+}
+
 impl TokenConnector {
-    fn find_token(&self) -> Result<(Slot, TokenInfo), SessionError> {
-        let context = self.module.context();
-        let mut found = None;
-        for slot in context.get_slots_with_initialized_token()? {
-            // A token that is being removed right now is not a match.
-            let Ok(info) = context.get_token_info(slot) else { continue };
-            let fits = match &self.token {
-                TokenName::Label(label) => info.label() == label,
-                TokenName::Serial(serial) => info.serial_number() == serial,
-            };
-            if fits && found.replace((slot, info)).is_some() {
-                return Err(Pkcs11Error::TokenAmbiguous(self.token.to_string()).into());
+    /// Loads the module. Blocks for at most `config.timeout`.
+    pub(super) fn new(
+        config: Pkcs11Config,
+        entropy: Arc<dyn Entropy>,
+        allow_unlocked: bool,
+    ) -> Result<Self, RootError> {
+        let arena = root_arena(allow_unlocked)?;
+        let pin = Pin::new(config.pin, &arena)?;
+        let path = config.module;
+        let module = run_with_timeout(config.timeout, move || Module::load(&path))??;
+        Ok(Self {
+            _use: module.use_for_root(),
+            module,
+            token: config.token,
+            key_label: config.key_label,
+            pin,
+            pin_retry: config.pin_retry,
+            mechanism: config.mechanism,
+            reversible: config.reversible,
+            notes: config.notes,
+            id: Mutex::new(config.root),
+            claim: Mutex::default(),
+            arena,
+            entropy,
+        })
+    }
+
+    /// The requirement ends once the root is open: it must not keep a node from reconnecting.
+    fn must_be_reversible(&self) -> bool {
+        self.reversible && !self.was_open()
+    }
+
+    pub(super) fn was_open(&self) -> bool {
+        self.claim.lock().is_some()
+    }
+
+    /// Returns the tokens that may have the key. Strangers come last.
+    fn candidates(&self) -> Result<Vec<Candidate>, SessionError> {
+        let (mut tokens, learned) = (self.module.tokens()?, self.notes.get());
+        let (label, serial) = match &self.token {
+            TokenName::Label(label) => (Some(label), None),
+            TokenName::LabelAndSerial(label, serial) => (Some(label), Some(serial)),
+            TokenName::Serial(serial) => {
+                let has_serial = |(_, info): &(Slot, TokenInfo)| info.serial_number() == serial;
+                if learned.label.is_none() || tokens.iter().filter(|t| has_serial(t)).count() == 1 {
+                    tokens.retain(has_serial);
+                    (None, Some(serial))
+                } else {
+                    (learned.label.as_ref(), Some(serial))
+                }
             }
+        };
+        tokens.retain(|(_, info)| label.is_none_or(|label| info.label() == label));
+        if self.must_be_reversible() && tokens.len() > 1 && serial.is_some() {
+            return Err(
+                Pkcs11Error::Irreversible("several tokens have its label".to_owned()).into()
+            );
         }
-        let missing = || SessionError::Broken(Pkcs11Error::TokenMissing(self.token.to_string()));
-        found.ok_or_else(missing)
+        let known: Vec<&String> = serial.into_iter().chain(&learned.serial).collect();
+        let is_present = |serial: &str| tokens.iter().any(|(_, i)| i.serial_number() == serial);
+        let home = known.iter().find(|serial| is_present(serial));
+        let is_only_one = known.is_empty() && tokens.len() == 1;
+        let mut candidates: Vec<Candidate> = tokens
+            .into_iter()
+            .map(|(slot, info)| {
+                let is_home = home.is_some_and(|serial| info.serial_number() == *serial);
+                Candidate { slot, info, is_stranger: !is_home && !is_only_one }
+            })
+            .collect();
+        candidates.sort_by_key(|candidate| candidate.is_stranger);
+        Ok(candidates)
+    }
+
+    fn missing(&self) -> SessionError {
+        SessionError::Broken(Pkcs11Error::TokenMissing(self.token.to_string()))
+    }
+
+    /// Returns the token for a root whose id is not known.
+    pub(super) fn only_token(&self) -> Result<Candidate, SessionError> {
+        let mut candidates = self.candidates()?.into_iter();
+        match (candidates.next(), candidates.next()) {
+            (None, _) => Err(self.missing()),
+            (Some(first), Some(second)) if first.is_stranger == second.is_stranger => {
+                Err(Pkcs11Error::TokenAmbiguous(self.token.to_string()).into())
+            }
+            (Some(first), _) => Ok(first),
+        }
     }
 
     /// Opens a session and logs in. The session is not closed on drop: see [`Module`].
-    fn log_in(&self, slot: Slot, info: &TokenInfo, writes: bool) -> Result<Session, SessionError> {
-        let context = self.module.context();
-        let session = if writes {
-            context.open_rw_session_no_drop(slot)?
-        } else {
-            context.open_ro_session_no_drop(slot)?
+    pub(super) fn log_in(
+        &self,
+        token: &Candidate,
+        writes: bool,
+    ) -> Result<(Session, TokenClaim), SessionError> {
+        let serial = token.info.serial_number().to_owned();
+        let refused = || SessionError::Broken(Pkcs11Error::TokenRefused(serial.clone()));
+        if token.is_stranger && self.notes.get().refused.contains(&serial) {
+            return Err(refused());
+        }
+        let claim = self
+            .module
+            .claim(&token.info, TokenUser::Root)
+            .map_err(|_| Pkcs11Error::TokenOfStore(token.info.label().to_owned()))?;
+        let session = self.module.open_session(token.slot, writes)?;
+        let Err(error) = self.log_in_session(&session, token.slot, &token.info) else {
+            return Ok((session, claim));
         };
-        let outcome = self.log_in_session(&session, slot, info);
-        match outcome {
-            Ok(()) => Ok(session),
-            Err(error) => {
-                let _ = session.close();
-                Err(error)
+        let _ = session.close();
+        match error {
+            // `Broken` restarts the module, which may then see the right token again.
+            SessionError::Permanent(RootError::Pkcs11(error))
+                if token.is_stranger && self.id.lock().is_some() =>
+            {
+                if !matches!(error, Pkcs11Error::PinRejected) {
+                    return Err(SessionError::Broken(error));
+                }
+                self.notes.update(|learned| learned.refused.push(serial.clone()));
+                Err(refused())
             }
+            error => Err(error),
         }
     }
 
@@ -153,72 +222,47 @@ impl TokenConnector {
             }
         };
         // The guard is held during the login, since two threads must not try the same PIN at once.
-        self.module.with_pins(info.serial_number(), |guard| {
-            guard.log_in(pin, self.pin_retry, flags, try_pin)
-        })
-    }
-
-    fn find_key(&self, session: &Session) -> Result<Option<ObjectHandle>, SessionError> {
-        let found = session.find_objects(&[
-            Attribute::Class(ObjectClass::SECRET_KEY),
-            Attribute::KeyType(KeyType::AES),
-            Attribute::Token(true),
-            Attribute::Label(self.key_label.clone().into_bytes()),
-        ])?;
-        match found[..] {
-            [] => Ok(None),
-            [key] => Ok(Some(key)),
-            _ => Err(Pkcs11Error::KeyAmbiguous(self.key_label.clone()).into()),
-        }
+        self.module.with_pins(info, |guard| guard.log_in(pin, self.pin_retry, flags, try_pin))
     }
 
     /// Generates the root key in the token, which must not have a key with this label.
     pub(super) fn create_key(&self) -> Result<(), SessionError> {
-        let (slot, info) = self.find_token()?;
-        let offered = self.module.context().get_mechanism_list(slot)?;
-        let gcm = match self.mechanism {
-            Some(mechanism) => mechanism == Pkcs11Mechanism::AesGcm,
-            None => offered.contains(&MechanismType::AES_GCM),
-        };
-        let session = self.log_in(slot, &info, true)?;
-        let created = self.create_in(&session, gcm);
+        let token = self.only_token()?;
+        let (session, _claim) = self.log_in(&token, true)?;
+        let created = self.create_in(&session, token.slot);
         let _ = session.close();
         created
     }
 
-    fn create_in(&self, session: &Session, gcm: bool) -> Result<(), SessionError> {
-        let exists = || SessionError::from(Pkcs11Error::KeyExists(self.key_label.clone()));
-        if !matches!(self.find_key(session), Ok(None)) {
-            return Err(exists());
+    fn trial<'a>(&'a self, session: &'a Session, slot: Slot) -> Result<Trial<'a>, SessionError> {
+        let offered = self.module.context().get_mechanism_list(slot)?;
+        Ok(Trial::new(session, &*self.entropy, &self.arena, &offered, self.mechanism))
+    }
+
+    fn create_in(&self, session: &Session, slot: Slot) -> Result<(), SessionError> {
+        let label = &self.key_label;
+        let exists = || SessionError::from(Pkcs11Error::KeyExists(label.clone()));
+        match RootKey::find(session, label, None) {
+            Ok(None) => {}
+            Err(broken @ SessionError::Broken(_)) => return Err(broken),
+            _ => return Err(exists()),
         }
-        let mut id = [0; ID_BYTES];
-        self.entropy.fill(&mut id);
-        // The key either encrypts data or wraps keys. A key that does both would reveal what it
-        // wraps: a user of the token could wrap a key, then decrypt it as if it were data.
-        let key = session.generate_key(
-            &Mechanism::AesKeyGen,
-            &[
-                Attribute::Token(true),
-                Attribute::Private(true),
-                Attribute::Sensitive(true),
-                Attribute::Extractable(false),
-                Attribute::ValueLen(AES_256_KEY_BYTES.try_into()?),
-                Attribute::Label(self.key_label.clone().into_bytes()),
-                Attribute::Id(id.to_vec()),
-                Attribute::Encrypt(gcm),
-                Attribute::Decrypt(gcm),
-                Attribute::Wrap(!gcm),
-                Attribute::Unwrap(!gcm),
-                Attribute::Sign(false),
-                Attribute::Verify(false),
-                Attribute::Derive(false),
-            ],
-        )?;
-        match self.find_key(session) {
-            Ok(Some(found)) if found == key => Ok(()),
+        let mut trial = self.trial(session, slot)?;
+        let listed = trial.candidates.len();
+        trial.candidates.retain(|mechanism| !self.reversible || mechanism.is_in_earlier_releases());
+        let mut maker = KeyMaker::new(session, &*self.entropy, true);
+        let Some((key, _)) = trial.with_new_key(&mut maker, label)? else {
+            if trial.candidates.len() < listed {
+                let why = "it needs a mechanism that is new in 0.7.0";
+                return Err(Pkcs11Error::Irreversible(why.to_owned()).into());
+            }
+            return Err(trial.error(label).into());
+        };
+        match RootKey::find(session, label, None) {
+            Ok(Some(found)) if found.id == key.id => Ok(()),
             // Another process has created a key with this label at the same time.
             _ => {
-                session.destroy_object(key)?;
+                maker.destroy()?;
                 Err(exists())
             }
         }
@@ -226,89 +270,90 @@ impl TokenConnector {
 
     /// Opens a session with the root key. The caller must hold [`Module::enter`]'s guard.
     pub(super) fn connect(&self, epoch: u64) -> Result<RootSession, SessionError> {
-        let (slot, info) = self.find_token()?;
-        let offered = self.module.context().get_mechanism_list(slot)?;
-        let session = self.log_in(slot, &info, false)?;
-        match self.inspect_key(&session, &offered) {
-            Ok((key, id, mechanism)) => Ok(RootSession {
-                session,
-                key,
-                id,
-                mechanism,
-                epoch,
-                entropy: Arc::clone(&self.entropy),
-            }),
-            Err(error) => {
-                let _ = session.close();
-                Err(error)
+        let is_known = self.id.lock().is_some();
+        let candidates = if is_known { self.candidates()? } else { vec![self.only_token()?] };
+        let mut first_error = None;
+        for token in candidates {
+            let error = match self.connect_to(&token, epoch) {
+                Ok(session) => return Ok(session),
+                Err(error) => error,
+            };
+            let lacks_key = matches!(
+                error.of_token(),
+                Some(Pkcs11Error::KeyMissing(_) | Pkcs11Error::KeyChanged { .. })
+            );
+            first_error.get_or_insert(error);
+            if !token.is_stranger && !lacks_key {
+                break;
             }
         }
+        Err(first_error.unwrap_or_else(|| self.missing()))
     }
 
-    fn inspect_key(
+    fn connect_to(&self, token: &Candidate, epoch: u64) -> Result<RootSession, SessionError> {
+        let (session, claim) = self.log_in(token, false)?;
+        let (key, mechanism) = match self.key_and_mechanism(&session, token) {
+            Ok(found) => found,
+            Err(error) => {
+                let _ = session.close();
+                return Err(error);
+            }
+        };
+        *self.id.lock() = Some(key.id.clone());
+        *self.claim.lock() = Some(claim);
+        self.notes.update(|learned| {
+            learned.mechanism = Some(mechanism);
+            learned.label = Some(token.info.label().to_owned());
+            learned.serial = Some(token.info.serial_number().to_owned());
+        });
+        Ok(RootSession { session, key, mechanism, epoch, entropy: Arc::clone(&self.entropy) })
+    }
+
+    fn key_and_mechanism(
         &self,
         session: &Session,
-        offered: &[MechanismType],
-    ) -> Result<(ObjectHandle, RootId, Pkcs11Mechanism), SessionError> {
-        let label = || self.key_label.clone();
-        let unfit = |requirement| {
-            SessionError::from(Pkcs11Error::KeyUnsuitable { label: label(), requirement })
-        };
+        token: &Candidate,
+    ) -> Result<(RootKey, Pkcs11Mechanism), SessionError> {
+        let irreversible = |why: String| Err(Pkcs11Error::Irreversible(why).into());
+        if self.must_be_reversible() && session.get_session_info()?.read_write() {
+            return irreversible("it has only read-write sessions".to_owned());
+        }
+        let (label, expected) = (self.key_label.clone(), self.id.lock().clone());
         // If the objects of a token are missing, the token itself may be missing. So a new session
         // may help.
-        let missing = || SessionError::Broken(Pkcs11Error::KeyMissing(label()));
-        let key = self.find_key(session)?.ok_or_else(missing)?;
-        let (mut id, mut bytes, mut uses) = (None, None, [false; 4]);
-        for attribute in session.get_attributes(
-            key,
-            &[
-                AttributeType::Sensitive,
-                AttributeType::Extractable,
-                AttributeType::ValueLen,
-                AttributeType::Id,
-                AttributeType::Encrypt,
-                AttributeType::Decrypt,
-                AttributeType::Wrap,
-                AttributeType::Unwrap,
-            ],
-        )? {
-            match attribute {
-                Attribute::Sensitive(false) => return Err(unfit("it must be sensitive")),
-                Attribute::Extractable(true) => return Err(unfit("it must not be extractable")),
-                Attribute::ValueLen(len) => bytes = Some(u64::from(len)),
-                Attribute::Id(bytes) => id = <[u8; ID_BYTES]>::try_from(bytes).ok(),
-                Attribute::Encrypt(can) => uses[0] = can,
-                Attribute::Decrypt(can) => uses[1] = can,
-                Attribute::Wrap(can) => uses[2] = can,
-                Attribute::Unwrap(can) => uses[3] = can,
-                _ => {}
-            }
-        }
-        if bytes != Some(AES_256_KEY_BYTES as u64) {
-            return Err(unfit("it must be an AES key of 256 bits"));
-        }
-        let id = id.ok_or_else(|| unfit("its id (CKA_ID) must be 16 random bytes"))?;
-        let [encrypts, decrypts, wraps, unwraps] = uses;
-        let fits = |mechanism: &Pkcs11Mechanism| {
-            let allowed = match mechanism {
-                Pkcs11Mechanism::AesGcm => encrypts && decrypts,
-                Pkcs11Mechanism::AesKeyWrap | Pkcs11Mechanism::AesKeyWrapPad => wraps && unwraps,
-            };
-            allowed
-                && offered.contains(&mechanism.kind())
-                && self.mechanism.is_none_or(|wanted| wanted == *mechanism)
+        let Some(key) = RootKey::find(session, &label, expected.as_ref())? else {
+            return Err(SessionError::Broken(Pkcs11Error::KeyMissing(label)));
         };
-        let mechanism = Pkcs11Mechanism::ALL.into_iter().find(fits);
-        let mechanism = mechanism.ok_or_else(|| Pkcs11Error::NoMechanism(label()))?;
-        Ok((key, RootId::new(RootKind::Pkcs11, id), mechanism))
+        if let Some(expected) = expected.filter(|expected| *expected != key.id) {
+            let changed = Pkcs11Error::KeyChanged { label, expected, found: key.id };
+            return Err(if token.is_stranger {
+                SessionError::Broken(changed)
+            } else {
+                changed.into()
+            });
+        }
+        let learned = self.notes.get();
+        let is_same_token =
+            self.was_open() && learned.serial.as_deref() == Some(token.info.serial_number());
+        if let Some(mechanism) = learned.mechanism.filter(|_| is_same_token) {
+            return Ok((key, mechanism));
+        }
+        let mut trial = self.trial(session, token.slot)?;
+        trial.candidates.sort_by_key(|mechanism| Some(*mechanism) != learned.mechanism);
+        match trial.with_key(&key, false) {
+            None => Err(SessionError::Broken(trial.error(&label))),
+            Some(mechanism) if self.must_be_reversible() && !mechanism.is_in_earlier_releases() => {
+                irreversible(format!("it needs the mechanism {mechanism}"))
+            }
+            Some(mechanism) => Ok((key, mechanism)),
+        }
     }
 }
 
-/// An authenticated session, and the handle of the root key in it.
+/// An authenticated session, and the root key in it.
 pub(super) struct RootSession {
     session: Session,
-    key: ObjectHandle,
-    pub(super) id: RootId,
+    pub(super) key: RootKey,
     mechanism: Pkcs11Mechanism,
     /// The module's epoch that the handles belong to.
     pub(super) epoch: u64,
@@ -324,138 +369,8 @@ impl RootSession {
         }
     }
 
-    pub(super) fn wrap(&self, secret: &Secret, aad: &[u8]) -> Result<Vec<u8>, SessionError> {
-        let binding = binding(self.mechanism, aad);
-        let mut sealed = vec![VERSION, self.mechanism.code()];
-        if self.mechanism == Pkcs11Mechanism::AesGcm {
-            let mut iv = [0; GCM_NONCE_BYTES];
-            self.entropy.fill(&mut iv);
-            sealed.extend_from_slice(&iv);
-            let params = GcmParams::new(&mut iv, &binding, GCM_TAG_BITS.into())?;
-            let bytes =
-                self.session.encrypt(&Mechanism::AesGcm(params), self.key, secret.expose())?;
-            if bytes.len() != secret.len() + GCM_TAG_BYTES {
-                return Err(SessionError::Broken(Pkcs11Error::Failed(
-                    "its AES-GCM ciphertext has the wrong length".to_owned(),
-                )));
-            }
-            sealed.extend_from_slice(&bytes);
-        } else {
-            if !secret.len().is_multiple_of(8) {
-                return Err(Pkcs11Error::SecretLength { bytes: secret.len() }.into());
-            }
-            let mut payload = Vec::with_capacity(SHA_256_BYTES + secret.len());
-            payload.extend_from_slice(&RingProvider.sha256(&[&binding]));
-            payload.extend_from_slice(secret.expose());
-            // This is a session object, which the token deletes at the latest when the session
-            // ends. It is sensitive, since it is only wrapped.
-            let mut template = data_template(true);
-            template.push(Attribute::Value(payload));
-            let object = self.session.create_object(&template);
-            if let Some(Attribute::Value(payload)) = template.last_mut() {
-                payload.zeroize();
-            }
-            let object = object?;
-            let wrapped = self.session.wrap_key(&self.mechanism.key_wrap(), self.key, object);
-            self.session.destroy_object(object)?;
-            sealed.extend_from_slice(&wrapped?);
-        }
-        Ok(sealed)
+    pub(super) fn sealer(&self) -> Sealer<'_> {
+        let Self { session, key, mechanism, entropy, .. } = self;
+        Sealer { session, key, mechanism: *mechanism, entropy: &**entropy }
     }
-
-    pub(super) fn unwrap(
-        &self,
-        sealed: &[u8],
-        aad: &[u8],
-        arena: &Arc<Arena>,
-    ) -> Result<Secret, SessionError> {
-        let failed = || SessionError::Permanent(RootError::UnwrapFailed(self.id.clone()));
-        let (header, rest) = sealed.split_first_chunk::<HEADER_BYTES>().ok_or_else(failed)?;
-        let mechanism = Pkcs11Mechanism::from_code(header[1]).ok_or_else(failed)?;
-        if header[0] != VERSION {
-            return Err(failed());
-        }
-        let binding = binding(mechanism, aad);
-        let opened = if mechanism == Pkcs11Mechanism::AesGcm {
-            let (iv, bytes) = rest.split_first_chunk::<GCM_NONCE_BYTES>().ok_or_else(failed)?;
-            if !(1..=SLOT_BYTES + GCM_TAG_BYTES).contains(&bytes.len()) {
-                return Err(failed());
-            }
-            let mut iv = *iv;
-            let params = GcmParams::new(&mut iv, &binding, GCM_TAG_BITS.into())?;
-            self.session.decrypt(&Mechanism::AesGcm(params), self.key, bytes).map(Zeroizing::new)
-        } else {
-            self.unwrap_object(mechanism, rest)
-        };
-        let opened = opened.map_err(|error| match error {
-            Error::Pkcs11(
-                RvError::EncryptedDataInvalid
-                | RvError::EncryptedDataLenRange
-                | RvError::WrappedKeyInvalid
-                | RvError::WrappedKeyLenRange,
-                _,
-            ) => failed(),
-            error => error.into(),
-        })?;
-        let secret = if mechanism == Pkcs11Mechanism::AesGcm {
-            &opened[..]
-        } else {
-            let (digest, secret) =
-                opened.split_first_chunk::<SHA_256_BYTES>().ok_or_else(failed)?;
-            if !RingProvider.equal(digest, &RingProvider.sha256(&[&binding])) {
-                return Err(failed());
-            }
-            secret
-        };
-        if !(1..=SLOT_BYTES).contains(&secret.len()) {
-            return Err(failed());
-        }
-        Ok(arena.copy_in(secret).map_err(RootError::from)?)
-    }
-
-    fn unwrap_object(
-        &self,
-        mechanism: Pkcs11Mechanism,
-        wrapped: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, Error> {
-        let template = data_template(false);
-        let object =
-            self.session.unwrap_key(&mechanism.key_wrap(), self.key, wrapped, &template)?;
-        let value = self.session.get_attributes(object, &[AttributeType::Value]);
-        self.session.destroy_object(object)?;
-        match value?.pop() {
-            Some(Attribute::Value(value)) => Ok(Zeroizing::new(value)),
-            _ => Err(Error::InvalidValue),
-        }
-    }
-
-    /// Wraps and unwraps a new random value to check that the session works.
-    pub(super) fn self_test(&self, arena: &Arc<Arena>) -> Result<(), SessionError> {
-        const AAD: &[u8] = b"keyward root self-test";
-        let probe = arena.random(&*self.entropy, AES_256_KEY_BYTES).map_err(RootError::from)?;
-        let opened = self.unwrap(&self.wrap(&probe, AAD)?, AAD, arena)?;
-        if RingProvider.equal(probe.expose(), opened.expose()) {
-            Ok(())
-        } else {
-            Err(SessionError::Permanent(RootError::RoundTripMismatch(self.id.clone())))
-        }
-    }
-}
-
-const GCM_TAG_BITS: u64 = 128;
-
-fn binding(mechanism: Pkcs11Mechanism, aad: &[u8]) -> Vec<u8> {
-    [BINDING_LABEL, &[0, mechanism.code()], aad].concat()
-}
-
-/// Returns the attributes of a key object that lives in the session only and contains plain data.
-fn data_template(sensitive: bool) -> Vec<Attribute> {
-    vec![
-        Attribute::Class(ObjectClass::SECRET_KEY),
-        Attribute::KeyType(KeyType::GENERIC_SECRET),
-        Attribute::Token(false),
-        Attribute::Private(true),
-        Attribute::Sensitive(sensitive),
-        Attribute::Extractable(true),
-    ]
 }
