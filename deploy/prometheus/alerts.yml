@@ -484,6 +484,27 @@ groups:
             names the provider and the cause.
           manual: operate/issuers.md
 
+      - alert: KeywardKeyStoreFailing
+        expr: keyward_key_stores_failing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} in {{ $labels.kms_region }} cannot use a custom key store"
+          description: >-
+            Calls on the store's keys fail. `keyward hsm list` and the node's log name the store and the cause.
+          manual: key-stores.md
+
+      - alert: KeywardKeyStoreDiffers
+        expr: max by (kms_region) (keyward_key_store_orphans + keyward_key_store_missing_keys) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "An HSM of {{ $labels.kms_region }} lacks a key, or has one that the Region does not know"
+          description: >-
+            `keyward hsm list` names the keys. Restore a missing key from a backup of the HSM. Keyward never destroys
+            an orphan, because data may need it.
+          manual: key-stores.md
+
       - alert: KeywardCertificatesRejected
         expr: |-
           sum by (kms_region, reason) (rate(keyward_connections_rejected_total{

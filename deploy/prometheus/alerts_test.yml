@@ -647,6 +647,40 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: KeywardKeyStoreFailing
+    interval: 1m
+    input_series:
+      - series: keyward_key_stores_failing{kms_region="bad", instance="n1"}
+        values: 1x60
+      - series: keyward_key_stores_failing{kms_region="good", instance="n1"}
+        values: 1x3 0x50
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardKeyStoreFailing", alertstate="firing", kms_region="bad"})
+        eval_time: 10m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardKeyStoreFailing", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 10m
+        exp_samples: []
+
+  - name: KeywardKeyStoreDiffers
+    interval: 1m
+    input_series:
+      - series: keyward_key_store_orphans{kms_region="bad", instance="n1"}
+        values: 0x60
+      - series: keyward_key_store_missing_keys{kms_region="bad", instance="n1"}
+        values: 1x60
+      - series: keyward_key_store_orphans{kms_region="good", instance="n1"}
+        values: 1x3 0x50
+      - series: keyward_key_store_missing_keys{kms_region="good", instance="n1"}
+        values: 0x60
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardKeyStoreDiffers", alertstate="firing", kms_region="bad"})
+        eval_time: 10m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardKeyStoreDiffers", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 10m
+        exp_samples: []
+
   - name: KeywardCertificatesRejected
     interval: 1m
     input_series:

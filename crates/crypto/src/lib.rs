@@ -46,7 +46,7 @@ use zeroize::Zeroizing;
 pub use error::CryptoError;
 pub use import::wrap_for_import;
 pub use key::Key;
-pub use message::check_message;
+pub use message::{check_message, signing_digest};
 pub use ml_kem::check_kem_ciphertext;
 pub use public_key::{PublicKey, check_public_key};
 pub use rsa::check_plaintext;

@@ -31,6 +31,15 @@ pub fn check_message(
     if message.len() == expected { Ok(()) } else { Err(CryptoError::MessageLength { expected }) }
 }
 
+/// Returns the digest that an RSA or ECDSA algorithm signs for a message.
+pub fn signing_digest(
+    algorithm: Algorithm,
+    message_type: MessageType,
+    message: &[u8],
+) -> Result<Vec<u8>> {
+    Ok(SigningInput::new(algorithm, message_type, message)?.digest()?.as_ref().to_vec())
+}
+
 /// Returns the hash function of an RSA or ECDSA signing algorithm.
 fn hash_function(algorithm: Algorithm) -> Result<&'static digest::Algorithm> {
     use Algorithm as A;

@@ -23,12 +23,12 @@ use crate::provider::{CryptoProvider, GCM_TAG_BYTES};
 use crate::sealing::{SALT_BYTES, SealError, open_once, seal_once};
 use crate::secret_vec::SecretVec;
 
-const VERSION: u8 = 1;
-const KIND_SINGLE_REGION: u8 = 0;
+pub(crate) const VERSION: u8 = 1;
+pub(crate) const KIND_SINGLE_REGION: u8 = 0;
 const KIND_MULTI_REGION: u8 = 1;
-const KEY_ID_AT: usize = 2;
-const MATERIAL_AT: usize = KEY_ID_AT + 16;
-const NONCE_AT: usize = MATERIAL_AT + 32;
+pub(crate) const KEY_ID_AT: usize = 2;
+pub(crate) const MATERIAL_AT: usize = KEY_ID_AT + 16;
+pub(crate) const NONCE_AT: usize = MATERIAL_AT + 32;
 const HEADER_BYTES: usize = NONCE_AT + SALT_BYTES;
 const BYTES_MIN: usize = HEADER_BYTES + 1 + GCM_TAG_BYTES;
 
@@ -102,7 +102,7 @@ impl<'a> ParsedCiphertext<'a> {
 }
 
 /// Copies `N` bytes from position `at`, which must be inside `blob`.
-fn array_at<const N: usize>(blob: &[u8], at: usize) -> [u8; N] {
+pub(crate) fn array_at<const N: usize>(blob: &[u8], at: usize) -> [u8; N] {
     let mut out = [0; N];
     out.copy_from_slice(&blob[at..at + N]);
     out

@@ -320,6 +320,13 @@ impl Plugin {
             let current = self.current(max_age).await?;
             let key_id = current.to_string();
             let encrypted = self.call_encrypt(plaintext, &key_id, uid).await?;
+            // The blob of a key in a custom key store is longer.
+            if encrypted.blob.len() > CIPHERTEXT_BYTES_MAX {
+                return Err(Status::invalid_argument(format!(
+                    "the plaintext has {} bytes, and its ciphertext more than {CIPHERTEXT_BYTES_MAX}",
+                    plaintext.len()
+                )));
+            }
             if encrypted.material == current.material
                 && self.watch.lock().await.history.current() == Some(current)
             {

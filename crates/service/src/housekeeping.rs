@@ -142,6 +142,7 @@ impl<E: Env> Kms<E> {
             self.trails.commit_last_audit_head().await;
         }
         self.host.node.stop().await;
+        self.key_stores.follow_state();
         self.host.audit.close(self.host.env()).await;
     }
 
@@ -152,7 +153,8 @@ impl<E: Env> Kms<E> {
     }
 
     /// Evicts the material of deleted keys, and the secrets of disabled access keys, from memory.
-    /// Records service events, raises the alarm of break-glass, and refreshes the keys of issuers.
+    /// Records service events, raises the alarm of break-glass, refreshes the keys of issuers, and
+    /// connects to custom key stores.
     /// This is a task of its own, because a round of housekeeping may have to wait for other nodes.
     async fn run_eviction(self: Arc<Self>) {
         let mut last_alarm = None;
@@ -162,10 +164,15 @@ impl<E: Env> Kms<E> {
             self.trails.record_applied_changes();
             self.identities.evict_disabled(&state);
             self.issuers.refresh_old_keys(&state);
+            if self.serve {
+                self.key_stores.run_round(&state);
+            }
             self.identities.raise_break_glass_alarm(&state, &mut last_alarm);
             drop(state);
             self.host.env().sleep(ROUND_INTERVAL).await;
         }
+        // A node that has stopped closes its connections.
+        self.key_stores.follow_state();
     }
 
     async fn run_housekeeping(self: Arc<Self>) {

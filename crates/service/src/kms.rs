@@ -15,6 +15,7 @@ use crate::cluster::roots::RootStore;
 use crate::host::Host;
 use crate::identities::Identities;
 use crate::issuers::Issuers;
+use crate::key_stores::KeyStores;
 use crate::keys::Keys;
 use crate::links::RegionLinks;
 use crate::pipeline::load::InFlight;
@@ -32,6 +33,7 @@ pub struct Kms<E: Env> {
     pub(crate) keys: Arc<Keys<E>>,
     pub identities: Arc<Identities<E>>,
     pub issuers: Arc<Issuers<E>>,
+    pub key_stores: Arc<KeyStores<E>>,
     pub certificates: Arc<Certificates<E>>,
     pub cluster: Arc<Cluster<E>>,
     pub quotas: Arc<Quotas<E>>,
@@ -67,15 +69,16 @@ impl<E: Env> Kms<E> {
             let host = Arc::new(Host { node, hsm, entropy, audit, costly_decisions, leader });
             let (quotas, certificates) = (Quotas::new(&host), Certificates::new(&host));
             let links = RegionLinks::new(&host, &certificates, &quotas);
-            let searches = Searches::new(&host);
+            let (searches, key_stores) = (Searches::new(&host), KeyStores::new(&host));
             let (usage, trails) = (Usage::new(&host, &searches), Trails::new(&host, &searches));
             Self {
-                keys: Keys::new(&host, &links, &trails),
+                keys: Keys::new(&host, &key_stores, &links, &trails),
                 identities: Identities::new(&host, &certificates),
                 cluster: Cluster::new(&host, &certificates, &links, &roots),
                 issuers: Issuers::new(&host),
                 analyses: Analyses::new(&host, &searches, &usage),
                 host,
+                key_stores,
                 certificates,
                 quotas,
                 links,

@@ -405,7 +405,7 @@ impl Analysis {
         if let Some((operation, key, arn)) = &key
             && allowed
             && let Err(error) = check_usage(*operation, key.key_type.usage, arn)
-                .and_then(|()| check_state(*operation, key.state, arn))
+                .and_then(|()| check_state(*operation, self.state.key_state(key), arn))
         {
             findings.insert(0, error.message.to_string());
             return respond(false, findings, remedy_of(Some(error.code.name()), &error.message));
@@ -501,7 +501,7 @@ impl Analysis {
         }
         Ok(json!({
             "KeyArn": arn,
-            "KeyState": key.state.name(),
+            "KeyState": self.state.key_state(key).name(),
             "Action": action,
             "Principals": found.into_values().collect::<Json>(),
             "Marker": marker,

@@ -22,6 +22,7 @@ pub(crate) struct CallContext<'a> {
     /// Receives the reasons for the authorization.
     pub(crate) decisions: &'a Decisions,
     pub(crate) operation: Operation,
+    pub(crate) request_id: &'a [u8; 16],
     pub(crate) deadline: Duration,
     pub(crate) key: Option<PermittedKey>,
     pub(crate) ciphertext_key: Option<PermittedKey>,
@@ -49,6 +50,16 @@ pub(crate) struct PermittedKey {
     pub(crate) arn: KeyArn,
     /// Whether a policy has tested when the key was last used.
     pub(crate) tests_last_use: bool,
+}
+
+impl PermittedKey {
+    /// Returns the key, for an operation that keys in custom key stores lack.
+    pub(crate) fn outside_stores(&self) -> Result<&Self, KmsError> {
+        match self.key.store {
+            Some(_) => Err(self.key.wrong_origin(self.arn.as_str())),
+            None => Ok(self),
+        }
+    }
 }
 
 /// Creates the error for a handler that uses a key which its operation does not declare.

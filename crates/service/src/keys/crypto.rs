@@ -3,6 +3,7 @@
 
 mod data_keys;
 pub(crate) mod encryption;
+mod in_stores;
 mod shared_secrets;
 mod signatures;
 
@@ -99,7 +100,8 @@ impl<E: Env> Keys<E> {
                 key_type.spec
             )));
         }
-        let public_key = match permitted.key.public_key_of_deleted_material() {
+        let in_token = permitted.key.store.as_ref().and_then(|stored| stored.public_key.as_deref());
+        let public_key = match in_token.or(permitted.key.public_key_of_deleted_material()) {
             Some(public_key) => public_key.to_vec(),
             None if permitted.key.needs_import() => {
                 return Err(KmsError::new(

@@ -130,7 +130,7 @@ impl<E: Env> Keys<E> {
         let permitted = ctx.key()?;
         Ok(GetKeyDeletionStatusResponse {
             key_id: permitted.arn.as_str().to_owned(),
-            key_state: permitted.key.state.name().to_owned(),
+            key_state: ctx.state.key_state(&permitted.key).name().to_owned(),
             deletion_date: permitted.key.deletion_date.map(date),
             deleted_date: None,
             nodes,

@@ -56,7 +56,7 @@ impl<E: Env> Keys<E> {
             .ok_or_else(|| match key.key_type.origin {
                 // The material was deleted after this call began.
                 Origin::External => not_imported(),
-                Origin::Generated => internal_error("a sealed token is missing", &material.id),
+                _ => internal_error("a sealed token is missing", &material.id),
             })?;
         let token = keyward_hsm::SealedToken::from_bytes(token);
         let domain_key = token

@@ -9,13 +9,12 @@ use keyward_api::{
     ListResourceTagsRequest, ListResourceTagsResponse, ScheduleKeyDeletionRequest,
     ScheduleKeyDeletionResponse, Tag, TagResourceRequest, TagResourceResponse,
     UntagResourceRequest, UntagResourceResponse, UpdateAliasRequest, UpdateAliasResponse,
-    UpdateKeyDescriptionRequest, UpdateKeyDescriptionResponse, date,
+    UpdateKeyDescriptionRequest, UpdateKeyDescriptionResponse, XksKeyConfigurationType, date,
 };
 use keyward_env::Env;
 use keyward_model::limits::{PAGE_ALIASES, PAGE_KEYS, PAGE_TAGS, PENDING_WINDOW_DAYS_DEFAULT};
 use keyward_model::{
-    AliasName, ErrorCode, KeyId, KeySpec, KeyState, KeyType, KeyUsage, KmsError, Origin, Region,
-    key_arn,
+    AliasName, ErrorCode, KeyId, KeySpec, KeyState, KeyType, KeyUsage, KmsError, Region, key_arn,
 };
 use keyward_state::{Command, Key, Reply, State};
 
@@ -23,6 +22,7 @@ use super::Keys;
 use super::context::CallContext;
 use super::import::expiration_model;
 use super::multi_region::configuration;
+use super::store_keys::concerns_store;
 use crate::errors::{hsm_error, internal_error};
 use crate::resolve;
 use crate::resolve::key_type;
@@ -43,6 +43,10 @@ impl<E: Env> Keys<E> {
             Some(true) => KeyId::from_parts(true, bytes),
             _ => KeyId::from_random(bytes),
         };
+        if concerns_store(request, key_type) {
+            self.create_in_store(ctx, request, key, key_type).await?;
+            return self.created(ctx, key).await;
+        }
         let account = ctx.requester.account();
         let bypass = request.bypass_policy_lockout_safety_check;
         let policy = match &request.policy {
@@ -51,11 +55,11 @@ impl<E: Env> Keys<E> {
             }
             None => None,
         };
-        let command = match key_type.origin {
-            Origin::External => {
+        let command = match key_type.origin.is_imported() {
+            true => {
                 Command::CreateExternalKey { key, account, description, tags, key_type, policy }
             }
-            Origin::Generated => {
+            false => {
                 let sealed = match key_type.spec {
                     KeySpec::SymmetricDefault => {
                         self.host.hsm.generate_backing_key(domain_key, key)
@@ -81,6 +85,14 @@ impl<E: Env> Keys<E> {
         };
         ctx.request.new_key.get_or_init(|| key);
         self.host.change(ctx.deadline, command).await?;
+        self.created(ctx, key).await
+    }
+
+    async fn created(
+        &self,
+        ctx: &CallContext<'_>,
+        key: KeyId,
+    ) -> Result<CreateKeyResponse, KmsError> {
         // The change is acknowledged, so this node has applied it, or will do so within a moment.
         let state = self.state_with(ctx, |state| state.key(&key).is_some()).await;
         let created = state.key(&key).ok_or_else(|| {
@@ -338,15 +350,21 @@ pub(crate) fn metadata(state: &State, region: &Region, key: &Key) -> KeyMetadata
     let key_type = key.key_type;
     let has_material_id = key_type.is_symmetric_encryption() && !key.materials.is_empty();
     let is_imported = key_type.origin.is_imported() && !key.needs_import();
+    let (key_state, stored) = (state.key_state(key), key.store.as_deref());
+    let cluster = stored.and_then(|stored| state.key_store(&stored.store)?.cluster());
+    let external_key = stored.and_then(|stored| stored.external_key.clone());
     KeyMetadata {
+        custom_key_store_id: stored.map(|stored| stored.store.to_string()),
+        cloud_hsm_cluster_id: cluster.map(str::to_owned),
+        xks_key_configuration: external_key.map(|id| XksKeyConfigurationType { id }),
         aws_account_id: key.account.to_string(),
         key_id: key.id.to_string(),
         arn: key_arn(region, key.account, key.id),
         creation_date: Some(date(key.created)),
-        enabled: key.state == KeyState::Enabled,
+        enabled: key_state == KeyState::Enabled,
         description: key.description.clone(),
         key_usage: key_type.usage.to_string(),
-        key_state: key.state.name().to_owned(),
+        key_state: key_state.name().to_owned(),
         deletion_date: key.deletion_date.map(date),
         origin: key_type.origin.to_string(),
         key_manager: if state.is_aws_managed(key) { "AWS" } else { "CUSTOMER" }.to_owned(),

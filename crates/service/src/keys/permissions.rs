@@ -11,7 +11,7 @@ use keyward_state::Key;
 
 use super::Keys;
 use super::context::{CallContext, PermittedKey};
-use super::crypto::encryption::{has_symmetric_ciphertext, parse_blob};
+use super::crypto::encryption::{has_symmetric_ciphertext, key_of_blob};
 use super::grants;
 use crate::access::authorize::conditions::{
     KmsParameters, NO_CONTEXT, RetiredGrant, days_without_use,
@@ -26,12 +26,14 @@ impl<E: Env> Keys<E> {
     pub(crate) async fn authorize_again(&self, ctx: &mut CallContext<'_>) -> Result<(), KmsError> {
         let (request, operation, deadline) = (Arc::clone(ctx.request), ctx.operation, ctx.deadline);
         let (env, costly) = (self.host.env(), &self.host.costly_decisions);
+        let request_id = *ctx.request_id;
         let again = ctx.requester.decide_again(
             env,
             costly,
             ctx.decisions,
             move |_, requester, decisions| {
                 let mut ctx = CallContext {
+                    request_id: &request_id,
                     state: requester.state,
                     region: requester.region,
                     requester,
@@ -303,7 +305,7 @@ impl CallContext<'_> {
             });
             return self.permit_named(name?, true);
         }
-        let id = parse_blob(blob).map(|blob| blob.key_id());
+        let id = key_of_blob(blob);
         let key = id.as_ref().ok().and_then(|id| self.state.key(id));
         let Some(name) = name else {
             let missing = || self.requester.opaque_denial(self.action(true), Subject::Ciphertext);

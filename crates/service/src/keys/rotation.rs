@@ -55,7 +55,7 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         _: &GetKeyRotationStatusRequest,
     ) -> Result<GetKeyRotationStatusResponse, KmsError> {
-        let PermittedKey { key, arn, .. } = ctx.key()?;
+        let PermittedKey { key, arn, .. } = ctx.key()?.outside_stores()?;
         // Rotation reads as disabled while the key is pending deletion. If the deletion is
         // cancelled, the setting is restored.
         let enabled = key.rotation.enabled && key.state != KeyState::PendingDeletion;
@@ -99,6 +99,9 @@ impl<E: Env> Keys<E> {
             }
             (None, Origin::Generated) => {
                 self.introduce(ctx.state, ctx.deadline, key, RotationKind::OnDemand).await?
+            }
+            (None, Origin::CloudHsm | Origin::ExternalKeyStore) => {
+                return Err(permitted.key.wrong_origin(permitted.arn.as_str()));
             }
         };
         // Other Regions may have the key. The leader activates the new material once they have it

@@ -7,6 +7,8 @@ mod allocations;
 mod audit_heads;
 mod authorization;
 mod common;
+mod fake_token;
+mod key_stores;
 mod linked_regions;
 mod load_shedding;
 mod policies;

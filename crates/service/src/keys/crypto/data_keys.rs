@@ -59,7 +59,7 @@ impl<E: Env> Keys<E> {
         request: &GenerateDataKeyPairRequest,
     ) -> Result<GenerateDataKeyPairResponse, KmsError> {
         let spec = resolve::supported("KeyPairSpec", &request.key_pair_spec, KeySpec::named)?;
-        let cipher = Cipher::new(ctx.key()?, None, &request.encryption_context)?;
+        let cipher = Cipher::new(ctx.key()?.outside_stores()?, None, &request.encryption_context)?;
         reject_dry_run(request.dry_run)?;
         let (public_key, private_key) = Box::pin(self.new_key_pair(ctx, spec)).await?;
         Ok(GenerateDataKeyPairResponse {
@@ -80,7 +80,7 @@ impl<E: Env> Keys<E> {
         request: &GenerateDataKeyPairWithoutPlaintextRequest,
     ) -> Result<GenerateDataKeyPairWithoutPlaintextResponse, KmsError> {
         let spec = resolve::supported("KeyPairSpec", &request.key_pair_spec, KeySpec::named)?;
-        let cipher = Cipher::new(ctx.key()?, None, &request.encryption_context)?;
+        let cipher = Cipher::new(ctx.key()?.outside_stores()?, None, &request.encryption_context)?;
         reject_dry_run(request.dry_run)?;
         let (public_key, private_key) = Box::pin(self.new_key_pair(ctx, spec)).await?;
         Ok(GenerateDataKeyPairWithoutPlaintextResponse {
@@ -96,13 +96,18 @@ impl<E: Env> Keys<E> {
 
     pub(crate) async fn generate_random(
         &self,
-        _: &CallContext<'_>,
+        ctx: &CallContext<'_>,
         request: &GenerateRandomRequest,
     ) -> Result<GenerateRandomResponse, KmsError> {
         let length = request
             .number_of_bytes
             .ok_or_else(|| KmsError::validation("NumberOfBytes is required."))?;
-        let mut plaintext = vec![0; length.unsigned_abs() as usize];
+        let length = length.unsigned_abs() as usize;
+        if let Some(store) = &request.custom_key_store_id {
+            let plaintext = self.random_from_store(ctx, store, length).await?;
+            return Ok(GenerateRandomResponse { plaintext });
+        }
+        let mut plaintext = vec![0; length];
         self.host.entropy.fill(&mut plaintext);
         Ok(GenerateRandomResponse { plaintext })
     }

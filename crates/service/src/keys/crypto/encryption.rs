@@ -8,8 +8,8 @@ use keyward_api::{
 };
 use keyward_crypto::{SecretBytes, check_plaintext};
 use keyward_env::Env;
-use keyward_hsm::{CanonicalContext, HsmError, ParsedCiphertext};
-use keyward_model::{Algorithm, KmsError};
+use keyward_hsm::{CanonicalContext, HsmError, OuterCiphertext, ParsedCiphertext};
+use keyward_model::{Algorithm, KeyId, KmsError};
 
 use super::{KeyAlgorithm, reject_dry_run};
 use crate::errors::hsm_error;
@@ -137,7 +137,21 @@ impl<E: Env> Keys<E> {
                 .with_key(ctx, cipher.key, move |key, algorithm| key.encrypt(algorithm, &plaintext))
                 .await;
         }
-        let backing_key = self.current_key(ctx, cipher.key.permitted).await?;
+        match &cipher.key.permitted.key.store {
+            None => self.encrypt_once(ctx, cipher, plaintext).await,
+            Some(stored) => self.encrypt_in_store(ctx, cipher, stored, plaintext).await,
+        }
+    }
+
+    /// Makes a blob of format 1. That of a key in a store must not reach a caller.
+    pub(super) async fn encrypt_once(
+        &self,
+        ctx: &CallContext<'_>,
+        cipher: &Cipher<'_>,
+        plaintext: &[u8],
+    ) -> Result<Vec<u8>, KmsError> {
+        let key = &cipher.key.permitted.key;
+        let backing_key = self.backing_key(ctx, key, key.current_material()).await?;
         self.host.hsm.encrypt(&backing_key, plaintext, &cipher.context).map_err(|e| hsm_error(&e))
     }
 
@@ -154,7 +168,21 @@ impl<E: Env> Keys<E> {
                 self.with_key(ctx, cipher.key, move |key, algorithm| key.decrypt(algorithm, &blob));
             return Ok((plaintext.await?, String::new()));
         }
-        let (blob, key) = (parse_blob(blob)?, &cipher.key.permitted.key);
+        match &cipher.key.permitted.key.store {
+            None => self.decrypt_once(ctx, cipher, blob).await,
+            Some(stored) => self.decrypt_in_store(ctx, cipher, stored, blob).await,
+        }
+    }
+
+    /// Opens a blob of format 1. That of a key in a store must come from the store.
+    pub(super) async fn decrypt_once(
+        &self,
+        ctx: &CallContext<'_>,
+        cipher: &Cipher<'_>,
+        blob: &[u8],
+    ) -> Result<(SecretBytes, String), KmsError> {
+        let blob = ParsedCiphertext::parse(blob).map_err(|_| KmsError::invalid_ciphertext())?;
+        let key = &cipher.key.permitted.key;
         // If the key does not have this material, the header was altered.
         let material =
             key.material(&blob.material_id()).ok_or_else(KmsError::invalid_ciphertext)?;
@@ -190,6 +218,11 @@ pub(crate) fn has_symmetric_ciphertext(request: &Request, blob: &[u8]) -> Result
     }
 }
 
-pub(crate) fn parse_blob(bytes: &[u8]) -> Result<ParsedCiphertext<'_>, KmsError> {
-    ParsedCiphertext::parse(bytes).map_err(|_| KmsError::invalid_ciphertext())
+/// Returns the key that a symmetric ciphertext names, in either format.
+pub(crate) fn key_of_blob(bytes: &[u8]) -> Result<KeyId, KmsError> {
+    let key = match ParsedCiphertext::parse(bytes) {
+        Ok(blob) => Some(blob.key_id()),
+        Err(_) => OuterCiphertext::parse(bytes).map(|blob| blob.key_id()),
+    };
+    key.ok_or_else(KmsError::invalid_ciphertext)
 }

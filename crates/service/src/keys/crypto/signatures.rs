@@ -38,11 +38,15 @@ impl<E: Env> Keys<E> {
         let key = KeyAlgorithm::new(ctx.key()?, &request.signing_algorithm)?;
         let message_type = message_type(key, request.message_type.as_deref(), &request.message)?;
         reject_dry_run(request.dry_run)?;
-        let (message, entropy) =
-            (SecretBytes::new(request.message.clone()), Arc::clone(&self.host.entropy));
-        let sign =
-            move |key: &Key, algorithm| key.sign(algorithm, message_type, &message, &*entropy);
-        let signature = self.with_key(ctx, key, sign).await?;
+        let signature = if let Some(stored) = &key.permitted.key.store {
+            self.sign_in_store(ctx, key, stored, (message_type, &request.message)).await?
+        } else {
+            let (message, entropy) =
+                (SecretBytes::new(request.message.clone()), Arc::clone(&self.host.entropy));
+            let sign =
+                move |key: &Key, algorithm| key.sign(algorithm, message_type, &message, &*entropy);
+            self.with_key(ctx, key, sign).await?
+        };
         Ok(SignResponse { key_id: key.arn(), signature, signing_algorithm: key.algorithm_name() })
     }
 
@@ -54,11 +58,17 @@ impl<E: Env> Keys<E> {
         let key = KeyAlgorithm::new(ctx.key()?, &request.signing_algorithm)?;
         let message_type = message_type(key, request.message_type.as_deref(), &request.message)?;
         reject_dry_run(request.dry_run)?;
-        let (message, signature) =
-            (SecretBytes::new(request.message.clone()), request.signature.clone());
-        let verify =
-            move |key: &Key, algorithm| key.verify(algorithm, message_type, &message, &signature);
-        self.with_key(ctx, key, verify).await?;
+        let signature = request.signature.clone();
+        if let Some(stored) = &key.permitted.key.store {
+            let message = (message_type, request.message.as_slice());
+            self.verify_with_public_key(ctx, key, stored, message, signature).await?;
+        } else {
+            let message = SecretBytes::new(request.message.clone());
+            let verify = move |key: &Key, algorithm| {
+                key.verify(algorithm, message_type, &message, &signature)
+            };
+            self.with_key(ctx, key, verify).await?;
+        }
         Ok(VerifyResponse {
             key_id: key.arn(),
             signature_valid: true,

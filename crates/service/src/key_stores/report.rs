@@ -1,0 +1,125 @@
+//! Explains the trouble that this node has with a store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_env::Env;
+use keyward_key_store::{Fault, StoreError};
+use keyward_state::KeyStore;
+
+use super::KeyStores;
+use super::errors::{explain, explain_code};
+use super::link::{Backend, Status};
+use super::slot::Slot;
+
+/// How long a report waits for a new inventory of a token. After that, it has the last one.
+const INVENTORY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a failed call is reported, if no other call follows.
+const CALL_TROUBLE_LIFETIME: Duration = Duration::from_secs(300);
+/// The most keys that a text names.
+const NAMED_KEYS_MAX: usize = 3;
+
+/// One node's view of a custom key store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoreReport {
+    /// What is wrong, for the store's account. It names no path and no address.
+    pub trouble: Option<String>,
+    /// The causes, only for operators.
+    pub detail: Option<String>,
+    /// The ARNs of up to 100 keys in the token that the Region does not know.
+    pub orphans: Vec<String>,
+    /// The number of all such keys.
+    pub orphan_count: usize,
+}
+
+impl<E: Env> KeyStores<E> {
+    /// Returns what this node knows of a store. Takes at most a second.
+    pub async fn report(self: &Arc<Self>, store: &KeyStore) -> StoreReport {
+        self.follow_state();
+        let Some(slot) = self.slot(&store.id) else { return StoreReport::default() };
+        let store_type = slot.store_type;
+        if let Some(code) = store.error {
+            return StoreReport {
+                trouble: Some(format!(
+                    "The connection failed: {}.",
+                    explain_code(store_type, code)
+                )),
+                detail: slot.troubles.lock().connection.clone().map(|error| error.detail),
+                ..StoreReport::default()
+            };
+        }
+        if !store.is_connected() {
+            return StoreReport::default();
+        }
+        self.host.env().timeout(INVENTORY_TIMEOUT, self.renew_inventory(&slot)).await;
+        let troubles = slot.troubles.lock().clone();
+        let (found, failure) = {
+            let inventory = slot.inventory.lock();
+            (inventory.found.clone(), inventory.failure.clone())
+        };
+        let (mut sentences, mut details) = (Vec::new(), Vec::new());
+        let mut add = |subject: &str, error: &StoreError| {
+            sentences.push(format!("{subject}: {}.", explain(store_type, error.fault)));
+            details.push(error.detail.clone());
+        };
+        match (slot.link().map(|link| link.status()), &troubles.call) {
+            (Some(Status::Down(error)), _) => {
+                add("This node cannot use the store, and keeps trying", &error);
+            }
+            (_, Some((error, at))) if self.host.boot_now() < *at + CALL_TROUBLE_LIFETIME => {
+                add("The last call from this node failed", error);
+            }
+            _ => {}
+        }
+        let (state, mut keys) = (self.host.node.state(), troubles.keys);
+        let missing = StoreError::new(Fault::KeyNotFound, "a key is missing from the token");
+        keys.extend(found.missing.iter().map(|key| (*key, missing.clone())));
+        keys.retain(|key, _| state.key(key).is_some());
+        for (key, error) in keys.iter().take(NAMED_KEYS_MAX) {
+            add(&format!("Key {key} cannot be used"), error);
+        }
+        let count = keys.len() + found.missing_count - found.missing.len();
+        if count > NAMED_KEYS_MAX {
+            sentences.push(format!("In all, {count} keys cannot be used."));
+        }
+        details.extend(failure.map(|cause| format!("cannot list the token's keys: {cause}")));
+        details.dedup();
+        StoreReport {
+            trouble: (!sentences.is_empty()).then(|| sentences.join(" ")),
+            detail: (!details.is_empty()).then(|| details.join("; ")),
+            orphans: found.orphans,
+            orphan_count: found.orphan_count,
+        }
+    }
+
+    /// Waits for the node's login, and for an inventory that has begun after this call.
+    async fn renew_inventory(self: &Arc<Self>, slot: &Arc<Slot>) {
+        let asked = self.host.boot_now();
+        while let Some(link) = slot.link() {
+            let (changed, ended) = (link.changed.notified(), slot.inventory_ended.notified());
+            let token = match link.status() {
+                Status::Up(Backend::Token(token)) => token,
+                Status::Connecting => {
+                    changed.await;
+                    continue;
+                }
+                _ => return,
+            };
+            let (began, rest) = {
+                let inventory = slot.inventory.lock();
+                (inventory.began, inventory.rests_until.saturating_sub(self.host.boot_now()))
+            };
+            if began.is_some_and(|began| began >= asked) || rest >= INVENTORY_TIMEOUT {
+                return;
+            }
+            if rest.is_zero() {
+                self.take_inventory(slot, &link, &token);
+                drop(token);
+                ended.await;
+            } else {
+                drop(token);
+                self.host.env().sleep(rest).await;
+            }
+        }
+    }
+}
