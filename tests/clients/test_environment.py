@@ -11,7 +11,7 @@ from support import REGION, ROOT, TIMEOUT_SECONDS, Regions, accepts_connections
 
 SURFACE = ROOT / "tests/surface"
 # A path, the provider that it belongs to, whether it is a list, and its type or one of its values.
-SETTING = re.compile(r"keyward\.toml \.(\w+)(?:\(provider=(\w+)\))?(?:\.(\w+))?(\[\])? (?:(\w+)|= (\S+))")
+SETTING = re.compile(r"keyward\.toml \.(\w+)(?:\(provider=([\w-]+)\))?(?:\.(\w+))?(\[\])? (?:(\w+)|= (\S+))")
 LINES = [
     line
     for line in (SURFACE / "settings.txt").read_text().splitlines()
@@ -22,6 +22,8 @@ ROOTS = {
     "passphrase": {"params": "root.params"},
     "pkcs11": {"module": "module.so", "key_label": "root", "pin_file": "pin"},
     "shamir": {"path": "root.shamir"},
+    "tpm": {"path": "root.tpm"},
+    "aws-kms": {"path": "root.kms", "key_arn": "arn"},
 }
 BASE = {
     "node": {"region": REGION, "listen": "127.0.0.1:7101", "data": "data"},

@@ -60,8 +60,11 @@ AUTHORIZATION = re.compile(
 
 # down: closes each connection. slow: never responds. drip: a body that never ends, byte by byte. endless: the same, as
 # fast as it is read. oversized: valid JSON of 1 MiB. truncated: half of the announced body. html: status 200 with HTML.
-# not_http: no status line. redirect: status 307, to `redirect_to`.
-Mode = Literal["ok", "down", "slow", "drip", "endless", "oversized", "truncated", "html", "not_http", "redirect"]
+# not_http: no status line. redirect: status 307, to `redirect_to`. stale: closes a connection when it
+# is used again.
+Mode = Literal[
+    "ok", "stale", "down", "slow", "drip", "endless", "oversized", "truncated", "html", "not_http", "redirect"
+]
 Json = dict[str, Any]
 
 
@@ -346,6 +349,7 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
     server: Server
+    is_used = False
 
     def log_message(self, *_: Any, **__: Any) -> None:
         pass
@@ -377,6 +381,8 @@ class Handler(BaseHTTPRequestHandler):
         def head(status: int, header: str) -> bytes:
             return f"HTTP/1.1 {status} \r\ncontent-type: application/json\r\n{header}\r\n\r\n".encode()
 
+        mode = "down" if mode == "stale" and self.is_used else mode
+        self.is_used = True
         self.close_connection = mode in ("down", "slow", "drip", "endless", "truncated", "not_http")
         body = {"oversized": body + b" " * (1 << 20), "html": b"<html>Please log in</html>"}.get(mode, body)
         length = f"content-length: {len(body)}"
