@@ -119,7 +119,7 @@ test-operations: test-binaries $(VENV)/ready ## Test founding, load balancers, a
 	$(PYTHON) -m pytest $(OPERATIONS)
 
 test-stored-data: test-binaries $(VENV)/ready ## Open the data that earlier versions have written
-	$(PYTHON) -m pytest tests/upgrade/test_stored_data.py tests/upgrade/test_certificates.py
+	$(PYTHON) -m pytest tests/upgrade/test_stored_data.py tests/upgrade/test_certificates.py tests/upgrade/test_later_roots.py
 
 test-surface: test-binaries $(VENV)/ready ## Check that no command, field, RPC, setting or metric has gone or changed
 	$(PYTHON) -m pytest tests/surface

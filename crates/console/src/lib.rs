@@ -3,7 +3,7 @@
 //!
 //! # Files
 //! * `connect.rs`: the options that connect a command to a Region. `session.rs`: those for a
-//!   caller without a certificate.
+//!   caller without a certificate. `aws_credentials.rs` reads an access key.
 //! * `output.rs`: all output, as tables or JSON. `failure.rs` has the errors of commands.
 //! * `new_file.rs` and `atomic_file.rs`: files for results, and files that are replaced in one
 //!   step.
@@ -12,6 +12,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod atomic_file;
+mod aws_credentials;
 mod connect;
 mod failure;
 mod new_file;
@@ -22,6 +23,7 @@ mod progress;
 mod session;
 
 pub use atomic_file::{AtomicFile, replace_file};
+pub use aws_credentials::aws_credentials;
 pub use connect::ConnectArgs;
 pub use failure::{Exit, Failure};
 pub use new_file::NewFile;

@@ -13,7 +13,8 @@
 //!   `health.rs` its health checks. `watch/` updates its gauges, and logs its faults.
 //! * `setup.rs` has the commands that create a Region or join one. With `bootstrap.rs`, a node does
 //!   that by itself.
-//! * `roots/spec.rs` has the options of each root provider. `prompt.rs` reads secrets at a terminal.
+//! * `roots/` has the options of each root provider, and reaches TPMs and other key services.
+//!   `prompt.rs` reads secrets at a terminal.
 //! * `snapshot/` saves, verifies and restores backups. `recovery_key/` has the key that opens them.
 //! * `issuer_client.rs` fetches the keys of OpenID Connect issuers, and `store_connector.rs` reaches
 //!   custom key stores. Both connect through `outbound.rs`.

@@ -197,10 +197,17 @@ impl Client {
         });
         let protocol = Protocol::of(Service::of(&head.headers));
         let (result, request_id) = (result.map(Bytes::from_owner), uuid(request_id));
-        match native::is_asked(&head.headers) {
+        // Only a caller whose call was allowed learns what this Region needs.
+        let tells_needs =
+            head.headers.contains_key(keyward_service::NEEDS_HEADER) && result.is_ok();
+        let mut response = match native::is_asked(&head.headers) {
             true => native::response(&self.services, protocol, result, &request_id),
             false => protocol.response(result, &request_id, kms.node().wall_now()),
+        };
+        if tells_needs && let Some(Ok(needs)) = kms.cluster.needs_header().map(|it| it.parse()) {
+            response.headers_mut().insert(keyward_service::NEEDS_HEADER, needs);
         }
+        response
     }
 
     /// Verifies a request, and returns the body of its response. If another Region serves the

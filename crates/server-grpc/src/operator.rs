@@ -271,6 +271,7 @@ impl OperatorService for OperatorServiceHandler {
                 ca_certificate: invited.authority,
                 certificate: invited.certificate,
                 private_key: invited.private_key.to_vec(),
+                region_version: self.kms.node().state().version().number().into(),
             })
         })
         .await
@@ -355,6 +356,7 @@ impl OperatorService for OperatorServiceHandler {
             let missing = nodes.iter().filter(|(_, roots)| roots.is_none()).map(|(n, _)| *n);
             Ok(v1::ListRootsResponse {
                 missing_nodes: missing.collect(),
+                cycle_warning: self.kms.cluster.root_cycle().unwrap_or_default(),
                 roots: nodes
                     .iter()
                     .flat_map(|(node, roots)| roots.iter().flatten().map(move |root| (*node, root)))

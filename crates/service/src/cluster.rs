@@ -6,6 +6,7 @@ pub(crate) mod joining;
 pub(crate) mod last_backup;
 pub(crate) mod members;
 mod recovery_key;
+pub(crate) mod root_needs;
 pub(crate) mod roots;
 pub(crate) mod snapshot;
 pub(crate) mod status;
@@ -33,6 +34,7 @@ pub struct Cluster<E: Env> {
     certificates: Arc<Certificates<E>>,
     links: Arc<RegionLinks<E>>,
     roots: Arc<dyn RootStore>,
+    root_needs: root_needs::RootNeeds,
     /// For how many rounds of housekeeping a change of the voters has been in progress.
     voters_change_rounds: AtomicU32,
     taking_snapshot: Arc<AtomicBool>,
@@ -50,6 +52,7 @@ impl<E: Env> Cluster<E> {
             certificates: Arc::clone(certificates),
             links: Arc::clone(links),
             roots: Arc::clone(roots),
+            root_needs: root_needs::RootNeeds::default(),
             voters_change_rounds: AtomicU32::new(0),
             taking_snapshot: Arc::default(),
         })

@@ -195,6 +195,9 @@ fn roots(check: &mut Check, listed: &v1::ListRootsResponse) -> String {
     };
     let flawed: Vec<String> = listed.roots.iter().filter_map(flawed).collect();
     check.add_list(Severity::Problem, "roots in trouble", &flawed, "keyward root list");
+    if !listed.cycle_warning.is_empty() {
+        check.add(Severity::Problem, &listed.cycle_warning, "keyward root add");
+    }
     let missing: Vec<String> = listed.missing_nodes.iter().map(|id| format!("node {id}")).collect();
     check.add_list(Severity::Unknown, "no response", &missing, "keyward cluster status");
     format!("all {} roots work", listed.roots.len())

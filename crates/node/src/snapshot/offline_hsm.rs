@@ -15,13 +15,15 @@ use super::RootsArgs;
 use super::recovery::TrustedKey;
 use super::restore_error::RestoreError;
 use crate::config::{Config, HsmSection};
-use crate::roots::{self, OfflineRoots};
+use crate::roots::{self, OfflineRoots, RootSpec};
 
 /// An HSM with the roots that a command opened itself, or with a recovery key.
 pub struct OfflineHsm {
     pub hsm: Arc<Hsm>,
     /// The node's own open roots. The first one is the node's identity to others.
     pub own: Vec<RootId>,
+    /// Their descriptions.
+    pub own_specs: Vec<RootSpec>,
     /// Roots that could not be opened, with the reason.
     pub unavailable: Vec<String>,
     pub recovery_key: Option<TrustedKey>,
@@ -42,7 +44,14 @@ impl OfflineHsm {
         let arena = ArenaConfig { allow_unlocked, ..ArenaConfig::default() };
         let settings = HsmConfig { cache_max_entries: section.cache_max_entries, arena };
         let hsm = Hsm::new(Arc::new(root), entropy, &settings).map_err(Failure::from_error)?;
-        Ok(Self { hsm, own: Vec::new(), unavailable: Vec::new(), recovery_key: None, placeholder })
+        Ok(Self {
+            hsm,
+            own: Vec::new(),
+            own_specs: Vec::new(),
+            unavailable: Vec::new(),
+            recovery_key: None,
+            placeholder,
+        })
     }
 
     /// Returns an HSM with the domain keys of a snapshot, after the key has accepted its signature.
@@ -72,7 +81,7 @@ impl OfflineHsm {
         create: bool,
     ) -> Result<Self, Failure> {
         let (own, node) = (config.clone(), node.clone());
-        let OfflineRoots { own, others, unavailable } = RealEnv
+        let OfflineRoots { own, others, unavailable, own_specs } = RealEnv
             .blocking(move || roots::open_offline(&own, &node.roots_of, &node.share, create))
             .await?;
         let ids = own.iter().map(|root| root.identity().clone()).collect();
@@ -94,7 +103,7 @@ impl OfflineHsm {
             // It is gone after the first round.
             drop(self.hsm.remove_root(&self.placeholder));
         }
-        Ok(Self { own: ids, unavailable, ..self })
+        Ok(Self { own: ids, own_specs, unavailable, ..self })
     }
 
     /// Returns the object that decrypts a snapshot.

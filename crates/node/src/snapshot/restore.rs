@@ -334,6 +334,14 @@ async fn roots_of_node(
              roots of other nodes",
         ));
     }
+    for spec in &offline_hsm.own_specs {
+        spec.check_version(state.version()).map_err(|why| {
+            Failure::new(why).next(
+                "the snapshot is from before that: restore it with a root in a file, finalize, and \
+                 then run `keyward root rotate`",
+            )
+        })?;
+    }
     let mut copies = Vec::new();
     for root in &offline_hsm.own {
         // The restore drops a pending domain key that did not open.

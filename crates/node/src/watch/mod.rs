@@ -6,6 +6,7 @@ mod certificates;
 mod gauges;
 mod links;
 mod members;
+mod root_cycle;
 mod roots;
 mod trail;
 
@@ -27,7 +28,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub fn start(kms: &Arc<Kms<RealEnv>>, config: &Config, metrics: Option<&Metrics>) {
     let lag_max = Duration::from_secs(config.regions.alarm_seconds);
     RealEnv.spawn(watch_node(Arc::clone(kms), lag_max, metrics.cloned()));
-    // These two can take seconds.
+    // These can take seconds.
+    RealEnv.spawn(root_cycle::watch(Arc::clone(kms), config.hsm.watch().probe_interval));
     RealEnv.spawn(members::watch(Arc::clone(kms), metrics.cloned()));
     RealEnv.spawn(certificates::watch(Arc::clone(kms)));
 }

@@ -1,7 +1,7 @@
 //! The settings and the credentials of an S3-compatible store.
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -10,7 +10,6 @@ use http::Uri;
 use keyward_console::Failure;
 use keyward_input::{Input, Kind, system_authorities_file};
 use rustls::RootCertStore;
-use zeroize::Zeroizing;
 
 use super::http::{Credentials, Endpoint};
 
@@ -36,11 +35,6 @@ pub struct S3Options {
     #[arg(long, env = "KEYWARD_BACKUP_S3_ALLOW_HTTP", help_heading = "S3")]
     #[arg(value_parser = BoolishValueParser::new())]
     s3_allow_http: bool,
-}
-
-fn variable(name: &str) -> Option<Zeroizing<String>> {
-    let value = Zeroizing::new(std::env::var(name).ok()?);
-    Some(Zeroizing::new(value.trim().to_owned())).filter(|value| !value.is_empty())
 }
 
 fn is_loopback(host: &str) -> bool {
@@ -100,11 +94,8 @@ impl S3Options {
     }
 
     fn credentials(&self) -> Result<Credentials, Failure> {
-        let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-        let (values, source) = match &self.s3_credentials {
-            Some(path) => read_profile(path, names)?,
-            None => (names.map(variable), "the environment".to_owned()),
-        };
+        let file = self.s3_credentials.as_ref().map(|path| Input::file(path, Kind::SECRET));
+        let (values, source) = keyward_console::aws_credentials(file.transpose()?.as_ref())?;
         let hint = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-credentials a \
                     file with aws_access_key_id and aws_secret_access_key";
         if values.iter().flatten().any(|value| !value.bytes().all(|b| b.is_ascii_graphic())) {
@@ -116,23 +107,4 @@ impl S3Options {
             _ => Err(Failure::usage(format!("{source} has no S3 credentials")).next(hint)),
         }
     }
-}
-
-type Values = [Option<Zeroizing<String>>; 3];
-
-/// Returns the values of one profile, and its description. Lines before any profile belong to `default`.
-fn read_profile(path: &Path, names: [&str; 3]) -> Result<(Values, String), Failure> {
-    let text = Input::file(path, Kind::SECRET)?.text()?;
-    let wanted = variable("AWS_PROFILE").map_or("default".to_owned(), |name| name.to_string());
-    let (mut profile, mut values) = ("default", Values::default());
-    for line in text.lines().map(str::trim) {
-        if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
-            profile = name.trim();
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| profile == wanted)
-            && let Some(at) = names.iter().position(|one| one.eq_ignore_ascii_case(name.trim()))
-        {
-            values[at] = Some(Zeroizing::new(value.trim().to_owned())).filter(|it| !it.is_empty());
-        }
-    }
-    Ok((values, format!("the profile '{wanted}' of {}", path.display())))
 }

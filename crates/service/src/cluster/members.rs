@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
+use keyward_hsm::RootKind;
 use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_raft::CLOCK_OFFSET_MAX_MS;
 use keyward_state::Command;
@@ -125,6 +126,10 @@ impl<E: Env> Cluster<E> {
             invalid_state(format!("node {node} cannot be added: it did not report its version"))
         })?;
         check_joining_version(&self.host.node.state(), newest)?;
+        if [RootKind::Tpm, RootKind::AwsKms].iter().any(|kind| kind.is_of(&root)) {
+            let version = self.host.node.state().version();
+            version.require(keyward_state::RegionVersion::KEY_STORES, &format!("root {root}"))?;
+        }
         self.host.change(deadline, Command::RegisterRoot { root: root.clone(), node }).await?;
         // An upgrade can have been finalized meanwhile. From now on, that needs this node.
         if let Err(error) = check_joining_version(&self.host.node.state(), newest) {

@@ -13,7 +13,7 @@ use keyward_env::Env;
 use keyward_hsm::{RootHealth, RootId, RootProvider, SecretVec};
 use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn};
 use keyward_raft::BoxFuture;
-use keyward_state::{Command, State};
+use keyward_state::{Command, RegionVersion, State};
 
 use super::Cluster;
 use crate::access::call::OperatorCall;
@@ -27,7 +27,7 @@ const RESEAL_TIMEOUT: Duration = Duration::from_secs(55);
 /// How often the node checks whether all domain keys are sealed to the new root.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node may take to list its roots.
-const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of domain keys that are sealed to new roots in one round of housekeeping, so that
 /// a round stays short.
 const COPIES_PER_ROUND: usize = 64;
@@ -50,12 +50,19 @@ pub trait RootStore: Send + Sync + 'static {
     fn list(&self) -> Vec<StoredRoot>;
 
     /// Opens or creates the root that `spec` describes, and records it. A split root has one share
-    /// for each of the `keepers`. The error says what failed.
+    /// for each of the `keepers`. It fails if the binaries of the Region's `version` could not open
+    /// the root. The error says what failed.
     fn add(
         &self,
         spec: String,
         keepers: Vec<PrincipalArn>,
+        version: RegionVersion,
     ) -> BoxFuture<'_, Result<Arc<dyn RootProvider>, String>>;
+
+    /// Returns the Regions without which a root does not open, as in [`crate::NEEDS_HEADER`].
+    fn needs(&self, _root: &RootId) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Removes a root from the record. The root's own files or device stay as they are.
     fn forget(&self, id: RootId) -> BoxFuture<'_, Result<(), String>>;
@@ -175,7 +182,9 @@ impl<E: Env> Cluster<E> {
             Ok(RootResponse::Roots(roots)) => (member.node, Some(roots)),
             _ => (member.node, None),
         });
-        listed.collect()
+        let listed: Vec<_> = listed.collect();
+        self.note_root_needs(&listed);
+        listed
     }
 
     /// Executes a command about this node's own roots.
@@ -234,7 +243,8 @@ impl<E: Env> Cluster<E> {
         spec: String,
         keepers: Vec<PrincipalArn>,
     ) -> Result<RootResponse, KmsError> {
-        let root = self.roots.add(spec, keepers).await.map_err(invalid_state)?;
+        let version = self.host.node.state().version();
+        let root = self.roots.add(spec, keepers, version).await.map_err(invalid_state)?;
         let id = root.identity().clone();
         tracing::info!(root = %id, "a root was added");
         match self.host.hsm.add_root(root) {
@@ -269,6 +279,7 @@ impl<E: Env> Cluster<E> {
                     domain_keys,
                     health: health.to_owned(),
                     reason,
+                    needs: self.roots.needs(&stored.id),
                     id: stored.id,
                     location: stored.location,
                 }

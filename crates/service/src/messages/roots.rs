@@ -2,6 +2,7 @@
 
 use keyward_hsm::RootId;
 use keyward_model::PrincipalArn;
+use keyward_state::codec;
 use serde::{Deserialize, Serialize};
 
 /// A share of a split root.
@@ -127,6 +128,9 @@ pub struct RootInfo {
     pub copies: u64,
     /// The number of all domain keys.
     pub domain_keys: u64,
+    /// The Regions without which the root does not open, as in [`crate::NEEDS_HEADER`].
+    #[serde(with = "codec::Since::<9>")]
+    pub needs: Vec<String>,
 }
 
 impl RootInfo {

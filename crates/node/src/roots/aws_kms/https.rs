@@ -1,0 +1,178 @@
+//! Sends one request to an AWS service, on a new connection. So each probe checks the name and the
+//! certificate as the next start will. Uses no proxy, and follows no redirect.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Bytes;
+use hyper::header::{CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
+use hyper::http::{request, response};
+use hyper::{Request, Uri};
+use hyper_util::rt::TokioIo;
+use keyward_env::{Env, RealEnv};
+use keyward_hsm::RootError;
+use keyward_input::{Input, Kind};
+use keyward_model::describe;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::outbound;
+
+/// The largest head of a response, and the largest body.
+const RESPONSE_BYTES_MAX: usize = 32 << 10;
+/// The most addresses of a name that are tried.
+const ADDRESSES_MAX: usize = 8;
+/// The time after which the next address is tried too (RFC 8305).
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+
+type Response = (response::Parts, Bytes);
+
+pub(super) struct Endpoint {
+    authority: String,
+    host: String,
+    port: u16,
+    has_tls: bool,
+    ca_file: Option<PathBuf>,
+}
+
+/// Makes a text of the service fit for a message. Some errors quote the request.
+pub(super) fn shown(text: &str, secrets: &[&str]) -> String {
+    let text = secrets.iter().fold(text.to_owned(), |text, it| text.replace(it, "[secret]"));
+    text.chars().take(300).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, String> {
+    let own = ca_file.map(|path| Input::file(path, Kind::PEM)).transpose();
+    let roots = own.and_then(outbound::trusted).map_err(|error| error.to_string())?;
+    Ok(ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .with_root_certificates(roots)
+        .with_no_client_auth())
+}
+
+impl Endpoint {
+    /// The error does not quote the URL, which may contain a password.
+    pub fn new(url: &str, ca_file: Option<PathBuf>) -> Result<Self, &'static str> {
+        const INVALID: &str = "must be https://HOST[:PORT], or http:// with a loopback address";
+        let uri: Uri = url.parse().map_err(|_| INVALID)?;
+        let (Some(scheme @ ("http" | "https")), Some(authority), "/", None) =
+            (uri.scheme_str(), uri.authority(), uri.path(), uri.query())
+        else {
+            return Err(INVALID);
+        };
+        let (has_tls, name, port) = (scheme == "https", authority.host(), authority.port_u16());
+        let host = name.trim_matches(['[', ']']);
+        let is_loopback = host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        if authority.as_str() != port.map_or(name.to_owned(), |port| format!("{name}:{port}"))
+            || ServerName::try_from(host).is_err()
+            || !(has_tls || is_loopback)
+        {
+            return Err(INVALID);
+        }
+        let port = port.unwrap_or(if has_tls { 443 } else { 80 });
+        Ok(Self { authority: authority.to_string(), host: host.to_owned(), port, has_tls, ca_file })
+    }
+
+    pub fn head(&self, content_type: &'static str) -> request::Builder {
+        Request::post("/").header(HOST, &self.authority).header(CONTENT_TYPE, content_type)
+    }
+
+    /// The caller sets the timeout.
+    pub async fn send(&self, mut head: request::Parts, body: Bytes) -> Result<Response, RootError> {
+        // Not signed, since proxies change it.
+        let agent = concat!("keyward-root/", env!("CARGO_PKG_VERSION"));
+        head.headers.insert(USER_AGENT, HeaderValue::from_static(agent));
+        let sent = self.try_send(Request::from_parts(head, Full::new(body))).await;
+        sent.map_err(|why| RootError::Unavailable(format!("{self}: {why}")))
+    }
+
+    async fn try_send(&self, request: Request<Full<Bytes>>) -> Result<Response, String> {
+        let unreachable = |error: String| {
+            format!("no connection ({error}): check the URL, and that the service runs")
+        };
+        if !self.has_tls {
+            return exchange(self.connect().await.map_err(unreachable)?, request).await;
+        }
+        let ca_file = self.ca_file.clone();
+        let config = RealEnv.blocking(move || tls_config(ca_file.as_deref())).await?;
+        let name = ServerName::try_from(self.host.clone()).map_err(|e| e.to_string())?;
+        let tcp = self.connect().await.map_err(unreachable)?;
+        let tls = TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(
+            |error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+                Some(rustls::Error::InvalidCertificate(_)) => format!(
+                    "its certificate is not trusted: set ca_file to its authority, and use a name \
+                     that it has ({error})"
+                ),
+                _ => unreachable(error.to_string()),
+            },
+        )?;
+        exchange(tls, request).await
+    }
+
+    /// Connects to the first address that responds.
+    async fn connect(&self) -> Result<TcpStream, String> {
+        let found = tokio::net::lookup_host((&*self.host, self.port)).await;
+        let found: Vec<_> = found.map_err(|e| e.to_string())?.take(ADDRESSES_MAX).collect();
+        if found.is_empty() {
+            return Err("the name has no address".to_owned());
+        }
+        outbound::connect(&found, NEXT_ADDRESS_DELAY).await
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", if self.has_tls { "https" } else { "http" }, self.authority)
+    }
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: Request<Full<Bytes>>,
+) -> Result<Response, String> {
+    let failed = |error: &(dyn std::error::Error + 'static)| {
+        format!("no valid response ({}): check the URL, and the service", describe(error))
+    };
+    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
+        .max_buf_size(RESPONSE_BYTES_MAX)
+        .handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| failed(&error))?;
+    let receive = async {
+        let (head, body) = sender.send_request(request).await.map_err(|e| failed(&e))?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+        Ok((head, body.map_err(|error| failed(&*error))?.to_bytes()))
+    };
+    // The connection is no task of its own, so it ends with this future. `receive` gets its errors.
+    let drive = async {
+        drop(connection.await);
+        std::future::pending().await
+    };
+    tokio::select! {
+        received = receive => received,
+        never = drive => never,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_loopback_address_may_lack_tls() {
+        for url in ["https://kms.example", "https://[::1]:7443/", "http://127.0.0.1:7443"] {
+            assert!(Endpoint::new(url, None).is_ok(), "{url}");
+        }
+        for url in ["http://kms.example", "kms.example", "https://a:b@kms.example", "https://a/b"] {
+            assert!(Endpoint::new(url, None).is_err(), "{url}");
+        }
+    }
+}
