@@ -332,7 +332,7 @@ def test_a_restore_disconnects_and_destroys_only_keys_that_are_known_to_be_delet
         site = Site(binary, dev.regions.data, ports.getsockname()[1] + 1)
         assert site.nobody("snapshot verify early.snapshot --recovery-key recovery.key")["KeysThatNeedTheirStore"] == 4
         options = f"--recovery-key recovery.key --tombstones late.snapshot {site.machine('restored')}"
-        restored = site.nobody(f"snapshot restore early.snapshot {options}")
+        restored = site.nobody(f"snapshot restore early.snapshot --allow-running-region {options}")
         assert store in restored["KeyStoresDisconnected"]
         assert restored["KeyDeletionsCancelled"] == [spared.split("/")[1]]
         config = site.data / "restored/keyward.toml"

@@ -90,11 +90,14 @@ pub fn version_of(record: &[u8]) -> RegionVersion {
 }
 
 /// Encodes the key of a row. The bytes are the same in every schema, so that a row which an earlier
-/// version wrote is replaced, not duplicated.
+/// version wrote is replaced, not duplicated. A key that needs schema 9 or a later one keeps it, so
+/// that it can be decoded.
 #[must_use]
 pub(crate) fn row_key<T: Serialize>(value: &T) -> Vec<u8> {
     let mut key = encode(value);
-    key[0] = 1;
+    if version_of(&key) < RegionVersion::KEY_STORES {
+        key[0] = 1;
+    }
     key
 }
 

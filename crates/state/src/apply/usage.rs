@@ -175,6 +175,24 @@ mod tests {
     }
 
     #[test]
+    fn the_totals_of_every_operation_load_and_are_archived() {
+        let calls = Operation::ALL.iter().map(|&operation| {
+            let (account, kind) = (AccountId::NONE, RequestKind::Standard);
+            let series =
+                Series { account, key: None, operation, kind, cache: None, principal: None };
+            (Hour(0), series, Counts::one(None))
+        });
+        let (store, mut state, mut batch) =
+            (MemStore::default(), State::default(), Batch::default());
+        let mut tx = Tx { state: &mut state, batch: &mut batch, now: Timestamp(0) };
+        tx.record_usage(&UsageBatch { sender: [9; 8], number: 1, calls: calls.collect() }).unwrap();
+        store.write(batch, true).unwrap();
+        let all = Operation::ALL.len() as u64;
+        assert_eq!(record(&store, (1, 1), 0, 0, 0).0, all);
+        assert_eq!(record(&store, (1, 2), 1, 1, 0).0, all);
+    }
+
+    #[test]
     fn calls_beyond_the_limit_on_series_still_count() {
         assert_eq!(record(&MemStore::default(), (1, 1), 0, 0, 10_007), (10_007, 7));
     }
