@@ -13,7 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 import boto3
 import pytest
 from botocore.config import Config
-from parity.access import DEV
+from parity.access import DEV, Caller, allow
+from parity.table import Evidence
 from s3_support import fails, succeeds
 from support import REGION, Regions, run, wait_until
 from xks_proxy import Authority, ExternalKey, XksProxy, authority, dev_options, encode
@@ -246,6 +247,16 @@ def test_every_operation_goes_to_the_proxy_with_its_metadata(store):
     assert (metadata["kmsOperation"], metadata["awsPrincipalArn"]) == ("CreateKey", DEV)
 
 
+def test_a_proxy_learns_which_service_calls_for_a_user(store):
+    regions = store.node.regions
+    dev = Caller("aws", regions, Evidence("key_store_xks", "aws", shown=set()))
+    user, service = dev.user(allow("kms:GenerateDataKey")), dev.service()
+    regions.keyward("service", "restrict", service.name, "--unrestricted")
+    user.through(service).GenerateDataKey(KeyId=store.key, NumberOfBytes=32)
+    metadata = store.proxy.calls("encrypt")[0].json["requestMetadata"]
+    assert (metadata["awsPrincipalArn"], metadata["kmsViaService"]) == (user.arn, service.name)
+
+
 def test_health_checks_name_their_operation(empty, proxy):
     empty.kms.update_custom_key_store(
         CustomKeyStoreId=empty.id, XksProxyAuthenticationCredential=proxy.add_credential()
@@ -266,7 +277,7 @@ def test_neither_side_alone_can_decrypt(store):
         seen = request.body + b"".join(base64.b64decode(request.json[name]) for name in binary)
         assert b"no proxy may see" not in seen and b"department" not in seen
     inner = base64.b64decode(store.proxy.calls("encrypt")[0].json["plaintext"])
-    assert inner[-16:] not in blob
+    assert not any(inner[at : at + 8] in blob for at in range(len(inner) - 7))
 
     own, store.proxy.keys[store.external] = store.proxy.keys[store.external], ExternalKey()
     try:
