@@ -34,8 +34,11 @@ if [ "${1:-build}" = containers ]; then
         need $tool command -v $tool
     done
     need systemd-container command -v systemd-nspawn
-    # The PKCS#11 module of a TPM.
+    # The PKCS#11 module of a TPM, and a resource manager between it and swtpm.
     need libtpm2-pkcs11-1 sh -c 'ls /usr/lib/*/libtpm2_pkcs11.so.1'
+    need tpm2-abrmd test -x /usr/sbin/tpm2-abrmd
+    need libtss2-tcti-tabrmd0 sh -c 'ls /usr/lib/*/libtss2-tcti-tabrmd.so.0'
+    need dbus-daemon command -v dbus-daemon
     need libtss2-tcti-swtpm0 sh -c 'ls /usr/lib/*/libtss2-tcti-swtpm.so.0'
     need iproute2 command -v ip
     need procps command -v pgrep

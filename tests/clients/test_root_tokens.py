@@ -5,7 +5,7 @@ import os
 import re
 import subprocess
 import tomllib
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -154,37 +154,52 @@ def test_a_region_starts_and_restarts_with_each_device(host, hsm, device):
     assert objects.count("never extractable") == len(labels)
 
 
+@pytest.fixture
+def tpm_host(binary, tmp_path):
+    """A host with swtpm. A TPM holds only three keys, so a resource manager stands in for the kernel's."""
+    with reserve_ports() as ports, ExitStack() as processes:
+        port, bus = ports.getsockname()[1] + 2, tmp_path / "bus"
+        variables = {
+            "DBUS_SESSION_BUS_ADDRESS": f"unix:path={bus}",
+            "TPM2_PKCS11_TCTI": "tabrmd:bus_type=session",
+            "TPM2_PKCS11_STORE": str(tmp_path),
+            "TPM2_PKCS11_BACKEND": "esysdb",
+        }
+        host = Host(binary, tmp_path, port - 1, variables)
+
+        def start(is_ready, *command):
+            process = processes.enter_context(subprocess.Popen(command, env=host.env))
+            processes.callback(process.kill)
+            wait_until(lambda: process.poll() is not None or is_ready())
+            assert process.poll() is None
+
+        def responds():
+            command = ["tpm2_getcap", "--tcti", variables["TPM2_PKCS11_TCTI"], "handles-persistent"]
+            return subprocess.run(command, env=host.env, capture_output=True, check=False).returncode == 0
+
+        tpm = ["--tpm2", "--tpmstate", f"dir={tmp_path}", "--flags", "not-need-init,startup-clear"]
+        tpm += ["--server", f"type=tcp,port={port},bindaddr=127.0.0.1"]
+        tpm += ["--ctrl", f"type=tcp,port={port + 1},bindaddr=127.0.0.1"]
+        start(lambda: accepts_connections(port), "swtpm", "socket", *tpm)
+        start(bus.exists, "dbus-daemon", "--session", "--nofork", f"--address=unix:path={bus}")
+        start(responds, "/usr/sbin/tpm2-abrmd", "--session", "--allow-root", f"--tcti=swtpm:host=127.0.0.1,port={port}")
+        yield host
+
+
 @pytest.mark.integration
-def test_a_region_starts_and_restarts_with_the_real_module_of_a_tpm(binary, tmp_path):
+def test_a_region_starts_and_restarts_with_the_real_module_of_a_tpm(tpm_host):
     [module] = Path("/usr/lib").glob("*/libtpm2_pkcs11.so.1")
-    with reserve_ports() as ports:
-        port = ports.getsockname()[1] + 2
-        sockets = [
-            f"--{name}=type=tcp,port={port + at},bindaddr=127.0.0.1" for at, name in enumerate(["server", "ctrl"])
-        ]
-        state = ["--tpmstate", f"dir={tmp_path}", "--flags", "not-need-init,startup-clear"]
-        tpm = subprocess.Popen(["swtpm", "socket", "--tpm2", *state, *sockets])
-        try:
-            wait_until(lambda: accepts_connections(port))
-            variables = {
-                "TPM2_PKCS11_TCTI": f"swtpm:host=127.0.0.1,port={port}",
-                "TPM2_PKCS11_STORE": str(tmp_path),
-                "TPM2_PKCS11_BACKEND": "esysdb",
-            }
-            host = Host(binary, tmp_path, port - 1, variables)
-            tool = ["pkcs11-tool", "--module", module, "--so-pin", "31415926"]
-            run(*tool, "--slot-index", "0", "--init-token", "--label", LABEL, env=host.env)
-            run(
-                *tool, "--token-label", LABEL, "--login", "--login-type", "so", "--init-pin", "--pin", PIN, env=host.env
-            )
-            assert host.probe(module)[0] == 4
-            status, report = host.probe(module, "--temporary-keys")
-            assert (status, results(report["StoreKeys"])) == (0, ["fails", "works", "works"])
-            assert "Object" not in run(*tool, "--token-label", LABEL, "--pin", PIN, "--list-objects", env=host.env)
-            assert_works_as_root(host, module, "rsa-oaep-sha256")
-        finally:
-            tpm.kill()
-            tpm.wait()
+
+    def tool(*arguments):
+        return run("pkcs11-tool", "--module", module, *arguments, env=tpm_host.env)
+
+    tool("--slot-index", "0", "--init-token", "--label", LABEL, "--so-pin", "31415926")
+    tool("--token-label", LABEL, "--login", "--login-type", "so", "--so-pin", "31415926", "--init-pin", "--pin", PIN)
+    assert tpm_host.probe(module)[0] == 4
+    status, report = tpm_host.probe(module, "--temporary-keys")
+    assert (status, results(report["StoreKeys"])) == (0, ["fails", "fails", "fails"])
+    assert "Object" not in tool("--token-label", LABEL, "--pin", PIN, "--list-objects")
+    assert_works_as_root(tpm_host, module, "rsa-oaep-sha256")
 
 
 @pytest.mark.parametrize(
@@ -285,7 +300,8 @@ def test_the_probe_changes_nothing_and_says_what_it_could_not_try(host, hsm, ser
         status, report = host.probe(module, "--temporary-keys")
     assert (status, report["AsRoot"], report["Mechanism"]) == (0, "works", MECHANISMS[device])
     assert report["Mechanisms"][-1]["Milliseconds"] > 0
-    assert results(report["StoreKeys"]) == ["fails" if device in WITHOUT_SESSION_KEYS else "works", "works", "works"]
+    lacking = {"yubihsm": ["fails", "works", "works"], "nethsm": ["fails"] * 3, "tpm2": ["fails"] * 3}
+    assert results(report["StoreKeys"]) == lacking.get(device, ["works"] * 3)
     assert objects() == before
 
 

@@ -6,7 +6,8 @@
  *   YUBIHSM   no GCM, no key wrap, no CKA_WRAP on AES keys, no session keys
  *   NETHSM    no GCM, no key wrap; stores every key, under its CKA_ID if it has one; names of
  *             letters and digits
- *   TPM2      no GCM, no key wrap, no C_GenerateKey; stores every key; RSA up to 2048 bits
+ *   TPM2      no GCM, no key wrap, no C_GenerateKey; stores every key; RSA up to 2048 bits; no
+ *             key pair that may only sign
  *   SOFTHSM   changes nothing
  *
  * YUBIHSM, NETHSM and TPM2 do no public-key operations, and have OAEP with SHA-256, which SoftHSM lacks.
@@ -48,7 +49,7 @@ enum {
     CKM_RSA_PKCS = 1, CKM_RSA_X_509 = 3, CKM_RSA_PKCS_OAEP = 9, CKM_SHA256 = 0x250, CKM_AES_GCM = 0x1087,
     CKM_AES_KEY_WRAP = 0x2109, CKM_AES_KEY_WRAP_PAD = 0x210a,
 };
-enum { CKA_TOKEN = 1, CKA_LABEL = 3, CKA_ID = 0x102, CKA_WRAP = 0x106, CKA_MODULUS_BITS = 0x121 };
+enum { CKA_TOKEN = 1, CKA_LABEL = 3, CKA_ID = 0x102, CKA_DECRYPT = 0x105, CKA_WRAP = 0x106, CKA_MODULUS_BITS = 0x121 };
 enum { CKF_RW_SESSION = 2, CKF_USER_PIN_FLAGS = 0x70000 };
 enum { HASH = 32, LUNA_IV = 16, TEMPLATE_MAX = 32, RSA_BYTES_MAX = 512 };
 
@@ -190,6 +191,7 @@ static ul adapt(const struct attribute *given, ul count, struct attribute *copy,
         if (one->type == CKA_WRAP && DEVICE == YUBIHSM && is_aes) return CKR_ATTRIBUTE_TYPE_INVALID;
         if (one->type == CKA_MODULUS_BITS && DEVICE == TPM2 && *(ul *)one->value > 2048)
             return CKR_ATTRIBUTE_VALUE_INVALID;
+        if (one->type == CKA_DECRYPT && DEVICE == TPM2 && !*(byte *)one->value) return CKR_GENERAL_ERROR;
         if (one->type == CKA_LABEL) label = one;
         if (one->type == CKA_ID) id = one;
     }

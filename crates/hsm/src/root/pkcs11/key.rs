@@ -63,7 +63,7 @@ fn labelled(
     }
 }
 
-fn read_rsa(
+pub(super) fn read_rsa(
     session: &Session,
     private: ObjectHandle,
     usage: RsaUse,
@@ -240,7 +240,8 @@ impl<'a> KeyMaker<'a> {
         };
         let signing = read_rsa(self.session, signing, RsaUse::Sign, &signing_label)?;
         let pair = self.largest_rsa(label, RsaUse::Decrypt)?;
-        Ok(RootKey::of_rsa(self.keep_rsa(pair, label, RsaUse::Decrypt)?, signing))
+        self.keep_pair(pair);
+        Ok(RootKey::of_rsa(read_rsa(self.session, pair[0], RsaUse::Decrypt, label)?, signing))
     }
 
     /// The key either encrypts data or wraps keys. A key that does both would reveal what it wraps:
@@ -281,16 +282,6 @@ impl<'a> KeyMaker<'a> {
         Ok(generate(3072).or_else(|_| generate(2048))?)
     }
 
-    pub(super) fn keep_rsa(
-        &mut self,
-        pair: [ObjectHandle; 2],
-        label: &str,
-        usage: RsaUse,
-    ) -> Result<RsaKey, SessionError> {
-        self.keep_pair(pair);
-        read_rsa(self.session, pair[0], usage, label)
-    }
-
     /// Adds a private and a public object to the list.
     pub(super) fn keep_pair(&mut self, [private, public]: [ObjectHandle; 2]) {
         self.made.push(private);
@@ -315,6 +306,12 @@ impl<'a> KeyMaker<'a> {
         for key in self.made_public.drain(..) {
             let _ = destroy(key);
         }
-        Ok(results.into_iter().collect::<Result<(), _>>()?)
+        results.into_iter().collect::<Result<(), _>>().map_err(|error| {
+            SessionError::broken(&format!(
+                "it does not destroy a key that was made for a trial ({}): remove that key with \
+                 the token's own tools",
+                SessionError::from(error).reason()
+            ))
+        })
     }
 }

@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cryptoki::mechanism::{Mechanism, MechanismType};
-use cryptoki::object::{Attribute, AttributeType};
+use cryptoki::object::{Attribute, AttributeType, ObjectHandle};
 use cryptoki::session::Session;
 use keyward_env::Entropy;
 use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 
 use super::error::SessionError;
-use super::key::{KeyMaker, RootKey};
+use super::key::{KeyMaker, RootKey, read_rsa};
 use super::mechanism::{KeyKind, Pkcs11Mechanism};
 use super::pool::run_with_timeout;
-use super::rsa::{self, RsaUse};
+use super::rsa::RsaUse;
 use super::sealer::Sealer;
 use super::token::{GENERATION_TIME, TokenConnector};
 use super::trial::Trial;
@@ -95,8 +95,8 @@ pub fn probe_token(
         let offered = connector.module.context().get_mechanism_list(token.slot);
         let mut report = TokenReport {
             label: token.info.label().to_owned(),
-            manufacturer: token.info.manufacturer_id().to_owned(),
-            model: token.info.model().to_owned(),
+            manufacturer: unpadded(token.info.manufacturer_id()),
+            model: unpadded(token.info.model()),
             serial: token.info.serial_number().to_owned(),
             latency: None,
             root: None,
@@ -114,6 +114,11 @@ pub fn probe_token(
         filled?;
         Ok(report)
     })?
+}
+
+/// Some tokens pad their texts with zeros instead of blanks.
+fn unpadded(text: &str) -> String {
+    text.trim_end_matches(['\0', ' ']).to_owned()
 }
 
 struct Probe<'a> {
@@ -221,27 +226,55 @@ impl Probe<'_> {
         })
     }
 
+    /// Generates a key pair with the attributes that a custom key store insists on. Returns its
+    /// private and its public object.
+    fn signing_pair(
+        &self,
+        maker: &mut KeyMaker<'_>,
+        mechanism: &Mechanism<'_>,
+        shape: &[Attribute],
+    ) -> Result<[ObjectHandle; 2], SessionError> {
+        let mut id = vec![0; 16];
+        self.connector.entropy.fill(&mut id);
+        let both = [
+            Attribute::Token(maker.permanent),
+            Attribute::Private(true),
+            Attribute::Id(id),
+            Attribute::Label(self.label.clone().into()),
+        ];
+        let verifies = [Attribute::Verify(true), Attribute::Encrypt(false), Attribute::Wrap(false)];
+        let signs = [
+            Attribute::Sensitive(true),
+            Attribute::Extractable(false),
+            Attribute::Sign(true),
+            Attribute::Decrypt(false),
+            Attribute::Unwrap(false),
+            Attribute::Derive(false),
+        ];
+        let (public, required) =
+            ([&both[..], shape, &verifies].concat(), [&both[..], &signs].concat());
+        let (public, private) = self.session.generate_key_pair(mechanism, &public, &required)?;
+        maker.keep_pair([private, public]);
+        let types: Vec<_> = required.iter().map(Attribute::attribute_type).collect();
+        let actual = self.session.get_attributes(private, &types)?;
+        match actual.iter().find(|attribute| !required.contains(attribute)) {
+            Some(wrong) => {
+                Err(SessionError::broken(&format!("it ignores {}", wrong.attribute_type())))
+            }
+            None => Ok([private, public]),
+        }
+    }
+
     fn sign_with_rsa(&self, maker: &mut KeyMaker<'_>) -> Measured {
-        let pair = rsa::generate(self.session, &self.label, RsaUse::Sign, 2048, maker.permanent)?;
-        let key = maker.keep_rsa(pair, &self.label, RsaUse::Sign)?;
+        let shape = [Attribute::ModulusBits(2048.into()), Attribute::PublicExponent(vec![1, 0, 1])];
+        let [private, _] = self.signing_pair(maker, &Mechanism::RsaPkcsKeyPairGen, &shape)?;
+        let key = read_rsa(self.session, private, RsaUse::Sign, &self.label)?;
         self.measure(|| key.sign(self.session, MESSAGE))
     }
 
     fn sign_with_ecdsa(&self, maker: &mut KeyMaker<'_>) -> Measured {
-        let both = [Attribute::Token(maker.permanent), Attribute::Label(self.label.clone().into())];
-        let public = [Attribute::EcParams(P_256.to_vec()), Attribute::Verify(true)];
-        let private = [
-            Attribute::Private(true),
-            Attribute::Sensitive(true),
-            Attribute::Extractable(false),
-            Attribute::Sign(true),
-        ];
-        let (public, private) = self.session.generate_key_pair(
-            &Mechanism::EccKeyPairGen,
-            &[&both[..], &public].concat(),
-            &[&both[..], &private].concat(),
-        )?;
-        maker.keep_pair([private, public]);
+        let shape = [Attribute::EcParams(P_256.to_vec())];
+        let [private, public] = self.signing_pair(maker, &Mechanism::EccKeyPairGen, &shape)?;
         let attributes = self.session.get_attributes(public, &[AttributeType::EcPoint])?;
         // Most tokens put a DER header in front of the point.
         let point = match &attributes[..] {

@@ -64,27 +64,24 @@ pub(super) fn generate(
     bits: u64,
     permanent: bool,
 ) -> Result<[ObjectHandle; 2], Error> {
-    let (decrypts, signs) = (usage == RsaUse::Decrypt, usage == RsaUse::Sign);
+    let both = [Attribute::Token(permanent), Attribute::Label(label.into())];
+    let public = [Attribute::ModulusBits(bits.into()), Attribute::PublicExponent(vec![1, 0, 1])];
+    let private = [
+        Attribute::Private(true),
+        Attribute::Sensitive(true),
+        Attribute::Extractable(false),
+        Attribute::Unwrap(false),
+    ];
+    // tpm2-pkcs11 signs by decrypting, so it needs its default for that. It also confuses the uses
+    // of the public object, which nothing here needs.
+    let uses: &[Attribute] = match usage {
+        RsaUse::Decrypt => &[Attribute::Decrypt(true), Attribute::Sign(false)],
+        RsaUse::Sign => &[Attribute::Sign(true)],
+    };
     let (public, private) = session.generate_key_pair(
         &Mechanism::RsaPkcsKeyPairGen,
-        &[
-            Attribute::Token(permanent),
-            Attribute::Label(label.into()),
-            Attribute::ModulusBits(bits.into()),
-            Attribute::PublicExponent(vec![1, 0, 1]),
-            Attribute::Encrypt(decrypts),
-            Attribute::Verify(signs),
-        ],
-        &[
-            Attribute::Token(permanent),
-            Attribute::Label(label.into()),
-            Attribute::Private(true),
-            Attribute::Sensitive(true),
-            Attribute::Extractable(false),
-            Attribute::Decrypt(decrypts),
-            Attribute::Sign(signs),
-            Attribute::Unwrap(false),
-        ],
+        &[&both[..], &public].concat(),
+        &[&both[..], &private, uses].concat(),
     )?;
     Ok([private, public])
 }
