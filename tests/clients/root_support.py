@@ -36,7 +36,7 @@ class Machine:
             "node": {"region": region, "listen": self.address, "data": "data", "drain_seconds": 0},
             "tls": {"certificate": "node.pem", "private_key": "node.key", "authority": "ca.pem"},
             "aws": {"listen": self.aws},
-            "hsm": {"root_probe_interval_ms": 100, "root_probe_timeout_ms": 30_000} | sections.get("hsm", {}),
+            "hsm": {"root_probe_interval_ms": 300, "root_probe_timeout_ms": 30_000} | sections.get("hsm", {}),
             "root": root,
         }
         lines = ['timers = "quick"']
