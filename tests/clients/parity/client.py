@@ -80,7 +80,7 @@ class Kms:
         return outcome
 
     def refuses(self, member, operation, error="UnsupportedOperation", **request):
-        """Asserts that Keyward refuses a member's value, or the whole operation if `member` is None."""
+        """Asserts that Keyward refuses a member's value."""
         if self._connection.can_send(operation, request):
             self._send(operation, request, error)
         self._evidence.refusal(operation, request, member, error)

@@ -8,7 +8,7 @@ and `ISSUER` the URL of an issuer without `https://`.
 import collections
 
 from . import actions
-from .samples import CRYPTOGRAPHIC, SUPPORTED
+from .samples import CRYPTOGRAPHIC, ON_STORES, SUPPORTED
 
 RE_ENCRYPT = ["ReEncryptFrom", "ReEncryptTo"]
 
@@ -78,6 +78,7 @@ RESOURCES = {
     # The reference has no type for these. AWS's denials name an ARN such as arn:aws:iam::111122223333:user/.
     "path": named("iam", "ListGroups ListRoles ListUsers ListVirtualMFADevices"),
     "none": named("kms", "CreateKey GenerateRandom ListAliases ListKeys")
+    + named("kms", "CreateCustomKeyStore DescribeCustomKeyStores", *ON_STORES)
     + named("iam", "ListOpenIDConnectProviders ListPolicies"),
     "needs no permission": named("sts", "GetCallerIdentity GetSessionToken"),
 }

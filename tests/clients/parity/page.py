@@ -19,7 +19,7 @@ It also has {action_count} [actions of IAM and STS](#actions-of-iam-and-sts). Th
   `keys.description` is `test_description` in `tests/clients/parity/test_keys.py`. (The gRPC API has
   no member ResourceOwners.) A test in a Rust file is a unit test, and uses neither protocol.
 * **Refused**: the request fails with the named error. The gRPC API returns the same error, or does
-  not have the operation or member.
+  not have the member.
 * **Cannot occur**: Keyward never returns the error or value, for the given reason.
   KMSInternal is an exception: any operation can return it because of a bug, a damaged access key,
   or a lack of locked memory.
@@ -27,17 +27,26 @@ It also has {action_count} [actions of IAM and STS](#actions-of-iam-and-sts). Th
 `make parity` generates this page from calls to running Regions. The tests follow AWS's
 documentation; nobody has run them against AWS. Error names omit the suffix `Exception`.
 
-## Refused operations
+## Differences in custom key stores
 
-Keyward refuses these operations with all their members. Their other errors cannot occur.
+* A store of the type AWS_CLOUDHSM is any PKCS#11 token that an operator has registered under a
+  cluster id ([custom key stores](key-stores.md)). KeyStorePassword is the PIN of the token's user.
+  TrustAnchorCertificate is required only if the registration has one.
+* Such a store can also have RSA and ECDSA keys that sign. GetPublicKey works while they are
+  Unavailable; Sign and Verify do not.
+* A wrong PIN is tried once. Connecting fails without a new attempt until UpdateCustomKeyStore
+  gives a password.
+* XksProxyUriEndpoint can have a port. It can be a private address, but only one that the operators
+  allow. Keyward has no VPC endpoint services.
+* DescribeCustomKeyStores has one more member, ConnectionErrorMessage. It explains a failed
+  connection, and why a connected store does not work. AWS's SDKs drop it; `keyward key-store
+  describe` shows it.
 
-{refused}
-
-## Implemented operations and their input members
+## Operations and their input members
 
 {members}
 
-## Declared errors of the implemented operations
+## Declared errors
 
 {errors}
 
@@ -86,7 +95,8 @@ the parameter is.
 {action_keys}
 
 AWS's reference omits kms:CallerAccount and kms:ViaService for ListRetirableGrants, kms:ViaService for
-GenerateRandom, and sts:ExternalId and sts:RoleSessionName for TagSession. Keyward supplies them.
+GenerateRandom and for custom key stores, and sts:ExternalId and sts:RoleSessionName for TagSession.
+Keyward supplies them.
 
 ### Keys of callers
 
@@ -170,11 +180,9 @@ def absent_keys(table):
 def render(table):
     counts = collections.Counter((row.kind, result.status) for row, result in table.items())
     operations = {row.parent: result for row, result in table.items() if row.kind == "operation"}
-    refused = {name: result for name, result in operations.items() if result.status == "refused"}
 
     def entries(kind):
-        return [(row.parent, row.name, result) for row, result in table.items()
-                if row.kind == kind and row.parent not in refused]
+        return [(row.parent, row.name, result) for row, result in table.items() if row.kind == kind]
 
     def service(action):
         return actions.ACTIONS[action].service.upper() + (", not in AWS" if action in actions.NOT_IN_AWS else "")
@@ -191,7 +199,6 @@ def render(table):
         implemented=counts["operation", "implemented"],
         total=len(operations),
         summary=summary(counts),
-        refused="\n".join(bullet(f"{name}: {result.detail}") for name, result in refused.items()),
         members=grouped(entries("member")),
         errors=grouped([(error, operation, result) for operation, error, result in entries("error")],
                        everything="all {} operations that declare it"),

@@ -1,7 +1,6 @@
 """The hand-written part of the parity table. An entry fails the test if a call shows its row, or if AWS removes it."""
 from support import ROOT
 
-from . import model
 from .samples import READS_MATERIAL, SUPPORTED
 
 # Members, enums and actions that only AWS's protocol has, although Keyward accepts them.
@@ -10,13 +9,16 @@ NOT_IN_GRPC = {"ResourceOwners", "ResourceOwnerType", "AssumeRoleWithWebIdentity
 # Actions whose only correct response is an error.
 ALWAYS_FAILS = {"DeleteLoginProfile": "NotFound"}
 
-NO_STORES = "Keyward has no custom key stores."
+NO_VPC = "Keyward has no subnets and no VPC endpoint services."
 
 # Errors, operations, reason.
 IMPOSSIBLE_ERRORS = [
-    ("CustomKeyStoreNotFound CustomKeyStoreInvalidState", "CreateKey GenerateRandom", NO_STORES),
-    ("CloudHsmClusterInvalidConfiguration XksKeyInvalidConfiguration XksKeyAlreadyInUse XksKeyNotFound",
-     "CreateKey", NO_STORES),
+    ("CloudHsmClusterNotActive", "ConnectCustomKeyStore CreateCustomKeyStore UpdateCustomKeyStore",
+     "Nodes first contact the HSM while the store connects. ConnectionErrorCode reports a failure."),
+    ("CloudHsmClusterInvalidConfiguration", "ConnectCustomKeyStore CreateCustomKeyStore CreateKey",
+     "Keyward has no rules about subnets or the number of HSMs."),
+    ("XksProxyUriEndpointInUse XksProxyVpcEndpointServiceInUse XksProxyVpcEndpointServiceInvalidConfiguration",
+     "CreateCustomKeyStore UpdateCustomKeyStore", "Only a proxy behind a VPC endpoint service causes this error."),
     ("InvalidArn", "CreateKey", "An invalid ARN in the policy returns MalformedPolicyDocument."),
     ("NotFound", "ListRetirableGrants", "The list is empty for a principal that does not exist."),
     ("KMSInvalidState", "DeleteAlias GetKeyPolicy GetKeyRotationStatus ListGrants ListKeyPolicies ListKeyRotations "
@@ -25,7 +27,6 @@ IMPOSSIBLE_ERRORS = [
     ("LimitExceeded", "EnableKey", "Disabled keys already count toward the limit on keys."),
     ("Disabled", "GetPublicKey", "The public key of a disabled key is returned, as in AWS's table of key states."),
     ("InvalidKeyUsage", "GetPublicKey", "A key without a public key returns UnsupportedOperation."),
-    ("UnsupportedOperation", "GetKeyRotationStatus", "Keyward returns false for a key that cannot rotate."),
     ("KMSInternal", " ".join(name for name in SUPPORTED if name not in READS_MATERIAL),
      "The operation reads no key material from the disk. A failed write returns DependencyTimeout."),
 ]
@@ -37,9 +38,10 @@ UNIT_TESTED_ERRORS = [
 
 # Enum, values, reason.
 IMPOSSIBLE_VALUES = [
-    ("ConnectionErrorCodeType", model.ENUMS["ConnectionErrorCodeType"], NO_STORES),
-    ("ConnectionStateType", model.ENUMS["ConnectionStateType"], NO_STORES),
-    ("KeyState", ["Unavailable"], NO_STORES),
+    ("ConnectionErrorCodeType", ["SUBNET_NOT_FOUND", "INSUFFICIENT_FREE_ADDRESSES_IN_SUBNET",
+                                 "XKS_VPC_ENDPOINT_SERVICE_NOT_FOUND",
+                                 "XKS_VPC_ENDPOINT_SERVICE_INVALID_CONFIGURATION"], NO_VPC),
+    ("ConnectionStateType", ["DISCONNECTING"], "A store is disconnected on every node when the call returns."),
 ]
 
 

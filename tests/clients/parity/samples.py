@@ -7,8 +7,10 @@ from .client import alias_name, tags
 from .importer import Importer
 from .specs import MESSAGE
 
-UNSUPPORTED = [name for name in model.OPERATIONS if "KeyStore" in name]
-SUPPORTED = [name for name in model.OPERATIONS if name not in UNSUPPORTED]
+SUPPORTED = list(model.OPERATIONS)
+ON_STORES = [f"{verb}CustomKeyStore" for verb in ["Connect", "Disconnect", "Update", "Delete"]]
+# A custom key store needs an HSM or a proxy. So these samples name one that does not exist, and get this error.
+ABSENT = {"CreateCustomKeyStore": "CloudHsmClusterNotFound", **dict.fromkeys(ON_STORES, "CustomKeyStoreNotFound")}
 CRYPTOGRAPHIC = model.ENUMS["KeyLastUsageTrackingOperation"]
 READS_MATERIAL = [*CRYPTOGRAPHIC, "GetPublicKey"]
 IMPORT = ["GetParametersForImport", "ImportKeyMaterial", "DeleteImportedKeyMaterial"]
@@ -106,6 +108,10 @@ def other_members(kms, operation, key):
             return dict(PrimaryRegion=OTHER_REGION)
         case "GetParametersForImport":
             return dict(WrappingAlgorithm="RSAES_OAEP_SHA_256", WrappingKeySpec="RSA_2048")
+        case "CreateCustomKeyStore":
+            return dict(CustomKeyStoreName="none", CloudHsmClusterId="cluster-doesnotexist", KeyStorePassword="1234567")
+        case _ if operation in ON_STORES:
+            return dict(CustomKeyStoreId="cks-" + "0" * 17)
         case "ImportKeyMaterial":
             return Importer(kms, key).request(reference.material("SYMMETRIC_DEFAULT"))
     return {}

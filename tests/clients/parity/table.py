@@ -92,10 +92,7 @@ class Evidence:
 
     def refusal(self, operation, request, member, error):
         self.error(operation, request, error)
-        rows = [] if member else [Row("operation", operation)]
-        for name in [member] if member else request:
-            rows += member_rows(operation, name, request[name])
-        self.refused.update(dict.fromkeys(rows, error))
+        self.refused.update(dict.fromkeys(member_rows(operation, member, request[member]), error))
 
 
 def best_tests(all_evidence):
@@ -129,8 +126,6 @@ def build(all_evidence):
             table[row] = Result("implemented", tests[row])
         elif row in refused:
             table[row] = Result("refused", refused[row])
-        elif row.kind == "error" and Row("operation", row.parent) in refused:
-            table[row] = Result("cannot occur", "Keyward refuses the operation.")
         elif row in written:
             table[row] = written.pop(row)
         else:

@@ -259,7 +259,7 @@ def test_kms(probe, regions, evidence, operation):
     if "AliasName" in request:
         checks.append(check(action, "alias", KMS + request["AliasName"], values, [*of_key, *OF_EXISTING_KEYS]))
     outcome = probe.run(evidence, probe.forwarded, operation, request, checks or [check(action, "none", "*", values)])
-    assert error_name(outcome) is None, outcome
+    assert error_name(outcome) == samples.ABSENT.get(operation), outcome
 
 
 def test_grant_for_a_service(probe, evidence):

@@ -15,24 +15,13 @@ def placeholder(name, variant):
     return {"string": "x" * shape.get("min", 1), "blob": b"x", "integer": 1, "boolean": True, "map": {}}[shape["type"]]
 
 
-@each("operation", samples.UNSUPPORTED)
-def test_operations(kms, operation):
-    for variant in range(2):
-        kms.refuses(None, operation, **placeholder(f"{operation}Request", variant))
-
-
-@each("operation, member", [
-    (operation, member)
-    for member in ["Recipient", "CustomKeyStoreId", "XksKeyId"]
-    for operation in samples.having(member)])
+@each("operation, member", [(operation, "Recipient") for operation in samples.having("Recipient")])
 def test_members(kms, operation, member):
     _, request = samples.sample(kms, operation)
     kms.refuses(member, operation, **request, **{member: placeholder(model.members(operation)[member], 0)})
 
 
 @each("operation, member, value", [
-    ("CreateKey", "Origin", "AWS_CLOUDHSM"),
-    ("CreateKey", "Origin", "EXTERNAL_KEY_STORE"),
     ("GenerateDataKeyPair", "KeyPairSpec", "SM2"),
     ("GenerateDataKeyPairWithoutPlaintext", "KeyPairSpec", "SM2"),
     ("GetParametersForImport", "WrappingKeySpec", "SM2"),
