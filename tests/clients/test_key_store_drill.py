@@ -1,4 +1,7 @@
-"""The drill `key-store`, with a second store and with a promise that cannot hold."""
+"""The drill `key-store`, with a second store and with a promise that cannot hold.
+
+This test shares the machine, so it does not depend on latency. `tests/region/drill.rs` checks the drill's own promises.
+"""
 
 import csv
 import json
@@ -23,16 +26,10 @@ key = "letters"
 rate = 5
 
 [[step]]
-at = "9s"
+at = "14s"
 run = "key-store describe {vault}"
 expect_stdout = "vault"
-
-[[promise]]
-name = "another store keeps working"
-load = "other store"
-from = "4s"
-until = "13s"
-goodput_min = 1
+within = "30s"
 
 [[promise]]
 name = "nobody notices"
@@ -52,15 +49,24 @@ def test_a_failing_store_hurts_only_its_own_keys(binary, tmp_path):
     run(binary, "drill", "verify", directory)
 
     report = json.loads((directory / "report.json").read_text())["Report"]
-    assert [verdict["Name"] for verdict in report["Verdicts"] if not verdict["Held"]] == ["nobody notices"], (
-        result.stdout
-    )
-    steps = [step["Command"] for step in report["Steps"] if step["Command"].startswith("key store")]
-    assert steps == [f"key store vault is {it}" for it in ["wrong", "slow, by 1000 ms", "gone", "healthy"]]
+    broken = [verdict for verdict in report["Verdicts"] if not verdict["Held"]]
+    assert "nobody notices" in [verdict["Name"] for verdict in broken]
+    assert not any(verdict["Invariant"] for verdict in broken), result.stdout
+    steps = report["Steps"][:4]
+    conditions = ["wrong", "slow, by 1000 ms", "gone", "healthy"]
+    assert [step["Command"] for step in steps] == [f"key store vault is {it}" for it in conditions]
 
-    # The drill has decrypted with every key at the end, so its invariants had something to check.
     with (directory / "history.csv").open() as history:
-        final = [call for call in csv.DictReader(history) if call["load"] == "(end)"]
-    assert {(call["key"], call["ended"]) for call in final} == {
-        (key, "succeeded") for key in ["secrets", "orders", "letters"]
+        calls = list(csv.DictReader(history))
+    during_faults = {
+        (call["key"], call["ended"])
+        for call in calls
+        if steps[0]["EndedUs"] < int(call["sent_us"])
+        and int(call["began_us"]) + int(call["took_us"]) < steps[-1]["BeganUs"]
     }
+    assert {key for key, ended in during_faults if ended == "succeeded"} == {"orders", "letters"}
+    assert ("secrets", "KMSInvalidStateException") in during_faults
+    assert ("orders", "KMSInvalidStateException") not in during_faults
+    # No step has connected the store again.
+    at_the_end = {(call["key"], call["ended"]) for call in calls if call["load"] == "(end)"}
+    assert at_the_end == {(key, "succeeded") for key in ["secrets", "orders", "letters"]}

@@ -53,7 +53,7 @@ fn no_scene_violates_an_invariant() {
     let scenes =
         only.as_ref().map_or(Scene::ALL.into(), |only| Vec::from_iter(only.split(',').map(named)));
     let runs: Vec<(Scene, u64)> =
-        scenes.into_iter().flat_map(|scene| (0..SCENES).map(move |seed| (scene, seed))).collect();
+        (0..SCENES).flat_map(|seed| scenes.iter().map(move |scene| (*scene, seed))).collect();
     let (next, broken) = (AtomicUsize::new(0), Mutex::new(String::new()));
     std::thread::scope(|scope| {
         for _ in 0..THREADS {
@@ -61,6 +61,8 @@ fn no_scene_violates_an_invariant() {
                 while let Some((scene, seed)) = runs.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let options = Options { scene: Some(*scene), ..Options::default() };
                     let outcome = run(*seed, &options);
+                    let steps = outcome.counters.steps;
+                    println!("{} {seed}: {steps} steps, {:?}", scene.name(), outcome.violations);
                     if !outcome.violations.is_empty() {
                         let (name, violations) = (scene.name(), outcome.violations.join("\n  "));
                         *broken.lock() += &format!(
