@@ -50,7 +50,7 @@ impl From<StoreError> for NotConnected {
     }
 }
 
-/// Returns whether a store that fails a health check in this way may still serve calls.
+/// Returns whether a proxy that fails a health check in this way may still serve calls.
 fn is_harmless(fault: Fault) -> bool {
     matches!(fault, Fault::Busy | Fault::AccessDenied)
 }
@@ -162,8 +162,10 @@ impl<E: Env> KeyStores<E> {
             };
             match health {
                 Ok(()) => mark_up(slot, link, backend),
-                Err(error) if is_harmless(error.fault) => {}
-                Err(error) if error.fault != Fault::Timeout => return error,
+                Err(error) if matches!(backend, Backend::Proxy(_)) && is_harmless(error.fault) => {
+                    link.set(Status::Up(backend.clone()));
+                }
+                Err(error) if !matches!(error.fault, Fault::Timeout | Fault::Busy) => return error,
                 // A store that has served calls meanwhile is only busy.
                 Err(_) if link.successes.load(Ordering::Relaxed) != successes => {}
                 // The login may still hold.

@@ -30,6 +30,8 @@ pub struct StoreReport {
     pub orphans: Vec<String>,
     /// The number of all such keys.
     pub orphan_count: usize,
+    /// Whether the node's last attempt to list the token's keys has succeeded.
+    pub was_searched: bool,
 }
 
 impl<E: Env> KeyStores<E> {
@@ -53,9 +55,9 @@ impl<E: Env> KeyStores<E> {
         }
         self.host.env().timeout(INVENTORY_TIMEOUT, self.renew_inventory(&slot)).await;
         let troubles = slot.troubles.lock().clone();
-        let (found, failure) = {
+        let (found, failure, has_ended) = {
             let inventory = slot.inventory.lock();
-            (inventory.found.clone(), inventory.failure.clone())
+            (inventory.found.clone(), inventory.failure.clone(), inventory.began.is_some())
         };
         let (mut sentences, mut details) = (Vec::new(), Vec::new());
         let mut add = |subject: &str, error: &StoreError| {
@@ -82,6 +84,7 @@ impl<E: Env> KeyStores<E> {
         if count > NAMED_KEYS_MAX {
             sentences.push(format!("In all, {count} keys cannot be used."));
         }
+        let was_searched = has_ended && failure.is_none();
         details.extend(failure.map(|cause| format!("cannot list the token's keys: {cause}")));
         details.dedup();
         StoreReport {
@@ -89,6 +92,7 @@ impl<E: Env> KeyStores<E> {
             detail: (!details.is_empty()).then(|| details.join("; ")),
             orphans: found.orphans,
             orphan_count: found.orphan_count,
+            was_searched,
         }
     }
 

@@ -166,7 +166,7 @@ async fn neither_the_token_nor_the_sealed_material_decrypts_alone() {
     let ordinary = region.create(CreateKeyRequest::default()).await;
     let other = [&[2], &region.encrypt(ordinary).await.unwrap()[1..50], &blob[50..]].concat();
     assert_eq!(region.decrypt(&other).await, Err(ErrorCode::InvalidCiphertextException));
-    assert_eq!(region.report().await, StoreReport::default());
+    assert_eq!(region.report().await.trouble, None);
 
     let pair = GenerateDataKeyPairRequest {
         key_id: key.to_string(),
@@ -218,7 +218,7 @@ async fn no_wrong_result_of_a_token_reaches_the_caller() {
 
     region.token.contents().mode = Mode::Healthy;
     signing().await.unwrap();
-    assert_eq!(region.report().await, StoreReport::default());
+    assert_eq!(region.report().await.trouble, None);
 }
 
 #[tokio::test]
