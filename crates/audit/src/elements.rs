@@ -10,13 +10,14 @@ use time::format_description::well_known::Rfc3339;
 use crate::json;
 
 /// The members of responses that are recorded. All others are left out, also those of new actions.
-const RECORDED: [&str; 23] = [
+const RECORDED: [&str; 24] = [
     "AccessKey",
     "Arn",
     "AssumedRoleUser",
     "Audience",
     "CaCertificateList",
     "Credentials",
+    "CustomKeyStoreId",
     "Group",
     "KeyIdList",
     "KeyMaterialId",

@@ -1,0 +1,165 @@
+"""`keyward key-store`, and the quotas and audit records of custom key stores."""
+
+import base64
+import json
+import os
+import pty
+import select
+import subprocess
+import termios
+import time
+
+import pytest
+from hsm_support import CLUSTER, PIN, Token
+from support import REGION, TIMEOUT_SECONDS, Regions, wait_until
+from test_access_commands import FAILED, USAGE, Person
+from xks_proxy import XksProxy, dev_options
+
+UNKNOWN = 4
+
+
+@pytest.fixture(scope="module")
+def token(tmp_path_factory):
+    token = Token(tmp_path_factory.mktemp("token"))
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in token.variables.items():
+            patch.setenv(name, value)
+        yield token
+
+
+@pytest.fixture(scope="module")
+def dev(binary, token):
+    with Regions(binary, "--allow-hsm-modules", token.module, *dev_options(), names=[REGION]) as regions:
+        yield Person(regions, regions.env[REGION])
+
+
+@pytest.fixture
+def proxy():
+    with XksProxy() as proxy:
+        yield proxy
+
+
+def create_external(dev, proxy, name):
+    key_id, secret = proxy.credential.values()
+    options = f"--xks-endpoint {proxy.endpoint} --access-key-id {key_id} --secret-file -"
+    return dev(f"key-store create {name} {options}", stdin=f"{secret}\r\n")["CustomKeyStoreId"]
+
+
+def type_at_prompt(dev, words, secret):
+    """Runs a command at a terminal, answers its prompt, and returns what the terminal has shown."""
+    ours, theirs = pty.openpty()
+    command = ["setsid", "--ctty", "--wait", dev.regions.binary, *words.split()]
+    with subprocess.Popen(command, env=dev.env | {"PATH": os.environ["PATH"]}, stdin=theirs, stdout=theirs) as process:
+        shown = b""
+        while b"PIN" not in shown:
+            assert select.select([ours], [], [], TIMEOUT_SECONDS)[0], shown
+            shown += os.read(ours, 4096)
+        wait_until(lambda: not termios.tcgetattr(theirs)[3] & termios.ECHO)
+        os.write(ours, f"{secret}\n".encode())
+        assert process.wait(TIMEOUT_SECONDS) == 0
+    shown += os.read(ours, 4096)
+    os.close(ours)
+    os.close(theirs)
+    return shown.decode()
+
+
+def test_a_store_in_an_hsm(dev, token):
+    dev("", *token.registration())
+    create = f"key-store create signing --hsm {CLUSTER}"
+    assert "--pin-file" in dev.fails(create, status=USAGE)
+    assert "pin-0" not in dev.fails(f"{create} --pin-file -", stdin="pin-0")
+    created = dev.run(f"{create} --pin-file - --output=json", stdin=f"{PIN} \n")
+    assert "this blank counts" in created.stderr
+    store = json.loads(created.stdout)["CustomKeyStoreId"]
+
+    failure = dev.fails("key-store connect signing", status=FAILED)
+    assert "INVALID_CREDENTIALS" in failure and f"keyward key-store disconnect {store}" in failure
+    [row] = [row for row in dev("key-store list")["CustomKeyStores"] if row["CustomKeyStoreId"] == store]
+    assert row["ConnectionState"] == "FAILED" and "KeyStorePassword" in row["Problem"]
+    dev("key-store disconnect signing")
+    assert "nothing to change" in dev.fails("key-store update signing", status=USAGE)
+    assert PIN not in type_at_prompt(dev, "key-store update signing --pin", PIN)
+    assert dev("key-store connect signing")["ConnectionState"] == "CONNECTED"
+
+    key = dev("key create --key-store signing --spec ECC_NIST_P256 --usage SIGN_VERIFY")
+    assert (key["Origin"], key["CustomKeyStoreId"], key["CloudHsmClusterId"]) == ("AWS_CLOUDHSM", store, CLUSTER)
+    assert dev("key sign", key["KeyId"])["Signature"]
+    assert len(base64.b64decode(dev("key random 99 --key-store signing")["Plaintext"])) == 99
+    assert token.control.random_bytes >= 99
+    assert "CustomKeyStoreHasCMKsException" in dev.fails("key-store delete signing")
+
+    [record] = dev.records("CreateCustomKeyStore", store)
+    assert record["requestParameters"] == {"customKeyStoreName": "signing", "cloudHsmClusterId": CLUSTER}
+    assert record["responseElements"] == {"customKeyStoreId": store}
+    assert dev.records("UpdateCustomKeyStore", store)[0]["requestParameters"] == {"customKeyStoreId": store}
+    assert dev.records("Sign", key["KeyId"])[0]["additionalEventData"]["customKeyStoreId"] == store
+
+
+def test_an_external_store(dev, proxy):
+    store = create_external(dev, proxy, "vault")
+    proxy.mode = "slow"
+    assert "still connecting" in dev.fails("key-store connect vault --wait 1", status=UNKNOWN)
+    dev("key-store disconnect vault")
+    proxy.heal()
+    assert dev(f"key-store connect {store}")["XksProxyConfiguration"]["UriEndpoint"] == proxy.endpoint
+
+    key_id, secret = proxy.add_credential().values()
+    dev(f"key-store update vault --name safe --access-key-id {key_id} --secret-file -", stdin=secret)
+    assert key_id in dev.run("key-store describe safe").stdout
+    assert "CustomKeyStoreNotFoundException" in dev.fails("key-store describe vault")
+    recorded = json.dumps(dev.records("CreateCustomKeyStore", store) + dev.records("UpdateCustomKeyStore", store))
+    assert not [text for pair in proxy.credentials.items() for text in pair if text in recorded]
+    dev("key-store disconnect safe")
+    dev("key-store delete safe")
+    assert store not in dev.run("key-store list").stdout
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "create a",
+        "create a --xks-endpoint https://a.example",
+        f"create a --hsm {CLUSTER} --pin-file - --xks-path /kms/xks/v1",
+        "create a --xks-endpoint https://a.example --access-key-id A --secret-file - --pin-file -",
+        "update a --secret-file -",
+        "connect a --wait 3601",
+    ],
+)
+def test_options_that_do_not_fit(dev, words):
+    dev.fails(f"key-store {words}", status=USAGE)
+
+
+def test_the_quota_of_a_store_counts_the_allowed_calls_of_all_callers(dev, proxy):
+    with XksProxy() as other_proxy:
+        stores, keys = [], []
+        for name, behind in [("limited", proxy), ("other", other_proxy)]:
+            stores.append(create_external(dev, behind, name))
+            dev("key-store connect", name)
+            key = dev(f"key create --key-store {name} --xks-key-id {behind.add_key('k')}")
+            assert key["XksKeyConfiguration"] == {"Id": "k"}
+            keys.append(key["Arn"])
+        assert "does not exist" in dev.fails(f"quota set --key-store cks-{'0' * 17} --limit 1/s")
+        assert "leave the pool out" in dev.fails("quota set --each-key-store --covers rsa-crypto --limit 1/s")
+        # A new day must not begin during the test.
+        dev.regions.advance_clock(seconds=86_400 - int(time.time()) % 86_400 + 60)
+        dev("quota set --each-key-store --limit 1000/d")
+        dev(f"quota set --key-store {stores[0]} --limit 2/d")
+
+        user = dev.new_user()
+        for _ in range(3):
+            assert "AccessDeniedException" in user.fails("key encrypt", keys[0])
+        dev(f"grant create {keys[0]} {user.arn} Encrypt")
+        for caller in [dev, user]:
+            caller("key encrypt", keys[0])
+        for caller in [dev, user]:
+            failure = caller.fails("key encrypt", keys[0])
+            assert "ThrottlingException" in failure and f"key-store {stores[0]}" in failure
+        assert len(proxy.calls("encrypt")) == 2
+        dev("key describe", keys[0])
+        blob = dev("key encrypt", keys[1])["CiphertextBlob"]
+        assert "ThrottlingException" in dev.fails("key re-encrypt", keys[0], stdin=blob)
+        usage = {row["Holder"]: row["Admitted"] for row in dev("quota usage")["Usage"]}
+        assert usage == {f"key store {stores[0]}": 2, f"key store {stores[1]}": 1}
+
+        dev(f"quota delete --key-store {stores[0]}")
+        dev("key encrypt", keys[0])
