@@ -13,6 +13,9 @@ use super::worker::Worker;
 use crate::provider::AES_256_KEY_BYTES;
 use crate::root::pkcs11::rsa_spki;
 
+/// SoftHSM sometimes fails with a general error while others search the token.
+const GENERATE_ATTEMPTS: usize = 4;
+
 /// What keeps a secret or private key inside the token.
 fn protection() -> Vec<Attribute> {
     vec![
@@ -46,6 +49,16 @@ fn labelled_key(label: &[u8]) -> Option<TokenKey> {
 impl Worker<'_> {
     /// Returns the public key of a key pair. After a failure, the token has no part of the key.
     pub(super) fn generate(&self, key: &TokenKey, spec: KeySpec) -> Result<Option<Vec<u8>>> {
+        for _ in 1..GENERATE_ATTEMPTS {
+            match self.generate_once(key, spec) {
+                Err(error) if error.fault == Fault::Internal => {}
+                result => return result,
+            }
+        }
+        self.generate_once(key, spec)
+    }
+
+    fn generate_once(&self, key: &TokenKey, spec: KeySpec) -> Result<Option<Vec<u8>>> {
         if !self.objects(key.id)?.is_empty() {
             let detail = format!("the token already has a key with the id {}", key.id);
             return Err(StoreError::new(Fault::Internal, detail));
