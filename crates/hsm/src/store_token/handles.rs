@@ -102,7 +102,7 @@ impl Worker<'_> {
         self.login.handles.forget(key);
         let template =
             [Attribute::Token(true), Attribute::Class(class), Attribute::Id(key.bytes().to_vec())];
-        match self.checked(self.session.find_objects(&template))?[..] {
+        match self.find(&template)?[..] {
             [] => self.check_login().and(Err(not_found(key))),
             [handle] => Ok(self.login.handles.insert(key, handle)),
             _ => {

@@ -13,9 +13,6 @@ use super::worker::Worker;
 use crate::provider::AES_256_KEY_BYTES;
 use crate::root::pkcs11::rsa_spki;
 
-/// SoftHSM sometimes fails with a general error while others search the token.
-const GENERATE_ATTEMPTS: usize = 4;
-
 /// What keeps a secret or private key inside the token.
 fn protection() -> Vec<Attribute> {
     vec![
@@ -49,16 +46,6 @@ fn labelled_key(label: &[u8]) -> Option<TokenKey> {
 impl Worker<'_> {
     /// Returns the public key of a key pair. After a failure, the token has no part of the key.
     pub(super) fn generate(&self, key: &TokenKey, spec: KeySpec) -> Result<Option<Vec<u8>>> {
-        for _ in 1..GENERATE_ATTEMPTS {
-            match self.generate_once(key, spec) {
-                Err(error) if error.fault == Fault::Internal => {}
-                result => return result,
-            }
-        }
-        self.generate_once(key, spec)
-    }
-
-    fn generate_once(&self, key: &TokenKey, spec: KeySpec) -> Result<Option<Vec<u8>>> {
         if !self.objects(key.id)?.is_empty() {
             let detail = format!("the token already has a key with the id {}", key.id);
             return Err(StoreError::new(Fault::Internal, detail));
@@ -100,7 +87,8 @@ impl Worker<'_> {
             names(key),
         ]
         .concat();
-        let handle = self.checked(self.session.generate_key(&Mechanism::AesKeyGen, &required))?;
+        let handle =
+            self.change(|session| session.generate_key(&Mechanism::AesKeyGen, &required))?;
         self.check_attributes(handle, &required)?;
         self.test_encryption(handle).map(drop)
     }
@@ -157,7 +145,7 @@ impl Worker<'_> {
         let required = [protection(), signs, names(key)].concat();
         let public = [verifies, shape, names(key)].concat();
         let (public, private) =
-            self.checked(self.session.generate_key_pair(mechanism, &public, &required))?;
+            self.change(|session| session.generate_key_pair(mechanism, &public, &required))?;
         self.check_attributes(private, &required)?;
         Ok(public)
     }
@@ -189,7 +177,7 @@ impl Worker<'_> {
 
     fn objects(&self, key: KeyId) -> Result<Vec<ObjectHandle>> {
         let template = [Attribute::Token(true), Attribute::Id(key.bytes().to_vec())];
-        self.checked(self.session.find_objects(&template))
+        self.find(&template)
     }
 
     pub(super) fn destroy(&self, key: KeyId) -> Result<()> {
@@ -197,7 +185,7 @@ impl Worker<'_> {
         for handle in self.objects(key)? {
             let destroyed = self
                 .check_handle(key, handle)
-                .and_then(|()| self.checked(self.session.destroy_object(handle)));
+                .and_then(|()| self.change(|session| session.destroy_object(handle)));
             match destroyed {
                 // Another node may have destroyed it at the same time.
                 Err(error) if error.fault != Fault::KeyNotFound => return Err(error),
@@ -216,7 +204,7 @@ impl Worker<'_> {
         let mut keys = Vec::new();
         for class in [ObjectClass::SECRET_KEY, ObjectClass::PRIVATE_KEY, ObjectClass::PUBLIC_KEY] {
             let template = [Attribute::Token(true), Attribute::Class(class)];
-            for handle in self.checked(self.session.find_objects(&template))? {
+            for handle in self.find(&template)? {
                 let label = self.session.get_attributes(handle, &[AttributeType::Label]);
                 match self.checked(label).as_deref() {
                     Ok([Attribute::Label(label)]) => keys.extend(labelled_key(label)),

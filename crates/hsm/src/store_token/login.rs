@@ -11,7 +11,7 @@ use cryptoki::session::{Session, SessionState, UserType};
 use cryptoki::slot::{Slot, TokenInfo};
 use cryptoki::types::RawAuthPin;
 use keyward_key_store::{Fault, SecretBytes, StoreError};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use super::error::{logged_out, store_error};
 use super::handles::Handles;
@@ -39,6 +39,9 @@ pub(super) struct Login {
     pub(super) handles: Handles,
     /// Who makes the IV in this token, once that is known.
     pub(super) iv: OnceLock<gcm::Iv>,
+    /// Keeps searches apart from changes. In SoftHSM, a search damages an object that another thread
+    /// is creating. Other tokens have no such lock, since generating a key can take seconds.
+    pub(super) objects: Option<RwLock<()>>,
     _claim: TokenClaim,
 }
 
@@ -127,6 +130,7 @@ impl Place {
             epoch: *epoch,
             handles: Handles::default(),
             iv: OnceLock::new(),
+            objects: info.manufacturer_id().starts_with("SoftHSM").then(RwLock::default),
             _claim: claim,
         });
         logins.retain(|login| login.strong_count() > 0);

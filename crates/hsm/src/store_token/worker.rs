@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cryptoki::error::Error;
+use cryptoki::object::{Attribute, ObjectHandle};
 use cryptoki::session::Session;
 use keyward_key_store::{Fault, SecretBytes, StoreError};
 
@@ -70,6 +71,17 @@ impl Worker<'_> {
     /// Translates a module's error.
     pub(super) fn checked<T>(&self, result: Result<T, Error>) -> Result<T> {
         result.map_err(|error| self.noted(store_error(error)))
+    }
+
+    pub(super) fn find(&self, template: &[Attribute]) -> Result<Vec<ObjectHandle>> {
+        let _shared = self.login.objects.as_ref().map(|objects| objects.read());
+        self.checked(self.session.find_objects(template))
+    }
+
+    /// Makes a call that creates or destroys objects.
+    pub(super) fn change<T>(&self, call: impl FnOnce(&Session) -> Result<T, Error>) -> Result<T> {
+        let _alone = self.login.objects.as_ref().map(|objects| objects.write());
+        self.checked(call(self.session))
     }
 
     /// Ends the login if the error means that the token has ended it.
