@@ -109,6 +109,12 @@ BENCHMARKS = [
     Benchmark("audit", "Audit records", "The trail without a server.", example("keyward-audit", "record_cost")),
     Benchmark("hsm", "Cryptography", "The software HSM without a server.", example("keyward-hsm", "call_cost")),
     region("roots", "Roots and deletion", "Three nodes with 10,000 keys."),
+    region(
+        "key-stores",
+        "Custom key stores",
+        "One node and SoftHSM, which share the cores with the load. Direct calls only encrypt, and have all cores.\n"
+        "For the p99, an ordinary key gets 2,000 calls a second, and the store 500.",
+    ),
     region("regions", "Regions", "Three Regions on one machine. The failover moves about 1,000 keys."),
     Benchmark("s3", "S3 with SSE-KMS", "Throughput is compared with no encryption.", ["make", "bench-s3"]),
     region("kubernetes", "Kubernetes plugin", "Decrypt on three nodes, 1,000 calls a second at random times."),

@@ -20,6 +20,8 @@ mod failover;
 mod fixed_roots;
 #[path = "figures/https.rs"]
 mod https;
+#[path = "figures/key_stores.rs"]
+mod key_stores;
 #[path = "figures/kubernetes.rs"]
 mod kubernetes;
 #[path = "figures/loads.rs"]
@@ -48,6 +50,8 @@ mod servers;
 mod signatures;
 #[path = "../tests/support/mod.rs"]
 mod support;
+#[path = "figures/token_calls.rs"]
+mod token_calls;
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -63,7 +67,7 @@ async fn main() {
     if let Some(server) = servers::ServerProcess::from_arguments() {
         return server.serve().await;
     }
-    if noisy::generate_load_if_requested().await {
+    if noisy::generate_load_if_requested().await || token_calls::call_if_requested().await {
         return;
     }
     let option = |name: &str, default: usize| {
@@ -110,6 +114,10 @@ async fn main() {
     }
     if is_selected("signatures") {
         signatures::measure_sign_and_key_generation().await;
+    }
+    if is_selected("key-stores") {
+        let window = Duration::from_millis(option("--window-ms", 3000) as u64);
+        key_stores::measure_store_in_softhsm(window).await;
     }
     if is_selected("kubernetes") {
         kubernetes::compare_plugin_with_direct_calls().await;
