@@ -9,10 +9,12 @@ import signal
 import subprocess
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import boto3
 import pytest
 from botocore.config import Config
+from hsm_support import Token, connect, create_store
 from parity.access import DEV, Caller, allow
 from parity.table import Evidence
 from s3_support import fails, succeeds
@@ -48,13 +50,16 @@ class Node:
     def _record(self, http_response, **_):
         self.responses.append(http_response.text)
 
+    def pid(self):
+        return int(run("pgrep", "-f", str(self.config.resolve())))
+
     def log(self):
         return self.config.with_name("node.log").read_text()
 
     def reload(self, text, outcome="were reloaded"):
         before = self.log().count(outcome)
         self.config.write_text(text)
-        os.kill(int(run("pgrep", "-f", str(self.config.resolve()))), signal.SIGHUP)
+        os.kill(self.pid(), signal.SIGHUP)
         wait_until(lambda: self.log().count(outcome) > before)
 
     def config_with(self, **changes):
@@ -504,6 +509,16 @@ def test_only_allowed_addresses_are_contacted(store, proxy):
     assert proxy.connections == 0
     node.kms.delete_custom_key_store(CustomKeyStoreId=node.create_store(proxy, **by_name))
     assert proxy.requests[0].headers["host"] == f"localhost:{proxy.port}"
+
+
+def test_only_allowed_modules_are_loaded(node, tmp_path):
+    token = Token(tmp_path)
+    node.regions.keyward(*token.registration())
+    store = create_store(node.kms)
+    with node.settings(allowed_modules=[tmp_path, tmp_path / "other.so"]):
+        assert connect(node.kms, store)["ConnectionErrorCode"] == "CLUSTER_NOT_FOUND"
+    assert f"key_stores.allowed_modules does not list {token.module}" in node.log()
+    assert str(token.module) not in Path(f"/proc/{node.pid()}/maps").read_text()
 
 
 def test_a_reload_ends_the_use_of_open_connections(store):
