@@ -256,19 +256,25 @@ def test_a_new_endpoint_is_checked_and_does_not_learn_the_secret(dev, kms, proxy
         kms.disconnect_custom_key_store(CustomKeyStoreId=store)
 
 
-def test_a_replaced_or_deleted_credential_is_purged_even_in_its_sealed_form(dev, kms, token):
-    data = dev.regions.data
-    for name, end in [
-        ("replaced", lambda store: kms.update_custom_key_store(CustomKeyStoreId=store, KeyStorePassword=PIN)),
-        ("deleted", lambda store: kms.delete_custom_key_store(CustomKeyStoreId=store)),
-    ]:
-        cluster = register(dev, token)
-        # In the log entry, the cluster id precedes two absent trust anchors, a length and the sealed PIN.
-        entry = re.compile(cluster.encode() + rb"\0\0[\x30-\x7f].{18}(.{32})", re.DOTALL)
-        store = create_store(kms, name, cluster)
-        [sealed] = {found for path in files_with(data, cluster.encode()) for found in entry.findall(path.read_bytes())}
-        end(store)
-        wait_until(lambda sealed=sealed: not files_with(data, sealed))
+def test_a_replaced_or_deleted_credential_is_purged_even_in_its_sealed_form(binary, token):
+    # In a new Region, no purge moves the files before the test has read them.
+    with Regions(binary, names=[REGION]) as regions:
+        dev, sealed = Person(regions, regions.env[REGION]), {}
+        kms = new_administrator(dev, ACCOUNT)
+        for name in ["replaced", "deleted"]:
+            cluster = register(dev, token)
+            store = create_store(kms, name, cluster)
+            # In the log entry, the cluster id precedes two absent trust anchors, a length and the sealed PIN.
+            entry = re.compile(cluster.encode() + rb"\0\0[\x30-\x7f].{18}(.{32})", re.DOTALL)
+            files = [path.read_bytes() for path in files_with(regions.data, cluster.encode())]
+            [sealed[store]] = {found for content in files for found in entry.findall(content)}
+
+        replaced, deleted = sealed
+        kms.update_custom_key_store(CustomKeyStoreId=replaced, KeyStorePassword=PIN)
+        wait_until(lambda: not files_with(regions.data, sealed[replaced]))
+        wait_until(lambda: files_with(regions.data, sealed[deleted]))
+        kms.delete_custom_key_store(CustomKeyStoreId=deleted)
+        wait_until(lambda: not files_with(regions.data, sealed[deleted]))
 
 
 def test_the_two_person_rule_guards_offers_and_not_revocations_and_shows_no_credential(dev, kms, token, proxy):

@@ -79,7 +79,6 @@ fn store_message(
     report: &StoreReport,
 ) -> v1::KeyStoreStatus {
     let detail = report.detail.clone().or_else(|| report.trouble.clone());
-    let was_searched = store.is_connected() && store.cluster().is_some();
     v1::KeyStoreStatus {
         custom_key_store_id: store.id.to_string(),
         account: store.account.to_string(),
@@ -96,7 +95,7 @@ fn store_message(
             detail.map(|detail| v1::KeyStoreTrouble { node: all.node, detail }),
         ),
         orphans: report.orphans.clone(),
-        orphan_count: was_searched.then_some(report.orphan_count as u64),
+        orphan_count: report.was_searched.then_some(report.orphan_count as u64),
     }
 }
 
