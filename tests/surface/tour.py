@@ -12,8 +12,8 @@ import metrics
 from issuer import Issuer
 from shell import Shell
 from support import ACCOUNT, OTHER_REGION, REGION, Regions, reserve_ports, run, wait_until
-from xks_proxy import XksProxy, dev_options
 from tokens import SoftHsm
+from xks_proxy import XksProxy, dev_options
 
 NOT_RUN = {
     "keyward-s3": "it prints a log",
