@@ -173,6 +173,7 @@ def test_only_listed_accounts_see_a_token_and_only_its_owner_a_store(dev, kms, t
     dev(f"hsm update {cluster} --add-account {OTHER_ACCOUNT} --remove-account {ACCOUNT}")
     assert error_of(kms.decrypt, CiphertextBlob=blob) == "KMSInvalidStateException"
     assert kms.describe_key(KeyId=key)["KeyMetadata"]["KeyState"] == "Unavailable"
+    assert f"--add-account {ACCOUNT}" in listed(dev, cluster)[1]["Troubles"][0]["Detail"]
     assert error_of(create_store, theirs, "shared-name", cluster) == "CloudHsmClusterInUseException"
     kms.disconnect_custom_key_store(CustomKeyStoreId=store)
     assert connect(kms, store)["ConnectionErrorCode"] == "CLUSTER_NOT_FOUND"

@@ -63,8 +63,14 @@ def type_at_prompt(dev, words, secret):
     return shown.decode()
 
 
+def diagnosis(dev):
+    found = json.loads(dev.run("diagnose --output=json", status=None).stdout)["Findings"]
+    return "\n".join(f"{one['Result']}: {one['Detail']}" for one in found if one["Check"] == "key-stores")
+
+
 def test_a_store_in_an_hsm(dev, token):
-    dev("", *token.registration())
+    assert "key_stores.allowed_modules" in dev.run("", *token.registration()).stderr
+    assert not diagnosis(dev)
     create = f"key-store create signing --hsm {CLUSTER}"
     assert "--pin-file" in dev.fails(create, status=USAGE)
     assert "pin-0" not in dev.fails(f"{create} --pin-file -", stdin="pin-0")
@@ -74,6 +80,9 @@ def test_a_store_in_an_hsm(dev, token):
 
     failure = dev.fails("key-store connect signing", status=FAILED)
     assert "INVALID_CREDENTIALS" in failure and f"keyward key-store disconnect {store}" in failure
+    assert f"update {store} --pin-file FILE`, and then `keyward key-store connect {store}" in failure
+    assert diagnosis(dev) == f"warning: failed, without keys: {store} (INVALID_CREDENTIALS)"
+    assert "creates it again" in dev.fails(f"hsm update {CLUSTER} --label other")
     [row] = [row for row in dev("key-store list")["CustomKeyStores"] if row["CustomKeyStoreId"] == store]
     assert row["ConnectionState"] == "FAILED" and "KeyStorePassword" in row["Problem"]
     dev("key-store disconnect signing")
@@ -94,6 +103,31 @@ def test_a_store_in_an_hsm(dev, token):
     assert dev.records("UpdateCustomKeyStore", store)[0]["requestParameters"] == {"customKeyStoreId": store}
     assert dev.records("Sign", key["KeyId"])[0]["additionalEventData"]["customKeyStoreId"] == store
 
+    assert diagnosis(dev).startswith("ok: 1 of 1")
+    assert "omit --xks-key-id" in dev.fails("key create --key-store signing --xks-key-id k")
+    dev("key-store disconnect signing")
+    assert "keyward key-store connect STORE" in dev.fails("key sign", key["KeyId"])
+    dev("key-store connect signing")
+
+    # Without its directory, SoftHSM does not initialize.
+    tokens = token.module.with_name("tokens")
+    moved = tokens.rename(tokens.with_name("moved"))
+    try:
+        wait_until(lambda: "its module does not initialize" in dev.run("hsm list").stdout)
+        failure = dev.run("key sign", key["KeyId"], status=None).stderr
+        assert "not present" in failure and f"keyward key-store describe {store}" in failure
+        assert diagnosis(dev).startswith(f"problem: down, or missing keys: {store}")
+    finally:
+        moved.rename(tokens)
+    wait_until(lambda: dev.run("key sign", key["KeyId"], status=None).returncode == 0)
+
+    # The public key that stays does not hide the loss of the private key.
+    other = dev("key create --key-store signing")
+    token.delete(key["Arn"], "privkey")
+    token.delete(other["Arn"])
+    for words in ["hsm list", "key-store describe signing"]:
+        wait_until(lambda words=words: all(one["KeyId"] in dev.run(words).stdout for one in (key, other)))
+
 
 def test_an_external_store(dev, proxy):
     store = create_external(dev, proxy, "vault")
@@ -102,6 +136,7 @@ def test_an_external_store(dev, proxy):
     dev("key-store disconnect vault")
     proxy.heal()
     assert dev(f"key-store connect {store}")["XksProxyConfiguration"]["UriEndpoint"] == proxy.endpoint
+    assert "--xks-key-id ID" in dev.fails("key create --key-store vault")
 
     key_id, secret = proxy.add_credential().values()
     dev(f"key-store update vault --name safe --access-key-id {key_id} --secret-file -", stdin=secret)

@@ -403,6 +403,8 @@ def test_a_malformed_response(store, proxy, mode):
         store.proxy.only, store.proxy.mode = "decrypt", mode
         fails(UNUSABLE, store.decrypt)
         assert store.is_explained()
+        cause = {"oversized": "more than 32768 bytes", "endless": "more than 32768 bytes"}.get(mode, "is invalid")
+        assert cause in store.node.regions.keyward("hsm", "list")
         assert elsewhere.connections == 0
 
 
@@ -478,6 +480,7 @@ def test_a_proxy_with_a_wrong_certificate_gets_no_request(store, empty, proxy, i
         proxy.requests.clear()
         fails(UNREACHABLE, store.node.create_store, proxy, XksProxyUriPath="/other/kms/xks/v1")
         assert empty.connect()["ConnectionErrorCode"] == "XKS_PROXY_INVALID_TLS_CONFIGURATION"
+        assert "key_stores.ca_file" in empty.trouble()
         fails(UNUSABLE, store.decrypt)
         assert store.is_down() and "certificate" in store.trouble()
         assert proxy.requests == store.proxy.calls("decrypt") == []

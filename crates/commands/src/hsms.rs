@@ -6,7 +6,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use keyward_authority::fingerprint;
 use keyward_client::{Client, Retry};
 use keyward_console::Failure;
-use keyward_console::output::{Format, date, outln, print_done, print_json, print_list};
+use keyward_console::output::{Format, date, errln, outln, print_done, print_json, print_list};
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
 use serde_json::{Value, json};
@@ -34,7 +34,8 @@ Region does not know, as after a restore. Keyward never destroys one.")]
   keyward hsm update cluster-paymentshsm --add-account 444455556666
   keyward hsm update cluster-paymentshsm --serial 5c1f0e3a9b7d2468
 
-Module and label cannot change while a key store uses the token.")]
+Module and label cannot change while a key store uses the token. To correct them, the owner
+deletes the store, which must have no keys, and creates it again after the update.")]
     Update(UpdateArgs),
     /// Remove a registration that no key store uses
     #[command(after_help = "Example:\n  keyward hsm remove cluster-paymentshsm")]
@@ -121,10 +122,20 @@ impl HsmCommand {
     }
 }
 
+/// No node loads the module before a store connects, so a mistake would show only then.
+fn note_module(format: Format, module: &str) {
+    if format == Format::Table {
+        errln!(
+            "note: each node needs {module} in key_stores.allowed_modules. Module and label are \
+             not checked until a store connects"
+        );
+    }
+}
+
 async fn register(client: &Client, format: Format, args: RegisterArgs) -> Result<(), Failure> {
     let request = v1::RegisterHsmRequest {
         cluster_id: args.cluster_id,
-        module: args.module,
+        module: args.module.clone(),
         label: args.label,
         serial: args.serial,
         accounts: args.account,
@@ -132,6 +143,7 @@ async fn register(client: &Client, format: Format, args: RegisterArgs) -> Result
     };
     client.hsm(Retry::IfUnsent, request, |mut c, r| async move { c.register_hsm(r).await }).await?;
     print_done(format, "the token is registered");
+    note_module(format, &args.module);
     Ok(())
 }
 
@@ -139,7 +151,7 @@ async fn update(client: &Client, format: Format, args: UpdateArgs) -> Result<(),
     let anchor = args.trust_anchor.as_deref().map(anchor_sha256).transpose()?;
     let request = v1::UpdateHsmRequest {
         cluster_id: args.cluster_id,
-        module: args.module,
+        module: args.module.clone(),
         label: args.label,
         serial: args.serial.or(args.no_serial.then(String::new)),
         add_accounts: args.add_account,
@@ -148,6 +160,9 @@ async fn update(client: &Client, format: Format, args: UpdateArgs) -> Result<(),
     };
     client.hsm(Retry::IfUnsent, request, |mut c, r| async move { c.update_hsm(r).await }).await?;
     print_done(format, "the registration is changed");
+    if let Some(module) = &args.module {
+        note_module(format, module);
+    }
     Ok(())
 }
 

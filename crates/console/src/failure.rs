@@ -198,13 +198,46 @@ fn session_hint(error: &keyward_client::CallError) -> Option<&'static str> {
     })
 }
 
+/// Returns the next step after an error that comes from a custom key store.
+fn key_store_hint(error: &keyward_client::CallError) -> Option<String> {
+    let message = error.message.as_str();
+    let hint = match error.code.as_deref()? {
+        "ValidationException" if message.ends_with(" and an XksKeyId.") => {
+            "the store is external: name a key of its key manager with --xks-key-id ID"
+        }
+        "ValidationException" if message.ends_with(" and no XksKeyId.") => {
+            "the store is in an HSM, which generates the key: omit --xks-key-id"
+        }
+        "KMSInvalidStateException" if message.ends_with(" is unavailable.") => {
+            "the key's custom key store is not connected. `keyward key describe KEY` names it, \
+             `keyward key-store describe STORE` shows its state, and `keyward key-store connect \
+             STORE` connects it"
+        }
+        "KMSInvalidStateException"
+        | "KeyUnavailableException"
+        | "DependencyTimeoutException"
+        | "CustomKeyStoreInvalidStateException"
+            if !error.outcome_unknown =>
+        {
+            let (_, rest) = message.split_once("custom key store cks-")?;
+            let digits: String = rest.chars().take_while(char::is_ascii_hexdigit).collect();
+            return Some(format!(
+                "`keyward key-store describe cks-{digits}` shows the store's state and trouble"
+            ));
+        }
+        _ => return None,
+    };
+    Some(hint.to_owned())
+}
+
 impl From<keyward_client::CallError> for Failure {
     fn from(error: keyward_client::CallError) -> Self {
-        let denial = denial_hint(&error.message);
+        let (denial, key_store) = (denial_hint(&error.message), key_store_hint(&error));
         let next = match error.code.as_deref() {
             Some("AccessDeniedException") => denial.as_deref().or(Some(
                 "`keyward principal list` (as an operator) shows what each principal may do",
             )),
+            _ if key_store.is_some() => key_store.as_deref(),
             _ if error.message.starts_with("there is no method") => Some(
                 "the node runs an earlier version than this command: upgrade all nodes, then run \
                  `keyward cluster upgrade finalize`",

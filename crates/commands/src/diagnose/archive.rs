@@ -70,6 +70,7 @@ pub fn pack(report: &Value, facts: &Facts, node_files: Vec<Entry>) -> Result<Vec
         ("budgets.txt", text(&facts.budgets)),
         ("backup.txt", text(&facts.backup)),
         ("recovery-key.txt", text(&facts.recovery_key)),
+        ("key-stores.txt", text(&facts.key_stores)),
     ];
     let packed = (|| {
         let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));

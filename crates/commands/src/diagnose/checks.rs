@@ -136,6 +136,12 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
         .extend(Check::run("authorities", &facts.authorities, |c, all| authorities(c, all, soon)));
     findings.extend(Check::run("links", &facts.links, links));
     findings.extend(Check::run("budgets", &facts.budgets, |c, all| budgets(c, all)));
+    let can_have_stores = status.is_none_or(|status| {
+        Versions(status).region() >= u32::from(RegionVersion::KEY_STORES.number())
+    });
+    if can_have_stores && !facts.key_stores.as_ref().is_ok_and(Vec::is_empty) {
+        findings.extend(Check::run("key-stores", &facts.key_stores, |c, all| key_stores(c, all)));
+    }
     findings.extend(Check::run("upgrade", &facts.status, upgrade));
     findings
 }
@@ -337,6 +343,32 @@ fn budgets(check: &mut Check, all: &[v1::Budget]) -> String {
         .collect();
     check.add_list(Severity::Warning, "over 80 % used", &full, "keyward quota budget list");
     "no budget for memory is over 80 % used".to_owned()
+}
+
+fn key_stores(check: &mut Check, all: &[v1::KeyStoreStatus]) -> String {
+    let (mut failed, mut unused, mut troubled, mut orphaned) =
+        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for store in all {
+        let id = &store.custom_key_store_id;
+        match (&store.connection_error_code, store.troubles.first()) {
+            (Some(code), _) if store.keys == 0 => unused.push(format!("{id} ({code})")),
+            (Some(code), _) => failed.push(format!("{id} ({code}, {} keys)", store.keys)),
+            (None, Some(trouble)) => {
+                troubled.push(format!("{id} (node {}: {})", trouble.node, trouble.detail));
+            }
+            (None, None) => {}
+        }
+        if let count @ 1.. = store.orphan_count() {
+            orphaned.push(format!("{id} ({count})"));
+        }
+    }
+    let next = "keyward hsm list";
+    check.add_list(Severity::Problem, "failed, so that their keys are unavailable", &failed, next);
+    check.add_list(Severity::Problem, "down, or missing keys", &troubled, next);
+    check.add_list(Severity::Warning, "failed, without keys", &unused, next);
+    check.add_list(Severity::Warning, "tokens with orphans", &orphaned, next);
+    let connected = all.iter().filter(|store| store.connection_state == "CONNECTED").count();
+    format!("{connected} of {} stores are connected, and none has failed", all.len())
 }
 
 fn upgrade(check: &mut Check, status: &v1::ClusterStatusResponse) -> String {

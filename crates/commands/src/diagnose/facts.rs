@@ -22,6 +22,7 @@ pub struct Facts {
     pub budgets: Fact<Vec<v1::Budget>>,
     pub backup: Fact<Option<v1::BackupRecord>>,
     pub recovery_key: Fact<Option<v1::RecoveryKey>>,
+    pub key_stores: Fact<Vec<v1::KeyStoreStatus>>,
 }
 
 macro_rules! ask {
@@ -33,7 +34,7 @@ macro_rules! ask {
 impl Facts {
     /// Asks all questions at once, so that a Region without a majority takes only one timeout.
     pub async fn gather(client: &Client) -> Self {
-        let (status, roots, principals, authorities, links, budgets, backup, recovery_key) = tokio::join!(
+        let (status, roots, principals, authorities, links, budgets, backup, recovery_key, hsms) = tokio::join!(
             ask!(client, operator.cluster_status, v1::ClusterStatusRequest {}),
             ask!(client, operator.list_roots, v1::ListRootsRequest {}),
             all_principals(client),
@@ -42,6 +43,7 @@ impl Facts {
             ask!(client, quota.list_budgets, v1::ListBudgetsRequest::default()),
             ask!(client, snapshot.get_last_backup, v1::GetLastBackupRequest {}),
             ask!(client, snapshot.get_recovery_key, v1::GetRecoveryKeyRequest {}),
+            ask!(client, hsm.list_hsms, v1::ListHsmsRequest {}),
         );
         // Moving a development Region's time ahead does not age its certificates or backups.
         let clock = |status: &v1::ClusterStatusResponse| {
@@ -58,6 +60,11 @@ impl Facts {
             budgets: budgets.map(|response| response.budgets),
             backup: backup.map(|response| response.last),
             recovery_key: recovery_key.map(|response| response.recovery_key),
+            key_stores: match hsms {
+                // A node of version 0.6.0 or earlier, so the Region has no stores.
+                Err(error) if error.message.starts_with("there is no method") => Ok(Vec::new()),
+                hsms => hsms.map(|response| response.stores),
+            },
         }
     }
 }

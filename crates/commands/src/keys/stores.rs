@@ -10,7 +10,9 @@ use keyward_console::output::{Format, date, errln, print_done, print_fields, pri
 use keyward_console::{Exit, Failure, pem, with_spinner};
 use keyward_env::{Env as _, RealEnv};
 use keyward_input::{Input, Kind, encode_certificates};
-use keyward_model::{ConnectionState, CustomKeyStoreId, CustomKeyStoreType, XksConnectivity};
+use keyward_model::{
+    ConnectionErrorCode, ConnectionState, CustomKeyStoreId, CustomKeyStoreType, XksConnectivity,
+};
 use keyward_node::prompt;
 use keyward_proto::v1;
 use serde_json::json;
@@ -99,7 +101,7 @@ pub struct BackendArgs {
     /// Cluster id under which an operator has registered the HSM
     #[arg(long, value_name = "CLUSTER_ID", conflicts_with = "xks")]
     hsm: Option<String>,
-    /// PIN of the HSM's user; - for standard input
+    /// PIN of the HSM's user, 7 to 32 characters; - for standard input
     #[arg(long, value_name = "FILE", conflicts_with = "xks")]
     pin_file: Option<PathBuf>,
     #[command(flatten)]
@@ -115,10 +117,10 @@ struct ProxyArgs {
     /// Path of the proxy's API. That of a new store is /kms/xks/v1 by default
     #[arg(long, value_name = "PATH")]
     xks_path: Option<String>,
-    /// Id of the access key that signs requests to the proxy
+    /// Id of the access key that signs requests to the proxy: 20 to 30 of A-Z and 2-7
     #[arg(long, value_name = "ID")]
     access_key_id: Option<String>,
-    /// Secret of that access key; - for standard input [default: prompt for it]
+    /// Its secret, 43 to 64 characters of base64; - for standard input [default: prompt for it]
     #[arg(long, value_name = "FILE", requires = "access_key_id")]
     secret_file: Option<PathBuf>,
 }
@@ -263,6 +265,23 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the steps that connect a store that has failed.
+fn recovery(store: &v1::CustomKeyStoresListEntry) -> String {
+    let id = &store.custom_key_store_id;
+    let update = match store.cloud_hsm_cluster_id {
+        Some(_) => format!("`keyward key-store update {id} --pin-file FILE`"),
+        None => format!("`keyward key-store update {id} --access-key-id ID --secret-file FILE`"),
+    };
+    let repair = match store.connection_error_code.as_deref().and_then(ConnectionErrorCode::named) {
+        Some(ConnectionErrorCode::InvalidCredentials) => format!("then {update}"),
+        Some(ConnectionErrorCode::UserLockedOut) => format!("unlock the user, run {update}"),
+        _ => "remove the cause".to_owned(),
+    };
+    format!(
+        "run `keyward key-store disconnect {id}`, {repair}, and then `keyward key-store connect {id}`"
+    )
+}
+
 /// Waits until a store no longer connects, and fails unless it is connected.
 async fn wait_until_connected(
     client: &Client,
@@ -286,11 +305,10 @@ async fn wait_until_connected(
                 return Err(undecided(Failure::new(message)));
             }
             Some(ConnectionState::Failed) => {
+                let next = recovery(&store);
                 let why = [store.connection_error_code, store.connection_error_message];
                 let why = why.into_iter().flatten().collect::<Vec<_>>().join(": ");
-                return Err(Failure::new(format!("the connection has failed: {why}")).next(format!(
-                    "run `keyward key-store disconnect {id}`, remove the cause, and connect again"
-                )));
+                return Err(Failure::new(format!("the connection has failed: {why}")).next(next));
             }
             _ => return Err(Failure::new("somebody has disconnected the store meanwhile")),
         }

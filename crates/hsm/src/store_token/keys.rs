@@ -200,9 +200,10 @@ impl Worker<'_> {
         }
     }
 
+    /// Ignores public keys: a pair whose private key was deleted is missing.
     pub(super) fn keys(&self) -> Result<Vec<TokenKey>> {
         let mut keys = Vec::new();
-        for class in [ObjectClass::SECRET_KEY, ObjectClass::PRIVATE_KEY, ObjectClass::PUBLIC_KEY] {
+        for class in [ObjectClass::SECRET_KEY, ObjectClass::PRIVATE_KEY] {
             let template = [Attribute::Token(true), Attribute::Class(class)];
             for handle in self.find(&template)? {
                 let label = self.session.get_attributes(handle, &[AttributeType::Label]);

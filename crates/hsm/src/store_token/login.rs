@@ -50,6 +50,15 @@ fn logged_in(who: &str) -> StoreError {
     StoreError::new(Fault::LoggedIn, detail)
 }
 
+/// Many modules do not initialize without their device, or SoftHSM without its directory.
+pub(super) fn not_initialized(cause: &dyn std::fmt::Display) -> StoreError {
+    let detail = format!(
+        "the token is absent, since its module does not initialize: check the device and the \
+         module's configuration ({cause})"
+    );
+    StoreError::new(Fault::Unreachable, detail)
+}
+
 pub(super) fn is_logged_in(session: &Session) -> Result<bool> {
     let state = session.get_session_info().map_err(store_error)?.session_state();
     Ok(matches!(state, SessionState::RoUser | SessionState::RwUser))
@@ -59,7 +68,11 @@ impl Place {
     /// The caller must have entered the module.
     fn find_token(&self) -> Result<(Slot, TokenInfo)> {
         let label = &self.target.label;
-        let mut tokens = self.module.tokens().map_err(store_error)?;
+        let mut tokens = self.module.tokens().map_err(|error| match store_error(error) {
+            // This call needs no login, so the module's last restart has failed.
+            error if error.fault == Fault::LoggedOut => not_initialized(&error),
+            error => error,
+        })?;
         tokens.retain(|(_, info)| info.label() == label);
         if tokens.is_empty() {
             let detail = format!(
@@ -88,7 +101,9 @@ impl Place {
         };
         let (epoch, found) = look();
         let may_help = found.as_ref().is_err_and(|error| error.fault != Fault::Configuration);
-        if may_help && !self.is_module_in_use(epoch) && self.module.restart(epoch).is_ok() {
+        if may_help && !self.is_module_in_use(epoch) {
+            // If this fails, the second look says so, and the next search restarts it again.
+            let _ = self.module.restart(epoch);
             return look().1;
         }
         found

@@ -50,8 +50,11 @@ pub fn open_store_token(
     Box::pin(async move {
         let (reply, result) = oneshot::channel();
         threads::start(&target.clone(), move |ending| {
-            let module = Module::load(Path::new(&target.module))
-                .map_err(|error| StoreError::new(Fault::Configuration, error.to_string()));
+            let module = Module::load_or(
+                Path::new(&target.module),
+                |error| StoreError::new(Fault::Configuration, error.to_string()),
+                |error| login::not_initialized(&error),
+            );
             let place = module.and_then(|module| {
                 let place = Place { module, target, entropy };
                 place.look_for_token().map(|()| place)

@@ -249,7 +249,7 @@ fn mark_up(slot: &Slot, link: &Link, backend: &Backend) {
 
 fn mark_down(slot: &Slot, link: &Link, cause: StoreError) {
     match link.set(Status::Down(cause.clone())) {
-        Status::Down(before) if before.fault == cause.fault => {}
+        Status::Down(before) if before == cause => {}
         _ => tracing::warn!(store = %slot.id, %cause, "cannot use a custom key store"),
     }
     slot.troubles.lock().connection = Some(cause);

@@ -1,7 +1,7 @@
 //! AWS's errors for the faults of stores. No text here quotes a store or names a path or an address,
 //! because callers read it.
 
-use keyward_key_store::Fault;
+use keyward_key_store::{Fault, StoreError};
 use keyward_model::{
     ConnectionErrorCode, CustomKeyStoreId, CustomKeyStoreType, ErrorCode, KmsError,
 };
@@ -152,11 +152,14 @@ pub(super) fn explain(store_type: CustomKeyStoreType, fault: Fault) -> &'static 
             "the proxy does not serve this endpoint and URI path: correct them"
         }
         (External, Fault::Unreachable) => "the proxy or its key manager is not reachable",
-        (External, Fault::Timeout) => "the proxy did not respond in time",
+        (External, Fault::Timeout) => {
+            "the proxy did not respond in time: if it needs longer, an operator must raise \
+             key_stores.proxy_timeout_ms"
+        }
         (External, Fault::Busy) => "the proxy has throttled the request: try again later",
         (External, Fault::Tls) => {
             "the TLS handshake failed: the proxy needs a certificate for its name from an \
-             authority that the nodes trust"
+             authority that the nodes trust, which an operator sets in key_stores.ca_file"
         }
         (
             External,
@@ -178,7 +181,8 @@ pub(super) fn explain(store_type: CustomKeyStoreType, fault: Fault) -> &'static 
             "the proxy has rejected the ciphertext: it was altered, or the external key was replaced"
         }
         (External, Fault::InvalidResponse) => {
-            "the proxy's response is malformed, too large or wrong"
+            "the proxy's response is malformed, too large or wrong: an operator finds which in the \
+             node's log"
         }
         (External, Fault::Internal) => "the proxy has reported an internal error",
     }
@@ -234,6 +238,34 @@ pub(super) fn explain_code(
         C::XksProxyInvalidTlsConfiguration => Fault::Tls,
     };
     explain(store_type, fault)
+}
+
+/// Returns the cause of a failure, with the setting that may remove it. Only for operators.
+pub(super) fn operator_detail(store_type: CustomKeyStoreType, error: &StoreError) -> String {
+    match (store_type, error.fault) {
+        (External, Fault::Tls) => format!("{error} (see key_stores.ca_file)"),
+        (External, Fault::Timeout) => format!("{error} (see key_stores.proxy_timeout_ms)"),
+        _ => error.detail.clone(),
+    }
+}
+
+/// Explains a ConnectionErrorCode to an operator, on a node that has not seen its cause.
+pub(super) fn operator_detail_of_code(
+    store_type: CustomKeyStoreType,
+    code: ConnectionErrorCode,
+) -> String {
+    let cause = match code {
+        ConnectionErrorCode::ClusterNotFound => {
+            "check that key_stores.allowed_modules has the module on each node, that it loads, and \
+             that the label is unique"
+        }
+        ConnectionErrorCode::InternalError => "the store has failed",
+        code => explain_code(store_type, code),
+    };
+    format!(
+        "{cause}. The exact cause is in the log of the node that tried to connect. To see it here, \
+         have the store's owner disconnect and connect it, and call the leader"
+    )
 }
 
 /// Returns the error of CreateCustomKeyStore or UpdateCustomKeyStore.

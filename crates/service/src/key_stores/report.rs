@@ -8,7 +8,7 @@ use keyward_key_store::{Fault, StoreError};
 use keyward_state::KeyStore;
 
 use super::KeyStores;
-use super::errors::{explain, explain_code};
+use super::errors::{explain, explain_code, operator_detail, operator_detail_of_code};
 use super::link::{Backend, Status};
 use super::slot::Slot;
 
@@ -41,12 +41,24 @@ impl<E: Env> KeyStores<E> {
         let Some(slot) = self.slot(&store.id) else { return StoreReport::default() };
         let store_type = slot.store_type;
         if let Some(code) = store.error {
+            let state = self.host.node.state();
+            let hsm = store.cluster().and_then(|cluster| state.hsm(cluster));
+            let seen = slot.troubles.lock().connection.clone();
+            let detail = match (hsm, seen) {
+                (Some(hsm), _) if !hsm.accounts.contains(&store.account) => format!(
+                    "the account may not use the token: to allow it, run `keyward hsm update {} \
+                     --add-account {}`",
+                    hsm.cluster, store.account
+                ),
+                (_, Some(error)) => operator_detail(store_type, &error),
+                (_, None) => operator_detail_of_code(store_type, code),
+            };
             return StoreReport {
                 trouble: Some(format!(
                     "The connection failed: {}.",
                     explain_code(store_type, code)
                 )),
-                detail: slot.troubles.lock().connection.clone().map(|error| error.detail),
+                detail: Some(detail),
                 ..StoreReport::default()
             };
         }
@@ -60,33 +72,33 @@ impl<E: Env> KeyStores<E> {
             (inventory.found.clone(), inventory.failure.clone(), inventory.began.is_some())
         };
         let (mut sentences, mut details) = (Vec::new(), Vec::new());
-        let mut add = |subject: &str, error: &StoreError| {
+        let mut add = |subject: &str, error: &StoreError, prefix: &str| {
             sentences.push(format!("{subject}: {}.", explain(store_type, error.fault)));
-            details.push(error.detail.clone());
+            details.push(format!("{prefix}{}", operator_detail(store_type, error)));
         };
         match (slot.link().map(|link| link.status()), &troubles.call) {
             (Some(Status::Down(error)), _) => {
-                add("This node cannot use the store, and keeps trying", &error);
+                add("This node cannot use the store, and keeps trying", &error, "");
             }
             (_, Some((error, at))) if self.host.boot_now() < *at + CALL_TROUBLE_LIFETIME => {
-                add("The last call from this node failed", error);
+                add("The last call from this node failed", error, "");
             }
             _ => {}
         }
         let (state, mut keys) = (self.host.node.state(), troubles.keys);
-        let missing = StoreError::new(Fault::KeyNotFound, "a key is missing from the token");
+        let missing = StoreError::new(Fault::KeyNotFound, "it is missing from the token");
         keys.extend(found.missing.iter().map(|key| (*key, missing.clone())));
         keys.retain(|key, _| state.key(key).is_some());
         for (key, error) in keys.iter().take(NAMED_KEYS_MAX) {
-            add(&format!("Key {key} cannot be used"), error);
+            add(&format!("Key {key} cannot be used"), error, &format!("key {key}: "));
         }
         let count = keys.len() + found.missing_count - found.missing.len();
         if count > NAMED_KEYS_MAX {
             sentences.push(format!("In all, {count} keys cannot be used."));
+            details.push(format!("in all, {count} keys cannot be used"));
         }
         let was_searched = has_ended && failure.is_none();
         details.extend(failure.map(|cause| format!("cannot list the token's keys: {cause}")));
-        details.dedup();
         StoreReport {
             trouble: (!sentences.is_empty()).then(|| sentences.join(" ")),
             detail: (!details.is_empty()).then(|| details.join("; ")),

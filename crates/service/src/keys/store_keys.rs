@@ -98,8 +98,9 @@ impl<E: Env> Keys<E> {
             let account = ctx.requester.account();
             let store = ctx.state.own_key_store(account, id)?;
             if store.store_type() != store_type {
+                let article = if store.cluster().is_some() { "no" } else { "an" };
                 return Err(KmsError::validation(format!(
-                    "Custom key store {id} needs Origin {}.",
+                    "Custom key store {id} needs Origin {} and {article} XksKeyId.",
                     store.store_type().origin()
                 )));
             }

@@ -97,18 +97,28 @@ fn initialize(context: &Pkcs11) -> Result<(), Error> {
 
 impl Module {
     pub(crate) fn load(path: &Path) -> Result<Arc<Self>, Pkcs11Error> {
+        Self::load_or(path, |error| error, |error| error)
+    }
+
+    /// Like [`Self::load`], but tells a file that does not load from a module that does not
+    /// initialize.
+    pub(crate) fn load_or<E>(
+        path: &Path,
+        not_loaded: impl Fn(Pkcs11Error) -> E,
+        not_initialized: impl Fn(Pkcs11Error) -> E,
+    ) -> Result<Arc<Self>, E> {
         let failed = |reason: &dyn std::fmt::Display| Pkcs11Error::Module {
             module: path.to_owned(),
             reason: reason.to_string(),
         };
-        let real = path.canonicalize().map_err(|error| failed(&error))?;
+        let real = path.canonicalize().map_err(|error| not_loaded(failed(&error)))?;
         let loaded = Arc::clone(MODULES.lock().entry(real.clone()).or_default());
         let mut loaded = loaded.lock();
         if let Some(module) = &*loaded {
             return Ok(Arc::clone(module));
         }
-        let context = Pkcs11::new(&real).map_err(|error| failed(&error))?;
-        initialize(&context).map_err(|error| failed(&error))?;
+        let context = Pkcs11::new(&real).map_err(|error| not_loaded(failed(&error)))?;
+        initialize(&context).map_err(|error| not_initialized(failed(&error)))?;
         let module = Arc::new(Self {
             context,
             epoch: RwLock::new(0),

@@ -89,7 +89,9 @@ impl Tx<'_> {
         // Otherwise an operator could send an account's PIN to another token.
         if (&new.module, &new.label) != (&old.module, &old.label) {
             if let Some(store) = self.state.key_store_of_cluster(cluster) {
-                let fix = "its module and label cannot change until that store is deleted";
+                let fix = "its module and label cannot change, or the store's PIN could reach another \
+                           token. If the store has no keys, its owner disconnects and deletes it \
+                           (`keyward key-store delete`), and creates it again after this update";
                 return Err(in_use(store, cluster, fix));
             }
             self.check_no_pending_keys(cluster)?;
