@@ -164,7 +164,7 @@ def test_an_empty_variable_is_an_empty_list_or_is_not_set(effective):
         ("KEYWARD_AWS_TLS", "yes", "expected a boolean"),
         ("KEYWARD_OBSERVE_USAGE_BY", "key,colour", "`colour`"),
         ("KEYWARD_TIMERS", "slow", "`quick`"),
-        ("KEYWARD_ROOT_PROVIDER", "tpm", "`pkcs11`"),
+        ("KEYWARD_ROOT_PROVIDER", "vault", "`pkcs11`"),
         ("KEYWARD_ROOT_PAHT", "root.key", "KEYWARD_ROOT_PATH"),
         ("KEYWARD_AWS_LISTN", "127.0.0.1:1", "KEYWARD_AWS_LISTEN"),
         ("KEYWARD_AUDIT_KEEP_DAY", "1", "KEYWARD_AUDIT_KEEP_DAYS"),

@@ -536,7 +536,7 @@ path = "root.key"
         assert!(error(VALID.replace("eu-west-1", "Europe")).contains("Region"));
         assert!(error(VALID.replace("id = 1", "id = 0")).contains("node.id"));
         assert!(error(VALID.replace("127.0.0.1:7101", "0.0.0.0:7101")).contains("node.advertise"));
-        assert!(error(VALID.replace("\"file\"", "\"tpm\"")).contains("tpm"));
+        assert!(error(VALID.replace("\"file\"", "\"vault\"")).contains("vault"));
         let same = error(format!("{VALID}[aws]\nlisten = \"127.0.0.1:7101\"\n"));
         assert!(same.contains("aws.listen and node.listen"), "{same}");
         let without_tls = error(format!("{VALID}[aws]\nlisten = \"0.0.0.0:7443\"\ntls = false\n"));
