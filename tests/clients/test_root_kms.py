@@ -140,6 +140,7 @@ def test_an_alias_that_moves_leaves_the_root_with_its_key(node, service, tmp_pat
     service.kms.update_alias(AliasName="alias/root", TargetKeyId=second)
     service.kms.disable_key(KeyId=second)
     service.kms.rotate_key_on_demand(KeyId=first)
+    root["path"] = shutil.copy(root["path"], tmp_path / "copy")
     assert "already has root" in node.fails(add(root))
     assert f"belongs to the key {first}" in node.fails(add(root | {"key_arn": second}))
     service.kms.disable_key(KeyId=first)
@@ -193,7 +194,8 @@ def test_bad_options_name_the_fix_and_leave_no_file(node, service, tmp_path):
         ({"ca_file": tmp_path / "ca.pem"}, "its certificate is not trusted"),
         ({"credentials_file": wrong}, "check the secret of the credentials"),
         ({"credentials_file": exposed}, "chmod 600"),
-        ({"credentials_file": write_secret(tmp_path / "empty", "[other]\n")}, "has no credentials"),
+        ({"credentials_file": write_secret(tmp_path / "empty", "[other]\n")}, "profile with AWS_PROFILE"),
+        ({"key_arn": f"arn:aws:kms:{REGION}:{ACCOUNT}:alias/root"}, "serves the Region in key_arn"),
         ({"key_arn": "alias/root"}, "must be the ARN of a key or an alias"),
         ({"key_arn": f"arn:aws:kms:{OTHER_REGION}:{ACCOUNT}:alias/missing"}, "check key_arn"),
         ({"key_arn": service.new_key(KeySpec="HMAC_256", KeyUsage="GENERATE_VERIFY_MAC")}, "choose a symmetric"),
@@ -270,6 +272,19 @@ def test_regions_that_are_each_others_only_root_are_warned(site):
     east.kill()
 
 
+def test_a_root_that_does_not_work_hides_no_cycle(site):
+    node = site.machine().initialize()
+    node(add(options(node, node.directory / "kms")))
+    assert not warning(node)
+    key = node.directory / "root.key"
+    away = key.rename(node.directory / "away")
+    node.wait_for("file:", "failing")
+    assert f"Region {REGION} is its own only root" in warning(node)
+    away.rename(key)
+    wait_until(lambda: not warning(node))
+    node.kill()
+
+
 def test_a_region_is_its_own_root_only_if_no_majority_has_another(site):
     first = site.machine().initialize()
     root = options(first, first.directory / "kms")
@@ -279,6 +294,9 @@ def test_a_region_is_its_own_root_only_if_no_majority_has_another(site):
         other.operator = first.directory
         other.start()
     wait_until(lambda: [node["Role"] for node in first("cluster status")["Nodes"]] == ["voter"] * 3)
+
+    assert "belongs to node 1" in first.fails(f"root add 2 file --path {first.directory}/root.key")
+    assert len(first("root list")["Roots"]) == 3
 
     def rotate(number, machine):
         [old] = [row["Root"] for row in first("root list")["Roots"] if row["Node"] == number]

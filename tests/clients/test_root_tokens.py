@@ -310,8 +310,13 @@ def test_the_probe_fails_for_a_mechanism_that_does_not_work_and_tries_a_wrong_pi
     result = host.call("root", "probe", *options, "--mechanism", "aes-gcm")
     assert result.returncode == 1
     assert re.search(r"^aes-gcm +fails +C_EncryptInit returned MechanismParamInvalid$", result.stdout, re.MULTILINE)
+    assert "aes-gcm does not work in this token" in result.stderr
+    host.pin_file.unlink()
+    assert "name the file that holds the token's user PIN" in host.call("root", "probe", *options).stderr
+    host.pin_file.touch(0o600)
     host.pin_file.write_text("wrong-pin")
     for message in ["rejected this PIN", "a wrong PIN was entered"]:
         result = host.call("root", "probe", *options)
+        assert "--pin-retry" in result.stderr and "restart" not in result.stderr
         assert result.returncode == 1 and message in result.stderr and "wrong-pin" not in result.stderr
     assert hsm.logins() == [f"{serial} ok", f"{serial} wrong"]

@@ -141,8 +141,9 @@ def test_pcrs_bind_a_root_and_no_password_gets_around_them(node, tpm, tmp_path):
     node(add(path, tpm.socket, "--pcrs 7,0,16"))
     node.wait_for("tpm:", "healthy")
     tpm.extend(8)
-    assert "already has root" in node.fails(add(path, tpm.socket, "--pcrs 0,7,16"))
-    assert "is sealed to the PCRs [0, 7, 16]" in node.fails(add(path, tpm.socket))
+    copy = shutil.copy(path, tmp_path / "copy")
+    assert "already has root" in node.fails(add(copy, tpm.socket, "--pcrs 0,7,16"))
+    assert "is sealed to the PCRs [0, 7, 16]" in node.fails(add(copy, tpm.socket))
 
     tpm.extend(7)
     node.wait_for("tpm:", "failing", "one of the PCRs [0, 7, 16] has changed")
@@ -232,9 +233,41 @@ def test_bad_options_name_the_fix_and_leave_no_file(node, tpm, tmp_path):
     for device, options, words in [
         (regular, "", "neither a TPM device nor a socket"),
         (tmp_path / "missing", "", "check that the TPM exists"),
-        (tpm.socket, "--pcrs 24", "choose from 0 to 23"),
         (tpm.socket, "--timeout-seconds 0", "1 to 300"),
         (tpm.socket, f"--owner-password-file {write_secret(tmp_path / 'long', 'x' * 65)}", "at most 64 bytes"),
     ]:
         assert words in node.fails(add(path, device, options))
+    usage = node.run(add(path, tpm.socket, "--pcrs 0,24"))
+    assert usage.returncode == 2 and "24 is not in 0..=23" in usage.stderr
     assert not path.exists() and regular.read_text() == "text"
+
+
+def test_the_file_of_another_root_is_refused_without_harmful_advice(node, tpm, tmp_path):
+    key, link, other = node.directory / "root.key", tmp_path / "link", tmp_path / "other.key"
+    link.symlink_to(key)
+    for path in (key, link):
+        assert f"already has root {node.root('file:')['Root']}, which uses" in node.fails(add(path, tpm.socket))
+    other.touch(0o600)
+    other.write_bytes(bytes(range(128, 160)))
+    text = write_secret(tmp_path / "text", "name = value\n")
+    shares = f"root add 1 shamir --path {other} --needed 2"
+    for command in (add(other, tpm.socket), add(text, tpm.socket), shares, f"root add 1 file --path {text}"):
+        error = node.fails(command)
+        assert "choose another path" in error and "UTF-8" not in error and "remove it" not in error, error
+
+
+@pytest.mark.parametrize("one_is_absent", [False, True])
+def test_a_ninth_root_is_refused_before_anything_is_created(site, tpm, tmp_path, one_is_absent):
+    node, ninth = site.machine().initialize(), tmp_path / "ninth"
+    root = node(add(tmp_path / "root.tpm", tpm.socket))["RootId"]
+    for number in range(6):
+        node(f"root add 1 file --path {tmp_path}/{number}.key")
+    if one_is_absent:
+        tpm.kill()
+        node.restart()
+    record = (node.directory / "data/roots.toml").read_text()
+    for command in ("add 1", f"rotate 1 {root}"):
+        assert "8 roots, which is the maximum" in node.fails(f"root {command} file --path {ninth}")
+        assert not ninth.exists() and (node.directory / "data/roots.toml").read_text() == record
+    if one_is_absent:
+        node.wait_for("tpm:", "absent", "swtpm runs")

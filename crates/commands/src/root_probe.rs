@@ -82,6 +82,7 @@ fn print(format: Format, report: &TokenReport) {
 }
 
 pub async fn probe(format: Format, args: ProbeArgs) -> Result<(), Failure> {
+    let (key, named) = (args.token.key_label.clone(), args.token.mechanism);
     let report = RealEnv.blocking(move || args.token.probe(args.temporary_keys)).await?;
     print(format, &report);
     match best(&report) {
@@ -91,7 +92,17 @@ pub async fn probe(format: Format, args: ProbeArgs) -> Result<(), Failure> {
         ))
         .next("pass --temporary-keys, which destroys its keys again")
         .with_exit(Exit::Unknown)),
-        None => Err(Failure::new("this token does not work as a root")
-            .next("the reason for each mechanism is in the report")),
+        None => Err(match (report.root.is_some(), named) {
+            (true, Some(named)) => {
+                Failure::new(format!("the key {key:?} does not work with {named}"))
+                    .next("omit --mechanism, or try a new key with an unused --key-label")
+            }
+            (true, None) => Failure::new(format!("the key {key:?} does not work as a root"))
+                .next("try a new key with an unused --key-label"),
+            (false, Some(named)) => Failure::new(format!("{named} does not work in this token"))
+                .next("omit --mechanism to try the others"),
+            (false, None) => Failure::new("this token does not work as a root")
+                .next("the reason for each mechanism is in the report"),
+        }),
     }
 }

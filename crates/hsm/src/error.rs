@@ -325,7 +325,7 @@ pub enum RootError {
     /// The path is not a regular file, or the file has the wrong length.
     #[error(
         "{} is not a root key: it has {bytes} bytes instead of {expected}, or is not a regular \
-         file; restore it from a backup, or remove it if this node was never started",
+         file; if it is this root's file, restore it from a backup, or else choose another path",
         path.display()
     )]
     WrongLength {
@@ -348,7 +348,11 @@ pub enum RootError {
         root: RootId,
     },
     /// The parameter file is invalid.
-    #[error("{}: {what}; restore it from a backup, or remove it if this node was never started", path.display())]
+    #[error(
+        "{}: {what}; if it is this root's file, restore it from a backup, or else choose another \
+         path",
+        path.display()
+    )]
     Params {
         /// The file.
         path: PathBuf,

@@ -10,6 +10,10 @@ use keyward_input::{Input, Kind, Text};
 
 use crate::error::RootError;
 
+/// Replaces the advice on a file that is no short text. It may be the key of another root, which
+/// saving it in another encoding would destroy.
+pub(super) const NOT_PARAMETERS: &str = "it is not the short text file that this kind of root has";
+
 /// Size of the salt in bytes (RFC 9106, section 3.1, recommends 16).
 pub(super) const SALT_BYTES: usize = 16;
 /// Size of the check value in bytes.
@@ -119,7 +123,7 @@ pub(super) fn read_text(path: &Path) -> Result<Text, RootError> {
         match error {
             _ if error.is_missing() => RootError::Missing { path },
             _ if error.is_unreadable() => RootError::Input(error),
-            _ => RootError::Params { path, what: error.detail() },
+            _ => RootError::Params { path, what: NOT_PARAMETERS.to_owned() },
         }
     })
 }

@@ -9,7 +9,7 @@ use keyward_input::{Input, Kind};
 use zeroize::Zeroizing;
 
 use super::file::write_new;
-use super::params::values;
+use super::params::{NOT_PARAMETERS, values};
 use super::{RootId, RootKind};
 use crate::arena::{Arena, Secret};
 use crate::error::RootError;
@@ -50,7 +50,7 @@ impl SplitFile {
                 _ if error.is_missing() => RootError::Missing { path: path.to_owned() },
                 _ => RootError::Input(error),
             })?;
-        let text = file.text().map_err(|error| damaged(error.detail()))?;
+        let text = file.text().map_err(|_| damaged(NOT_PARAMETERS.to_owned()))?;
         let mut values = values(&text).map_err(damaged)?;
         let mut take =
             |name| values.remove(name).ok_or_else(|| damaged(format!("`{name}` is missing")));

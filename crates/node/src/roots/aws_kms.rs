@@ -178,8 +178,11 @@ struct KmsKey {
 }
 
 /// Returns the fix for an error of KMS.
-fn advice(code: &str) -> &'static str {
+fn advice(code: &str, message: &str) -> &'static str {
     match code {
+        "InvalidSignatureException" if message.contains("scoped to") => {
+            "check that kms_endpoint serves the Region in key_arn"
+        }
         "DisabledException" => "enable the key",
         "KMSInvalidStateException" => "cancel the key's deletion, and enable it",
         "NotFoundException" => "check key_arn and kms_endpoint",
@@ -246,7 +249,8 @@ impl KmsKey {
         let message = members["message"].as_str().or(members["Message"].as_str());
         let [name, message] =
             [code, message.unwrap_or_default()].map(|it| shown(it, &keys.secrets()));
-        Err(self.failed(&format!("{operation} fails with {name}: {} ({message})", advice(code))))
+        let advice = advice(code, &message);
+        Err(self.failed(&format!("{operation} fails with {name}: {advice} ({message})")))
     }
 
     /// Calls an operation with the key that the root is bound to, and returns the member `result`.

@@ -11,7 +11,8 @@ use keyward_console::Failure;
 use keyward_console::output::errln;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
-    Hsm, RootError, RootId, RootProvider, SecretVec, ShamirRoot, Shares, Sharing, TokenNotes,
+    Hsm, HsmError, ROOTS_MAX, RootError, RootId, RootProvider, SecretVec, ShamirRoot, Shares,
+    Sharing, TokenNotes,
 };
 use keyward_input::{Input, InputError, Kind};
 use keyward_model::PrincipalArn;
@@ -101,6 +102,8 @@ pub struct Roots {
     entries: Mutex<Vec<RecordedRoot>>,
     ceremonies: Mutex<Vec<(RootId, Arc<Ceremony>)>>,
     needs: Mutex<BTreeMap<RootId, aws_kms::Needs>>,
+    /// Why the last attempt to open a root failed.
+    open_errors: Mutex<BTreeMap<RootId, String>>,
 }
 
 /// The node's roots, and those of them that are open.
@@ -127,6 +130,25 @@ fn check_keepers(spec: &RootSpec, keepers: &[PrincipalArn]) -> Result<(), String
             ));
         }
         _ => return Err("only a Shamir root has keepers: omit them".to_owned()),
+    }
+    Ok(())
+}
+
+/// Checks that a node with the roots `entries` has room for another, and that neither the new root
+/// nor any of those would use the other's own file.
+fn check_room(spec: &RootSpec, entries: &[RecordedRoot]) -> Result<(), String> {
+    if entries.len() >= ROOTS_MAX {
+        return Err(HsmError::TooManyRoots { roots_max: ROOTS_MAX }.to_string());
+    }
+    for entry in entries {
+        if let Some(path) = spec.file_used_by(&entry.spec).or_else(|| entry.spec.file_used_by(spec))
+        {
+            return Err(format!(
+                "this node already has root {}, which uses {}: choose another path",
+                entry.id,
+                path.display()
+            ));
+        }
     }
     Ok(())
 }
@@ -305,6 +327,7 @@ impl Roots {
             entries: Mutex::default(),
             ceremonies: Mutex::default(),
             needs: Mutex::default(),
+            open_errors: Mutex::default(),
         };
         let recorded = match read_toml::<RootsFile>(&path) {
             Ok(record) => Some(record.root),
@@ -363,12 +386,18 @@ impl Roots {
     }
 
     fn open_entry(&self, entry: &RecordedRoot) -> Result<Arc<dyn RootProvider>, Failure> {
-        let opened = entry.complete().open(false, self.allow_unlocked)?;
-        let found = opened.provider.identity();
-        if *found != entry.id {
-            return Err(Failure::new(format!("this is now a different root: {found}")));
+        let opened = entry.complete().open(false, self.allow_unlocked).and_then(|opened| {
+            let found = opened.provider.identity();
+            if *found != entry.id {
+                return Err(Failure::new(format!("this is now a different root: {found}")));
+            }
+            Ok(self.register(opened))
+        });
+        if let Err(why) = &opened {
+            let line = why.to_string().replace("\n  ", "; ");
+            self.open_errors.lock().insert(entry.id.clone(), line);
         }
-        Ok(self.register(opened))
+        opened
     }
 
     fn register(&self, opened: OpenedRoot) -> Arc<dyn RootProvider> {
@@ -485,6 +514,8 @@ impl RootStore for Roots {
                         .to_owned(),
                 );
             }
+            let mut entries = self.entries.lock().clone();
+            check_room(&spec, &entries)?;
             check_keepers(&spec, &keepers)?;
             spec.check_version(version)?;
             spec.add_at(version);
@@ -494,7 +525,6 @@ impl RootStore for Roots {
                 .await
                 .map_err(|e| e.to_string())?;
             let id = opened.provider.identity().clone();
-            let mut entries = self.entries.lock().clone();
             if entries.iter().any(|entry| entry.id == id) {
                 return Err(format!("this node already has root {id}"));
             }
@@ -509,6 +539,10 @@ impl RootStore for Roots {
         self.needs.lock().get(root).map(|needs| needs.lock().clone()).unwrap_or_default()
     }
 
+    fn open_error(&self, root: &RootId) -> Option<String> {
+        self.open_errors.lock().get(root).cloned()
+    }
+
     fn forget(&self, id: RootId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let _guard = self.change_lock.lock().await;
@@ -516,6 +550,7 @@ impl RootStore for Roots {
             entries.retain(|entry| entry.id != id);
             self.save(entries)?;
             self.needs.lock().remove(&id);
+            self.open_errors.lock().remove(&id);
             self.ceremonies.lock().retain(|(known, _)| *known != id);
             Ok(())
         })
@@ -596,6 +631,7 @@ mod tests {
             entries: Mutex::default(),
             ceremonies: Mutex::default(),
             needs: Mutex::default(),
+            open_errors: Mutex::default(),
         }
     }
 

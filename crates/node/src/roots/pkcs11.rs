@@ -29,14 +29,14 @@ pub struct Pkcs11Options {
     /// Serial number of the token. With a label, it only chooses among tokens with that label
     #[arg(long)]
     pub token_serial: Option<String>,
-    /// Label of the key in the token; a new root creates it if it does not exist
+    /// Label of the key in the token. Adding a root creates a missing key; a probe does not
     #[arg(long)]
     pub key_label: String,
     /// File with mode 0600 that holds the user PIN. It is read at each login
     #[arg(long, value_name = "FILE")]
     pub pin_file: PathBuf,
     /// Use the PIN although the token has seen a wrong one. Only set this if the PIN is right, and
-    /// for one start
+    /// only once
     #[arg(long)]
     #[serde(default)]
     pub pin_retry: bool,
@@ -123,7 +123,28 @@ impl Pkcs11Options {
             RootError::Pkcs11(Pkcs11Error::PinRejected | Pkcs11Error::PinLength { .. }) => {
                 Failure::from_error(error).about(self.pin_file.display())
             }
+            // Without a recorded root, nothing is sealed yet that could be lost.
+            RootError::Missing { path } if self.known.id.is_none() => Failure::new(format!(
+                "{} does not exist: name the file that holds the token's user PIN",
+                path.display()
+            )),
             _ => Failure::from_error(error),
+        }
+    }
+
+    /// Like [`Self::failure`], but with advice for a command instead of a node.
+    fn probe_failure(&self, error: RootError) -> Failure {
+        match error {
+            RootError::Pkcs11(Pkcs11Error::PinRejected) => {
+                Failure::new("the token rejected this PIN")
+                    .about(self.pin_file.display())
+                    .next("write the right PIN to the file, and probe again with --pin-retry")
+            }
+            RootError::Pkcs11(Pkcs11Error::PinCountLow) => Failure::new(
+                "a wrong PIN was entered since the last login, so this PIN is not tried",
+            )
+            .next("check the PIN, and probe again with --pin-retry"),
+            _ => self.failure(error),
         }
     }
 
@@ -132,7 +153,7 @@ impl Pkcs11Options {
         keyward_console::pem::warn_if_exposed(&self.pin_file);
         let (entropy, clock) = (RealEnv.entropy(), EnvClock::shared(RealEnv));
         probe_token(self.config(None)?, clock, entropy, temporary_keys)
-            .map_err(|error| self.failure(error))
+            .map_err(|error| self.probe_failure(error))
     }
 }
 

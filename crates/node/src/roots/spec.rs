@@ -137,6 +137,23 @@ impl RootSpec {
     pub(crate) fn new_file(&self) -> Option<&Path> {
         self.options().new_file()
     }
+
+    /// Returns this root's own file if `other` names it too, under any name.
+    pub(super) fn file_used_by(&self, other: &Self) -> Option<&Path> {
+        let own = match self {
+            Self::Shamir(options) => options.path.as_path(),
+            _ => self.new_file()?,
+        };
+        let (real, mut other) = (real_path(own), other.clone());
+        let is_used = other.paths().into_iter().any(|path| real_path(path) == real);
+        is_used.then_some(own)
+    }
+}
+
+/// Resolves the links in a path, also if its file is missing.
+fn real_path(path: &Path) -> PathBuf {
+    let in_directory = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    path.canonicalize().ok().or_else(in_directory).unwrap_or_else(|| path.to_owned())
 }
 
 /// A key in a file.

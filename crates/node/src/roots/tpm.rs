@@ -37,6 +37,7 @@ pub struct TpmOptions {
     /// PCRs (0 to 23, SHA-256) that must keep their present values. Updates of the firmware or the
     /// boot loader change them
     #[arg(long, value_name = "NUMBER,...", value_delimiter = ',')]
+    #[arg(value_parser = clap::value_parser!(u8).range(0..=23))]
     #[serde(default)]
     pub pcrs: Vec<u8>,
     /// File with mode 0600 that holds the password of the TPM's owner, if it has one

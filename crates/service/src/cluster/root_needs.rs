@@ -35,10 +35,12 @@ pub fn parse_needs(header: &str) -> Vec<String> {
     header.split(',').map(str::trim).filter(is_entry).take(NEEDS_MAX).map(Into::into).collect()
 }
 
-/// One root is enough for a node, so it needs only what all of them need.
+/// One root is enough for a node, so it needs only what all of its working roots need. If none
+/// works, it needs what any of them needs.
 fn needs_of_node(roots: &[RootInfo]) -> BTreeSet<String> {
-    let first = roots.iter().take(1).flat_map(|root| &root.needs);
-    first.filter(|need| roots.iter().all(|root| root.needs.contains(need))).cloned().collect()
+    let working = || roots.iter().filter(|root| !root.is_failing());
+    let any = roots.iter().flat_map(|root| &root.needs);
+    any.filter(|need| working().all(|root| root.needs.contains(need))).cloned().collect()
 }
 
 /// Returns the Regions that half of the voters or more need.
@@ -124,11 +126,12 @@ mod tests {
         parse_needs(header).into_iter().collect()
     }
 
+    /// Each root is given by its needs. "!," in front marks one that does not work.
     fn node(roots: &[&str]) -> BTreeSet<String> {
         let root = |needs: &&str| RootInfo {
             id: keyward_hsm::RootId::new("awskms", [0; 16]),
             location: String::new(),
-            health: String::new(),
+            health: if needs.starts_with("!,") { "absent" } else { "healthy" }.to_owned(),
             reason: String::new(),
             registered: true,
             copies: 1,
@@ -143,6 +146,13 @@ mod tests {
         assert_eq!(node(&["b,a", "c,a"]), set("a"));
         assert_eq!(node(&["b,a", ""]), set(""));
         assert_eq!(node(&[]), set(""));
+    }
+
+    #[test]
+    fn a_root_that_does_not_work_is_no_way_out() {
+        assert_eq!(node(&["!,", "b,a"]), set("a,b"));
+        assert_eq!(node(&["!,", "!,a"]), set("a"));
+        assert_eq!(node(&["!,a", ""]), set(""));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::Env;
-use keyward_hsm::{RootHealth, RootId, RootProvider, SecretVec};
+use keyward_hsm::{HsmError, ROOTS_MAX, RootHealth, RootId, RootProvider, SecretVec};
 use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn};
 use keyward_raft::BoxFuture;
 use keyward_state::{Command, RegionVersion, State};
@@ -51,7 +51,7 @@ pub trait RootStore: Send + Sync + 'static {
 
     /// Opens or creates the root that `spec` describes, and records it. A split root has one share
     /// for each of the `keepers`. It fails if the binaries of the Region's `version` could not open
-    /// the root. The error says what failed.
+    /// the root. The error says what failed, and then nothing was recorded.
     fn add(
         &self,
         spec: String,
@@ -62,6 +62,11 @@ pub trait RootStore: Send + Sync + 'static {
     /// Returns the Regions without which a root does not open, as in [`crate::NEEDS_HEADER`].
     fn needs(&self, _root: &RootId) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Returns why the last attempt to open a root failed.
+    fn open_error(&self, _root: &RootId) -> Option<String> {
+        None
     }
 
     /// Removes a root from the record. The root's own files or device stay as they are.
@@ -243,14 +248,31 @@ impl<E: Env> Cluster<E> {
         spec: String,
         keepers: Vec<PrincipalArn>,
     ) -> Result<RootResponse, KmsError> {
-        let version = self.host.node.state().version();
+        let (me, version) = (self.host.node.id(), self.host.node.state().version());
+        // The state may still have a root that the record has lost, and would reject the new one.
+        if self.host.node.state().roots_of(me).count() >= ROOTS_MAX {
+            return Err(invalid_state(HsmError::TooManyRoots { roots_max: ROOTS_MAX }.to_string()));
+        }
         let root = self.roots.add(spec, keepers, version).await.map_err(invalid_state)?;
         let id = root.identity().clone();
-        tracing::info!(root = %id, "a root was added");
-        match self.host.hsm.add_root(root) {
-            Ok(()) | Err(keyward_hsm::HsmError::DuplicateRoot(_)) => {}
-            Err(error) => return Err(invalid_state(error.to_string())),
+        let owner = self.host.node.state().roots.get(&id).map(|known| known.node);
+        let refusal = match owner.filter(|owner| *owner != me) {
+            Some(owner) => Some(format!(
+                "root {id} belongs to node {owner}, and a root is never shared: choose another \
+                 file or key"
+            )),
+            None => match self.host.hsm.add_root(root) {
+                Ok(()) | Err(HsmError::DuplicateRoot(_)) => None,
+                Err(error) => Some(error.to_string()),
+            },
+        };
+        if let Some(refusal) = refusal {
+            self.roots.forget(id.clone()).await.map_err(|why| {
+                invalid_state(format!("{refusal}. Root {id} is still on record: {why}"))
+            })?;
+            return Err(invalid_state(refusal));
         }
+        tracing::info!(root = %id, "a root was added");
         self.await_sealed(&id).await?;
         Ok(RootResponse::Added(id))
     }
@@ -266,7 +288,11 @@ impl<E: Env> Cluster<E> {
             .map(|stored| {
                 let status = open.iter().find(|status| status.id == stored.id);
                 let (health, reason) = match status.map(|status| &status.health) {
-                    None => ("absent", "the root could not be opened; trying again".to_owned()),
+                    None => {
+                        let why = self.roots.open_error(&stored.id);
+                        let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+                        ("absent", format!("the root could not be opened, and is retried{why}"))
+                    }
                     Some(RootHealth::Unknown) => ("unknown", String::new()),
                     Some(RootHealth::Healthy { .. }) => ("healthy", String::new()),
                     Some(RootHealth::Failing { reason, .. }) => ("failing", reason.clone()),
@@ -354,7 +380,7 @@ impl<E: Env> Cluster<E> {
         }
         self.roots.forget(root.clone()).await.map_err(invalid_state)?;
         match self.host.hsm.remove_root(&root) {
-            Ok(()) | Err(keyward_hsm::HsmError::NoSuchRoot(_)) => {}
+            Ok(()) | Err(HsmError::NoSuchRoot(_)) => {}
             Err(error) => return Err(hsm_error(&error)),
         }
         tracing::info!(%root, "a root was removed");

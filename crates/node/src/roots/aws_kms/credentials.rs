@@ -105,6 +105,10 @@ fn read_keys(path: Option<&Path>) -> Result<Keys, RootError> {
     let file = path.map(|path| Input::private_file(path, Kind::SECRET)).transpose()?;
     match keyward_console::aws_credentials(file.as_ref())? {
         ([Some(id), Some(secret), token], _) => Ok(Keys { id, secret, token }),
+        (_, source) if path.is_some() => Err(RootError::Unavailable(format!(
+            "{source} has no credentials: write aws_access_key_id and aws_secret_access_key there, \
+             or select another profile with AWS_PROFILE in the node's environment"
+        ))),
         (_, source) => Err(RootError::Unavailable(format!(
             "{source} has no credentials: set credentials_file to a file with aws_access_key_id \
              and aws_secret_access_key, or give the node AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
