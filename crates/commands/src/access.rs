@@ -6,10 +6,10 @@ mod explain;
 mod identities;
 mod oidc_providers;
 mod policies;
+mod request;
 mod services;
 mod shares;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -23,6 +23,7 @@ use serde_json::Value;
 
 pub use explain::WhoCanArgs;
 pub(crate) use explain::parse_issuer;
+pub use request::Request;
 
 const CALLER_HELP: &str = "These commands call with the certificate on the command line. Otherwise they prefer \
      KEYWARD_OPERATOR_CERT to KEYWARD_CERT.";
@@ -127,42 +128,6 @@ impl AccessCommand {
     }
 }
 
-/// An action and its parameters, as in AWS's Query protocol.
-#[derive(Clone)]
-pub(crate) struct Request {
-    action: String,
-    parameters: BTreeMap<String, String>,
-}
-
-impl Request {
-    pub(crate) fn new(action: &str) -> Self {
-        Self { action: action.to_owned(), parameters: BTreeMap::new() }
-    }
-
-    pub(crate) fn with(self, name: &str, value: &str) -> Self {
-        self.optional(name, Some(value))
-    }
-
-    pub(crate) fn optional(mut self, name: &str, value: Option<impl ToString>) -> Self {
-        self.parameters.extend(value.map(|value| (name.to_owned(), value.to_string())));
-        self
-    }
-
-    fn list(self, name: &str, items: &[String]) -> Self {
-        (1..)
-            .zip(items)
-            .fold(self, |request, (n, item)| request.with(&format!("{name}.member.{n}"), item))
-    }
-
-    fn pairs(self, name: &str, pairs: &[(String, String)]) -> Self {
-        (1..).zip(pairs).fold(self, |request, (n, (key, value))| {
-            request
-                .with(&format!("{name}.member.{n}.Key"), key)
-                .with(&format!("{name}.member.{n}.Value"), value)
-        })
-    }
-}
-
 /// Calls actions in one account, and prints their results.
 pub(crate) struct Actions {
     client: Client,
@@ -189,7 +154,7 @@ impl Actions {
     }
 
     async fn call(&self, request: Request) -> Result<Value, Failure> {
-        let Request { action, parameters } = request.optional("Account", self.account);
+        let (action, parameters) = request.optional("Account", self.account).into_parts();
         let call = Box::pin(self.client.call_action(&action, parameters));
         let json = with_spinner("waiting for the Region", call).await?;
         serde_json::from_str(&json).map_err(Failure::from_error)

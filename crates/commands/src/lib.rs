@@ -47,7 +47,7 @@ use keyward_env::LocalBoxFuture;
 use keyward_node::SnapshotCommand;
 use keyward_node::recovery_key::{RecoveryKeyCommand, recovery_key};
 
-pub use access::AccessCommand;
+pub use access::{AccessCommand, Request};
 pub use access_keys::AccessKeyCommand;
 pub use audit::AuditCommand;
 pub use authorities::AuthorityCommand;

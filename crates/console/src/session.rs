@@ -89,7 +89,8 @@ fn access_key() -> Result<SessionCaller, Failure> {
 
 impl ConnectArgs {
     /// Returns whether the command calls without a certificate.
-    pub(crate) fn has_session(&self) -> bool {
+    #[must_use]
+    pub fn has_session(&self) -> bool {
         let files = [&self.cert, &self.key, &self.operator_cert, &self.operator_key];
         let has_certificate = files.iter().any(|file| file.is_some());
         self.session.is_given() || (!has_certificate && variable(&[ROLE_ARN, TOKEN_FILE]).is_some())
