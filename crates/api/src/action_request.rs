@@ -66,7 +66,7 @@ const fn one_of(name: &'static str, values: &'static [&'static str]) -> Paramete
     parameter
 }
 
-static PARAMETERS: [Parameter; 50] = [
+static PARAMETERS: [Parameter; 57] = [
     text("Account SourceAccount ResourceAccount", 12, 12, "[0-9]+"),
     only_in(
         "CreateUser AttachUserPolicy DetachUserPolicy ListAttachedUserPolicies \
@@ -110,7 +110,12 @@ static PARAMETERS: [Parameter; 50] = [
     text("ThumbprintList.member.N", 40, 40, ANY),
     unrecorded(text("CaCertificates", 1, 65_536, ANY)),
     unrecorded(text("KeySet", 1, 131_072, ANY)),
-    text("GroupBy Since Until", 1, 64, PRINTABLE),
+    text("GroupBy Since Until UsedSince UnusedSince", 1, 64, PRINTABLE),
+    text("Text", 1, 256, ONE_LINE),
+    text("TagKey", 1, 128, ANY),
+    text("TagValue", 0, 256, ANY),
+    text("KeyState", 1, 64, PRINTABLE),
+    text("Actions.member.N", 1, 128, PRINTABLE),
     unrecorded(text("Secret SessionToken Signature", 1, 2048, PRINTABLE)),
     // People swap the id and the secret. So only a value with the form of an id is recorded.
     only_in(
@@ -132,6 +137,8 @@ static PARAMETERS: [Parameter; 50] = [
     one_of("EntityFilter", &["User", "Role", "Group", "LocalManagedPolicy", "AWSManagedPolicy"]),
     one_of("PolicyUsageFilter", &["PermissionsPolicy", "PermissionsBoundary"]),
     one_of("AssignmentStatus", &["Assigned", "Unassigned", "Any"]),
+    one_of("IdentityKind", &["user", "role", "service", "operator"]),
+    one_of("Show", &["all", "unused", "used", "denied"]),
     one_of("PolicyType", &["key", "identity", "trust", "resource"]),
 ];
 

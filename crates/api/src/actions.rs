@@ -38,6 +38,11 @@ pub enum Handler {
     SimulateRequest,
     WhoCan,
     LintPolicies,
+    SearchKeys,
+    SearchIdentities,
+    CheckPermissions,
+    ListKeyAccess,
+    PreviewKeyPolicy,
     SetApprovalRule,
     ListApprovals,
     ApproveRequest,
@@ -133,6 +138,11 @@ impl Action {
                 | H::SimulateRequest
                 | H::WhoCan
                 | H::LintPolicies
+                | H::SearchKeys
+                | H::SearchIdentities
+                | H::CheckPermissions
+                | H::ListKeyAccess
+                | H::PreviewKeyPolicy
                 | H::ListApprovals
                 | H::ListBreakGlass
                 | H::ListServiceScopes
@@ -305,6 +315,14 @@ pub static ACTIONS: &[Action] = &[
         "Principal ActionName", "KeyId ResourceArn Context"),
     action("keyward:WhoCan", H::WhoCan, "KeyId ActionName", "Marker"),
     action("keyward:LintPolicies", H::LintPolicies, "", "KeyId Marker PolicyDocument PolicyType"),
+    action("keyward:SearchKeys", H::SearchKeys,
+        "", "KeyId Text TagKey TagValue KeyState UsedSince UnusedSince Marker MaxItems"),
+    action("keyward:SearchIdentities", H::SearchIdentities,
+        "", "Principal Text IdentityKind Marker MaxItems"),
+    action("keyward:CheckPermissions", H::CheckPermissions, "", "Actions KeyId"),
+    action("keyward:ListKeyAccess", H::ListKeyAccess, "KeyId", "Text Show Since Marker MaxItems"),
+    action("keyward:PreviewKeyPolicy", H::PreviewKeyPolicy,
+        "KeyId PolicyDocument", "Marker MaxItems"),
     action("keyward:SetApprovalRule", H::SetApprovalRule, "", "Operations Approvers ValidSeconds"),
     action("keyward:ListApprovals", H::ListApprovals, "", "Marker"),
     action("keyward:ApproveRequest", H::ApproveRequest, "ApprovalId", "HolderKeySha256"),
