@@ -46,11 +46,12 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-object-store", 10),
     ("keyward-kubernetes", 10),
     ("keyward-commands", 11),
-    ("keyward-dev", 12),
-    ("keyward-drill", 13),
-    ("keyward", 14),
+    ("keyward-ui", 12),
+    ("keyward-dev", 13),
+    ("keyward-drill", 14),
+    ("keyward", 15),
     // Can depend on everything, and nothing depends on it.
-    ("keyward-sim", 15),
+    ("keyward-sim", 16),
 ];
 
 /// Dependencies on lower layers that are forbidden all the same.
@@ -75,6 +76,8 @@ const FORBIDDEN: &[(&str, &str, &str)] = &[
     ("keyward-load", "keyward-service", "a load generator is an ordinary client"),
     ("keyward-oidc", "tokio", "a token is verified without a clock or a network"),
     ("keyward-kubernetes", "keyward-service", "the plugin is an ordinary client"),
+    ("keyward-ui", "keyward-service", "the console is an ordinary client"),
+    ("keyward-ui", "keyward-node", "the console is an ordinary client"),
     ("keyward-s3", "keyward-service", "the S3 server is an ordinary client"),
     ("keyward", "keyward-s3", "the S3 server is a binary of its own"),
     ("vault-of-files", "keyward-service", "an application is an ordinary client"),

@@ -20,6 +20,7 @@ use keyward_node::{ConfigFile, Overrides};
   keyward key create --alias alias/app
   keyward file encrypt --key-id alias/app report.pdf
   keyward cluster status
+  keyward ui                        the same in a browser
 
 With --output json, every command prints JSON, errors too. `keyward help COMMAND` explains a command.
 
@@ -51,6 +52,8 @@ pub enum Command {
     // `key`, `cluster` and all other commands of the crate `commands`, each at the top level.
     #[command(flatten)]
     Common(keyward_commands::Command),
+    /// Serve the web console on this machine, with your credentials
+    Ui(keyward_ui::UiArgs),
     /// Rehearse a disaster, and measure its effect on every caller
     #[command(subcommand)]
     Drill(DrillCommand),

@@ -3,7 +3,7 @@
 //!
 //! **Invariant:** this crate only reads the command line. Everything else is in the libraries.
 //!
-//! `cli.rs` assembles the command line from the crates `commands`, `dev` and `drill`.
+//! `cli.rs` assembles the command line from the crates `commands`, `ui`, `dev` and `drill`.
 
 // All output goes through `keyward_console::output`, which reports write errors and escapes control
 // characters.
@@ -105,6 +105,9 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         }
         Command::Dev(command) => keyward_dev::run(command, &cli.connect).await,
         Command::Common(command) => command.run(&cli.connect).await,
+        Command::Ui(args) => {
+            keyward_ui::run(args, &cli.connect, keyward_node::shutdown_signal()).await
+        }
         Command::Drill(command) => keyward_drill::drill(format, command).await,
         Command::Parity => {
             let page = include_str!("../../../docs/parity.md");

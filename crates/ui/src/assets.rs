@@ -1,0 +1,32 @@
+//! The styles, the script and the icon. They are in the binary, and need no session.
+
+use bytes::Bytes;
+use http::Response;
+
+use crate::reply;
+
+const STYLES: &str = concat!(
+    include_str!("../assets/theme.css"),
+    include_str!("../assets/layout.css"),
+    include_str!("../assets/parts.css"),
+    include_str!("../assets/charts.css"),
+    include_str!("../assets/overview.css"),
+    include_str!("../assets/keys.css"),
+    include_str!("../assets/policy.css"),
+    include_str!("../assets/audit.css"),
+    include_str!("../assets/explanation.css"),
+);
+
+pub(crate) fn find(path: &str) -> Option<Response<Bytes>> {
+    let (kind, text) = match path {
+        "/assets/console.css" => ("text/css; charset=utf-8", STYLES),
+        "/assets/console.js" => {
+            let script =
+                concat!(include_str!("../assets/console.js"), include_str!("../assets/editor.js"),);
+            ("text/javascript; charset=utf-8", script)
+        }
+        "/assets/icon.svg" => ("image/svg+xml", include_str!("../assets/icon.svg")),
+        _ => return None,
+    };
+    Some(reply::with_type(kind, Bytes::from_static(text.as_bytes())))
+}

@@ -1,0 +1,98 @@
+//! Commands that a person can paste into a shell. Each value stays one word.
+
+use std::fmt::Display;
+
+use maud::{Markup, Render, html};
+
+use super::is_invisible;
+
+#[derive(Clone)]
+pub(crate) struct Shell {
+    start: String,
+    /// The arguments from the first one that would be taken for an option.
+    end: String,
+}
+
+fn quoted(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@+".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    if !word.contains(is_invisible) {
+        return format!("'{}'", word.replace('\'', r"'\''"));
+    }
+    let escape = |c: char| match c {
+        '\'' | '\\' => format!("\\{c}"),
+        c if is_invisible(c) => {
+            c.to_string().bytes().map(|byte| format!("\\x{byte:02x}")).collect()
+        }
+        c => c.to_string(),
+    };
+    format!("$'{}'", word.chars().map(escape).collect::<String>())
+}
+
+impl Shell {
+    /// Begins with `keyward` and these words, such as `key describe`.
+    pub fn new(words: &'static str) -> Self {
+        Self { start: format!("keyward {words}"), end: String::new() }
+    }
+
+    pub fn arg(mut self, value: impl Display) -> Self {
+        let value = value.to_string();
+        let is_last = !self.end.is_empty() || (value.starts_with('-') && value != "-");
+        *(if is_last { &mut self.end } else { &mut self.start }) += &format!(" {}", quoted(&value));
+        self
+    }
+
+    /// Adds an option, if it has a value.
+    pub fn option(mut self, name: &'static str, value: Option<impl Display>) -> Self {
+        if let Some(value) = value.map(|value| value.to_string()) {
+            let separator = if value.starts_with('-') { '=' } else { ' ' };
+            self.start += &format!(" {name}{separator}{}", quoted(&value));
+        }
+        self
+    }
+
+    pub fn flag(mut self, name: &'static str, is_set: bool) -> Self {
+        if is_set {
+            self.start += &format!(" {name}");
+        }
+        self
+    }
+
+    fn line(&self) -> String {
+        format!("{}{}{}", self.start, if self.end.is_empty() { "" } else { " --" }, self.end)
+    }
+}
+
+impl Render for Shell {
+    fn render(&self) -> Markup {
+        html! {
+            div.command {
+                code { (self.line()) }
+                button.quiet.small type="button" data-copy aria-label="Copy the command" { "Copy" }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_never_becomes_an_option() {
+        let command = Shell::new("key search").arg("--endpoint=x").option("--tag", Some("-a"));
+        assert_eq!(command.line(), "keyward key search --tag=-a -- --endpoint=x");
+    }
+
+    #[test]
+    fn a_shell_reads_each_value_as_it_was() {
+        for word in ["", "plain", "a b", "it's", "$(id) `id` !! *", "a\nb\u{202e}'\\", "~", "é#"] {
+            let script = format!("printf '<%s>' {}", quoted(word));
+            let output = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("<{word}>"));
+            assert!(!script.contains(is_invisible), "{script:?}");
+        }
+    }
+}

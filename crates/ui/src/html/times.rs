@@ -1,0 +1,62 @@
+//! Times. All are in UTC, as in the commands and the audit trail, and in milliseconds since 1970.
+
+use maud::{Markup, html};
+use serde_json::Value;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+pub(crate) const MINUTE: i64 = 60_000;
+pub(crate) const HOUR: i64 = 60 * MINUTE;
+pub(crate) const DAY: i64 = 24 * HOUR;
+
+/// Reads a time of RFC 3339.
+pub(crate) fn parse(value: &Value) -> Option<i64> {
+    let time = OffsetDateTime::parse(value.as_str()?, &Rfc3339).ok()?;
+    i64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()
+}
+
+pub(crate) fn of_proto(time: &prost_types::Timestamp) -> i64 {
+    time.seconds.saturating_mul(1000)
+}
+
+pub(crate) fn date_time(ms: i64) -> OffsetDateTime {
+    OffsetDateTime::from_unix_timestamp(ms.div_euclid(1000)).unwrap_or(OffsetDateTime::UNIX_EPOCH)
+}
+
+/// As in `2026-12-27T10:31:05Z`.
+pub(crate) fn rfc3339(ms: i64) -> String {
+    date_time(ms).format(&Rfc3339).unwrap_or_default()
+}
+
+/// As in `2026-12-27 10:31:05 UTC`.
+pub(crate) fn text(ms: i64) -> String {
+    rfc3339(ms).replace('T', " ").replace('Z', " UTC")
+}
+
+/// As in `3 days`.
+pub(crate) fn period(ms: i64) -> String {
+    let (count, unit) = match ms.saturating_abs() {
+        ms if ms < MINUTE => (ms / 1000, "second"),
+        ms if ms < HOUR => (ms / MINUTE, "minute"),
+        ms if ms < 2 * DAY - HOUR / 2 => ((ms + HOUR / 2) / HOUR, "hour"),
+        ms => (ms.saturating_add(DAY / 2) / DAY, "day"),
+    };
+    super::plural(count.unsigned_abs(), unit)
+}
+
+pub(crate) fn exact(ms: i64) -> Markup {
+    html! { time datetime=(rfc3339(ms)) { (text(ms)) } }
+}
+
+/// Shows `3 days ago` or `in 3 days`. The exact time is the tooltip.
+pub(crate) fn relative(ms: i64, now: i64) -> Markup {
+    html! {
+        time datetime=(rfc3339(ms)) title=(text(ms)) {
+            @match now.saturating_sub(ms) {
+                age if age.saturating_abs() < MINUTE => "just now",
+                age if age > 0 => { (period(age)) " ago" },
+                age => { "in " (period(age)) },
+            }
+        }
+    }
+}

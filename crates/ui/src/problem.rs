@@ -1,0 +1,220 @@
+//! Why a page, or a part of it, cannot be shown: what happened, and what to do.
+
+use std::fmt::Display;
+
+use http::StatusCode;
+use keyward_client::CallError;
+use keyward_console::Failure;
+use maud::{Markup, Render, html};
+
+use crate::html::{Link, Page, Section, Tone, prose, times};
+use crate::visit::Visit;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Problem {
+    pub status: StatusCode,
+    title: &'static str,
+    details: Box<Details>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Details {
+    message: String,
+    next: Option<String>,
+    /// The name of the Region's error.
+    code: Option<String>,
+    link: Option<(&'static str, Link)>,
+}
+
+/// Returns the id that follows the last `label` in a message.
+fn id_after<'a>(message: &'a str, label: &str) -> Option<&'a str> {
+    let rest = message.rsplit_once(label)?.1;
+    rest.split(|c: char| !c.is_ascii_hexdigit() && c != '-').next().filter(|id| id.len() >= 16)
+}
+
+fn sentence(text: &str) -> String {
+    let mut letters = text.chars();
+    let first = letters.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(letters).collect()
+}
+
+impl Problem {
+    pub fn new(status: StatusCode, title: &'static str, message: impl Into<String>) -> Self {
+        let details = Box::new(Details { message: message.into(), ..Details::default() });
+        Self { status, title, details }
+    }
+
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "The request is not valid", message)
+    }
+
+    pub fn not_found(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "Not found", message)
+    }
+
+    /// The caller lacks a permission, and the console has not tried the call.
+    pub fn not_allowed(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "You may not do this", reason)
+    }
+
+    pub fn needs_operator() -> Self {
+        let message =
+            "Only operators may read this, and the console has no operator's certificate.";
+        Self::new(StatusCode::FORBIDDEN, "This is for operators", message)
+            .next("Start it with one: `keyward ui --operator-cert FILE --operator-key FILE`")
+    }
+
+    pub fn needs_user() -> Self {
+        let message =
+            "Operators cannot use or manage keys, and the console has no other certificate.";
+        Self::new(StatusCode::FORBIDDEN, "This is for key administrators", message)
+            .next("Start it with one: `keyward ui --cert FILE --key FILE`")
+    }
+
+    pub fn expired(arn: Option<&str>, ended_ms: i64) -> Self {
+        let arn = arn.unwrap_or("ARN");
+        let message = format!("The certificate of {arn} expired on {}.", times::text(ended_ms));
+        Self::new(StatusCode::FORBIDDEN, "Your certificate has expired", message).next(format!(
+            "Ask an operator to run `keyward principal renew {arn}`, replace your files, and reload \
+             this page. If no operator has a valid certificate, run `keyward cluster \
+             recover-operator` on the host of a node."
+        ))
+    }
+
+    pub fn unusable_credential(failure: &Failure) -> Self {
+        let error = &failure.to_json()["Error"];
+        let message = error["Message"].as_str().unwrap_or_default();
+        Self::new(StatusCode::FORBIDDEN, "Your credentials cannot be used", message)
+            .next(error["Next"].as_str().unwrap_or("Correct the files, and reload this page."))
+    }
+
+    pub fn unreadable(error: impl Display) -> Self {
+        Self::new(
+            StatusCode::BAD_GATEWAY,
+            "The Region's response cannot be read",
+            error.to_string(),
+        )
+        .next("Use a console of the same version as the nodes: `keyward cluster status`")
+    }
+
+    /// Sets what to do. Text between backticks is shown as a command.
+    pub fn next(mut self, next: impl Into<String>) -> Self {
+        self.details.next = Some(sentence(&next.into()));
+        self
+    }
+
+    pub fn link(mut self, label: &'static str, to: Link) -> Self {
+        self.details.link = Some((label, to));
+        self
+    }
+
+    pub fn with_status(self, status: StatusCode) -> Self {
+        Self { status, ..self }
+    }
+
+    pub fn title(&self) -> &'static str {
+        self.title
+    }
+
+    pub fn message(&self) -> &str {
+        &self.details.message
+    }
+
+    /// Returns the name of the Region's error, such as `NotFoundException`.
+    pub fn code(&self) -> Option<&str> {
+        self.details.code.as_deref()
+    }
+
+    /// Returns the request that a second person has to approve, if that is why the call failed.
+    pub fn approval_id(&self) -> Option<&str> {
+        self.code().filter(|code| code.starts_with("AccessDenied"))?;
+        id_after(self.message(), "approval id ")
+    }
+
+    /// Returns the whole page for this problem.
+    pub fn page(&self, visit: &Visit) -> Page {
+        let body = html! {
+            section.card.problem role="alert" {
+                (self.explanation())
+                @if !visit.is_post() && self.status.is_server_error() {
+                    p { a.button href=(visit.here()) { "Try again" } }
+                }
+            }
+        };
+        Page::new(Section::of_path(&visit.path), self.title).status(self.status).body(body)
+    }
+
+    pub fn explanation(&self) -> Markup {
+        let Details { message, next, code, link } = &*self.details;
+        html! {
+            p.message { (message) @if let Some(code) = code { " " span.muted { "(" (code) ")" } } }
+            @if let Some(next) = next { p { strong { "What to do: " } (prose(next)) } }
+            @if let Some((label, to)) = link { p { a href=(to) { (label) } } }
+        }
+    }
+}
+
+/// Shows the problem within a page, in place of what is missing.
+impl Render for Problem {
+    fn render(&self) -> Markup {
+        let tone = match self.status {
+            _ if self.approval_id().is_some() => Tone::Warning,
+            StatusCode::FORBIDDEN if self.code().is_none() => Tone::Neutral,
+            _ => Tone::Bad,
+        };
+        html! {
+            div.notice.(tone.class()) role=[(tone != Tone::Neutral).then_some("alert")] {
+                p { strong { (self.title) } }
+                (self.explanation())
+            }
+        }
+    }
+}
+
+impl From<CallError> for Problem {
+    fn from(error: CallError) -> Self {
+        use StatusCode as S;
+        let is_of_old_node = error.message.starts_with("there is no method")
+            || error.code.as_deref() == Some("UnknownOperationException");
+        let (status, title) = match error.code.as_deref() {
+            _ if error.outcome_unknown => (S::GATEWAY_TIMEOUT, "The outcome is unknown"),
+            _ if is_of_old_node => (S::NOT_IMPLEMENTED, "The node is too old for this page"),
+            None if error.message.contains("certificate") => {
+                (S::FORBIDDEN, "A certificate was not accepted")
+            }
+            None => (S::BAD_GATEWAY, "The Region does not respond"),
+            Some("AccessDeniedException" | "AccessDenied") => (S::FORBIDDEN, "The call was denied"),
+            Some("UnrecognizedClientException" | "ExpiredTokenException") => {
+                (S::FORBIDDEN, "The Region does not accept your credentials")
+            }
+            Some("NotFoundException" | "NoSuchEntity" | "NoSuchEntityException") => {
+                (S::NOT_FOUND, "Not found")
+            }
+            Some("ThrottlingException" | "Throttling") => (S::TOO_MANY_REQUESTS, "Too many calls"),
+            Some(_) if error.retryable => {
+                (S::SERVICE_UNAVAILABLE, "The Region cannot serve the call")
+            }
+            Some(_) => (S::BAD_REQUEST, "The Region rejected the call"),
+        };
+        let mut problem = Self::new(status, title, error.message.clone());
+        problem.details.code.clone_from(&error.code);
+        if is_of_old_node {
+            return problem.next("Upgrade all nodes to the version of this console.");
+        }
+        if let Some(id) = problem.approval_id().map(str::to_owned) {
+            return Self { title: "A second person must approve this", ..problem }
+                .next("Nothing has changed yet. Once the request is approved, repeat this step.")
+                .link("Show the request", Link::to("/approvals").then(&id));
+        }
+        if let Some(id) = id_after(&error.message, "request id ").filter(|_| status == S::FORBIDDEN)
+        {
+            let explanation = Link::to("/audit/requests").then(id);
+            problem = problem.link("Explain this denial", explanation);
+        }
+        match Failure::from(error).to_json()["Error"]["Next"].as_str() {
+            Some(next) => problem.next(next),
+            None if status == S::TOO_MANY_REQUESTS => problem.next("Wait a moment, and try again."),
+            None => problem,
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! A request of a browser that has signed in: what a page gets.
+
+use std::sync::Arc;
+
+use keyward_env::{Env, RealEnv};
+use maud::{Markup, html};
+
+use crate::actor::Actor;
+use crate::html::Link;
+use crate::problem::Problem;
+use crate::server::Console;
+use crate::sessions::{Session, TOKEN_FIELD};
+
+/// The most fields of a form or a query.
+const FIELDS_MAX: usize = 200;
+
+/// The fields of a form or a query.
+pub(crate) struct Fields(Vec<(String, String)>);
+
+impl Fields {
+    pub fn parse(text: &[u8]) -> Result<Self, Problem> {
+        if text.split(|byte| *byte == b'&').count() > FIELDS_MAX {
+            return Err(Problem::invalid(format!(
+                "The request has more than {FIELDS_MAX} fields."
+            )));
+        }
+        let fields = serde_urlencoded::from_bytes(text);
+        fields.map(Self).map_err(|error| Problem::invalid(format!("The form is damaged: {error}")))
+    }
+
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(one, _)| one == name).map(|(_, value)| value.as_str())
+    }
+}
+
+pub(crate) struct Visit {
+    pub console: Arc<Console>,
+    pub session: Arc<Session>,
+    /// As the browser has sent it, with its escapes.
+    pub path: String,
+    query: Fields,
+    form: Option<Fields>,
+    own: Option<Actor>,
+    operator: Option<Actor>,
+}
+
+impl Visit {
+    pub async fn new(
+        console: &Arc<Console>,
+        session: Arc<Session>,
+        path: &str,
+        query: Fields,
+        form: Option<Fields>,
+    ) -> Self {
+        let (own, operator) = console.credentials.current().await;
+        let (own, operator) = (own.map(Actor::new), operator.map(Actor::new));
+        let (console, path) = (Arc::clone(console), path.to_owned());
+        Self { console, session, path, query, form, own, operator }
+    }
+
+    pub fn is_post(&self) -> bool {
+        self.form.is_some()
+    }
+
+    /// Returns a parameter of the address without surrounding spaces, unless it is empty.
+    pub fn param(&self, name: &str) -> Option<&str> {
+        self.query.get(name).map(str::trim).filter(|value| !value.is_empty())
+    }
+
+    /// Returns a field of the form as it was sent, or an empty text. Browsers send a line break as
+    /// CR LF.
+    pub fn field(&self, name: &str) -> &str {
+        self.form.as_ref().and_then(|form| form.get(name)).unwrap_or_default()
+    }
+
+    /// Returns the address of this page, with its parameters.
+    pub fn here(&self) -> Link {
+        let given = self.query.0.iter().filter(|(_, value)| !value.is_empty());
+        given.fold(Link::of_request(&self.path), |link, (name, value)| link.with(name, value))
+    }
+
+    /// Returns a form that changes something.
+    pub fn form(&self, action: &Link, content: Markup) -> Markup {
+        html! {
+            form method="post" action=(action) {
+                input type="hidden" name=(TOKEN_FIELD) value=(self.session.token());
+                (content)
+            }
+        }
+    }
+
+    /// Returns who manages keys.
+    pub fn user(&self) -> Result<&Actor, Problem> {
+        let user = self.own.as_ref().filter(|own| own.profile.is_operator != Some(true));
+        user.ok_or_else(Problem::needs_user)
+    }
+
+    /// Returns who calls as an operator. As in the commands, that can be the principal of `--cert`.
+    pub fn operator(&self) -> Result<&Actor, Problem> {
+        let own = self.own.as_ref().filter(|own| own.profile.is_operator != Some(false));
+        self.operator.as_ref().or(own).ok_or_else(Problem::needs_operator)
+    }
+
+    /// Returns who asks about access and usage: as in the commands, the operator if there is one.
+    pub fn analyst(&self) -> Result<&Actor, Problem> {
+        self.operator.as_ref().or(self.own.as_ref()).ok_or_else(Problem::needs_user)
+    }
+
+    /// Returns each credential, and whether it is an operator's.
+    pub fn actors(&self) -> impl Iterator<Item = (&Actor, bool)> {
+        let own = self.own.iter().map(|own| (own, own.profile.is_operator == Some(true)));
+        own.chain(self.operator.iter().map(|operator| (operator, true)))
+    }
+
+    pub fn region(&self) -> Option<&str> {
+        self.actors().find_map(|(actor, _)| actor.profile.region.as_deref())
+    }
+
+    /// Returns the Region's time, in milliseconds since 1970.
+    pub fn now(&self) -> i64 {
+        let offset = self.actors().map(|(actor, _)| actor.profile.clock_offset_ms).max();
+        RealEnv.wall_now_ms() + offset.unwrap_or(0)
+    }
+}
