@@ -17,7 +17,7 @@ USER 65532:65532
 VOLUME /var/lib/keyward
 ENTRYPOINT ["/usr/bin/keyward"]
 # Without arguments: a development Region, with public credentials and without TLS. The check is only for that Region.
-EXPOSE 4599/tcp
+EXPOSE 4599/tcp 4600/tcp
 HEALTHCHECK --interval=2s --timeout=10s --start-period=120s --retries=5 \
     CMD ["/usr/bin/keyward", "dev", "ready", "--data", "/var/lib/keyward"]
-CMD ["dev", "up", "--data", "/var/lib/keyward", "--listen", "0.0.0.0:4599", "--fixed-credentials"]
+CMD ["dev", "up", "--data", "/var/lib/keyward", "--listen", "0.0.0.0:4599", "--fixed-credentials", "--ui-listen", "0.0.0.0:4600"]

@@ -15,6 +15,8 @@ services:
     ports:
       # Without 127.0.0.1, other machines could use every key.
       - "127.0.0.1:4599:4599"
+      # The web console. `docker compose logs` shows the address that signs you in.
+      - "127.0.0.1:4600:4600"
     volumes:
       - development:/var/lib/keyward
     read_only: true

@@ -6,7 +6,7 @@
 //!   `bootstrap.rs` the Region itself, with `retry.rs`. `allow.rs` says what its nodes may call.
 //! * `fleet.rs` supervises its processes. `node.rs` is one such process. `node_binary.rs` chooses
 //!   another binary for it.
-//! * `publish.rs` serves clients beyond this machine.
+//! * `publish.rs` serves clients beyond this machine. `ui.rs` starts the web console.
 //! * `regions.rs` links several Regions through `proxy.rs`. `s3.rs` adds S3 servers.
 //! * `fault.rs` injects faults.
 //! * `demo.rs` and `demo_regions.rs` are the demos.
@@ -26,6 +26,7 @@ mod region;
 mod regions;
 mod retry;
 mod s3;
+mod ui;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,6 +49,7 @@ use fleet::Fleet;
 use publish::{PublishArgs, Published};
 use region::io_failure;
 use s3::S3Servers;
+use ui::ConsoleArgs;
 
 pub use fault::{FaultCommand, check as check_fault};
 pub use proxy::{LinkCondition, forward_link};
@@ -125,6 +127,9 @@ pub enum DevCommand {
         /// The options for clients that cannot use `dev env`
         #[command(flatten)]
         publish: PublishArgs,
+        /// The options for the web console
+        #[command(flatten)]
+        ui: ConsoleArgs,
     },
     /// Exit with status 0 if the Regions of `dev up` serve calls: a health check for containers
     #[command(after_help = "Example:\n  keyward dev up &\n  keyward dev ready --wait 60")]
@@ -259,6 +264,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             allow,
             s3,
             publish,
+            ui,
         } if !regions.is_empty() || regions::DevRegions::is_in(&data) => {
             directory::reject_production(&data)?;
             if publish.is_used() {
@@ -276,7 +282,8 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
                     ..regions::configure(&regions, account, nodes, port_base)?
                 }
             };
-            regions::up(dev_regions, &data, S3Servers::new(&s3, &data)?, &allow.settings()?).await
+            let s3 = S3Servers::new(&s3, &data)?;
+            regions::up(dev_regions, &data, s3, ui, &allow.settings()?).await
         }
         DevCommand::Up {
             nodes,
@@ -291,6 +298,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             allow,
             s3,
             publish,
+            ui,
         } => {
             directory::reject_production(&data)?;
             let (nodes, port_base) = node_count_and_ports(&data, nodes, port_base)?;
@@ -303,7 +311,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
                 root_grace_seconds: None,
                 ready: false,
             };
-            up(config, &data, S3Servers::new(&s3, &data)?, &publish, &allow.settings()?).await
+            up(config, &data, S3Servers::new(&s3, &data)?, &publish, ui, &allow.settings()?).await
         }
         DevCommand::Ready { data, wait } => {
             let end = RealEnv.boot_now() + Duration::from_secs(wait.into());
@@ -394,6 +402,7 @@ async fn up(
     directory: &Path,
     mut s3: S3Servers,
     publish: &PublishArgs,
+    ui: ConsoleArgs,
     allowed: &Allowed,
 ) -> Result<(), Failure> {
     let began = RealEnv.boot_now();
@@ -413,7 +422,7 @@ async fn up(
         }
     };
     dev_region.allow(allowed)?;
-    let start = Start { began, claim, authority, published };
+    let start = Start { began, claim, authority, published, ui };
     if dev_region.config.nodes == 1 {
         up_one(&mut dev_region, start, &mut s3, shutdown).await
     } else {
@@ -428,6 +437,7 @@ struct Start {
     /// The authority of a Region that has yet to be created.
     authority: Option<Authority>,
     published: Published,
+    ui: ConsoleArgs,
 }
 
 /// Creates the Region if it is new, waits until all nodes serve, and prints how to use it.
@@ -442,12 +452,13 @@ async fn bring_up(
     dev_region.wait_serving(RealEnv.boot_now() + READY_TIMEOUT).await?;
     dev_region.wait_certificates().await?;
     s3.start(std::slice::from_ref(dev_region)).await?;
+    let consoles = start.ui.start(std::slice::from_ref(dev_region)).await?;
     start.published.open(dev_region);
     start.claim.set_started();
     let (took, node) = (RealEnv.boot_now() - start.began, dev_region.first_member());
     print_status(&format!(
         "Region {} is up: {} node(s), ready in {:.1} s\n  gRPC    {}\n  AWS     {}{}\n  health  \
-         http://{}/readyz\n\nIn another terminal:\n  eval \"$(keyward dev env --data {})\"\n  \
+         http://{}/readyz\n\n{consoles}In another terminal:\n  eval \"$(keyward dev env --data {})\"\n  \
          keyward key create --alias alias/demo\n  aws kms list-aliases\n\nCtrl-C stops it; the \
          data is kept.",
         dev_region.config.region,

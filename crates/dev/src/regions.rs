@@ -171,6 +171,7 @@ pub(super) async fn up(
     requested: DevRegions,
     directory: &Path,
     mut s3: S3Servers,
+    ui: crate::ui::ConsoleArgs,
     allowed: &crate::allow::Allowed,
 ) -> Result<(), Failure> {
     let began = RealEnv.boot_now();
@@ -238,8 +239,9 @@ pub(super) async fn up(
             up.start(authorities).await?;
             up.link().await?;
             s3.start(&up.dev_regions).await?;
+            let consoles = ui.start(&up.dev_regions).await?;
             claim.set_started();
-            up.print_ready(began, &s3);
+            up.print_ready(began, &s3, &consoles);
             tokio::select! {
                 failure = up.supervise() => Err(failure),
                 failure = s3.supervise() => Err(failure),
@@ -363,7 +365,7 @@ impl Supervisor {
         self.config.save(&self.directory)
     }
 
-    fn print_ready(&self, began: Duration, s3: &S3Servers) {
+    fn print_ready(&self, began: Duration, s3: &S3Servers, consoles: &str) {
         let took = (RealEnv.boot_now() - began).as_secs_f64();
         let data = self.directory.display();
         let first = &self.config.regions[0];
@@ -381,7 +383,7 @@ impl Supervisor {
             ));
         }
         text.push_str(&format!(
-            "\nIn another terminal:\n  eval \"$(keyward dev env --data {data} --region \
+            "\n{consoles}In another terminal:\n  eval \"$(keyward dev env --data {data} --region \
              {first})\"\n  keyward key create --multi-region\n  keyward key replicate KEY_ID {}\n  \
              keyward dev fault --help       cut links, kill nodes, fill disks\n\nCtrl-C stops them \
              and keeps their data.",
