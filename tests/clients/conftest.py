@@ -8,7 +8,7 @@ import os
 import boto3
 import pytest
 
-pytest.register_assert_rewrite("support", "s3_support", "parity")
+pytest.register_assert_rewrite("support", "s3_support", "console_support", "parity")
 
 from support import OTHER_REGION, REGION, ROOT, Regions, ignore_aws_configuration
 
@@ -50,6 +50,14 @@ def s3_regions(binary):
     """Like `regions`, with S3 servers."""
     with Regions(binary, "--s3") as regions:
         yield regions
+
+
+@pytest.fixture(scope="module")
+def chromium():
+    from console_support import Chromium
+
+    with Chromium() as browser:
+        yield browser
 
 
 @pytest.fixture
