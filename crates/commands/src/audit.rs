@@ -1,10 +1,10 @@
 //! `keyward audit`: searches, verifies and exports audit trails.
 
 mod cloudtrail;
-mod coverage;
+pub mod coverage;
 mod export;
 mod query;
-pub(crate) mod remote;
+pub mod remote;
 mod signing;
 mod verify;
 mod verify_export;
@@ -27,6 +27,8 @@ use serde_json::Value;
 
 use crate::access::parse_issuer;
 use crate::usage::parse_time;
+
+pub use verify::{NodeResult, not_verified, uncommitted};
 
 /// The interval between checks for new records.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -129,7 +131,36 @@ pub struct RecordFilter {
     cloudtrail: bool,
 }
 
-fn parse_key(text: &str) -> Result<String, &'static str> {
+/// Reads a date, or a time of RFC 3339.
+pub fn parse_date_or_time(text: &str) -> Result<Timestamp, &'static str> {
+    parse_time(text)
+}
+
+/// Returns an operation's name in records. Policies name it with its service.
+pub fn event_name(operation: &str) -> &str {
+    match operation.split_once(':') {
+        Some((service, name))
+            if matches!(&*service.to_lowercase(), "kms" | "iam" | "sts" | "keyward") =>
+        {
+            name
+        }
+        _ => operation,
+    }
+}
+
+/// Returns a record's operation and its resource. For a service's request, they are the service's.
+pub fn operation_of(record: &Value) -> (Option<&str>, Option<&str>) {
+    let text = |pointer: &str| record.pointer(pointer).and_then(Value::as_str);
+    match (text("/eventName"), text("/requestParameters/actionName")) {
+        (Some("AuthorizeRequest"), action @ Some(_)) => {
+            (action, text("/requestParameters/resources.member.1"))
+        }
+        (name, _) => (name, text("/resources/0/ARN")),
+    }
+}
+
+/// Checks a key's id or ARN.
+pub fn parse_key(text: &str) -> Result<String, &'static str> {
     if text.contains("alias/") {
         return Err("cannot search by alias: pass the key id from `keyward alias list`");
     }
@@ -167,13 +198,7 @@ impl RecordFilter {
                 "warning: --principal needs a whole ARN, such as arn:aws:iam::111122223333:user/dev"
             );
         }
-        // Policies name these operations with their service, and records without.
-        let name = self.event.map(|event| match event.split_once(':') {
-            Some((service, name)) if matches!(&*service.to_lowercase(), "kms" | "iam" | "sts") => {
-                name.to_owned()
-            }
-            _ => event,
-        });
+        let name = self.event.map(|event| event_name(&event).to_owned());
         Filter {
             principal: self.principal,
             key: self.key_id,
@@ -230,12 +255,8 @@ fn print_row(line: &str) {
         (Some(caller), None) => caller.to_owned(),
         (None, token) => token.unwrap_or_else(|| "unknown".to_owned()),
     };
-    let (name, resource) = match (text("/eventName"), text("/requestParameters/actionName")) {
-        ("AuthorizeRequest", action) if action != "-" => {
-            (action, text("/requestParameters/resources.member.1"))
-        }
-        (name, _) => (name, text("/resources/0/ARN")),
-    };
+    let (name, resource) = operation_of(&record);
+    let (name, resource) = (name.unwrap_or("-"), resource.unwrap_or("-"));
     let line = format!("{}  {name:<22}  {who}  {resource}  {outcome}", text("/eventTime"));
     print_one_line(&line);
 }

@@ -36,6 +36,10 @@ impl RegionHeads {
         let response = client
             .audit(Retry::Safe, request, |mut c, r| async move { c.get_audit_heads(r).await })
             .await?;
+        Self::of(response)
+    }
+
+    pub fn of(response: v1::GetAuditHeadsResponse) -> Result<Self, Failure> {
         let (mut members, mut chains) = (BTreeSet::new(), BTreeMap::new());
         let (mut member_until, mut crashes) = (BTreeMap::new(), Vec::new());
         for chain in response.chains {
@@ -71,16 +75,44 @@ pub fn about_node(node: NodeId, message: &str) -> String {
 pub async fn verify_node(client: &Client, node: NodeId) -> Result<Verification, Failure> {
     let mut previous = None;
     loop {
-        let request = v1::VerifyAuditTrailRequest { node_id: node, previous };
-        let response = client
-            .audit(Retry::Safe, request, |mut c, r| async move { c.verify_audit_trail(r).await })
-            .await?;
-        let result: Verification =
-            serde_json::from_str(&response.json).map_err(Failure::from_error)?;
+        let result = verify_further(client, node, &mut previous).await?;
         if result.done {
             return Ok(result);
         }
-        previous = Some(response.json);
+    }
+}
+
+/// Lets a node verify its next segments. `previous` is empty at first, and keeps the progress.
+pub async fn verify_further(
+    client: &Client,
+    node: NodeId,
+    previous: &mut Option<String>,
+) -> Result<Verification, Failure> {
+    let request = v1::VerifyAuditTrailRequest { node_id: node, previous: previous.clone() };
+    let response = client
+        .audit(Retry::Safe, request, |mut c, r| async move { c.verify_audit_trail(r).await })
+        .await?;
+    serde_json::from_str(previous.insert(response.json)).map_err(Failure::from_error)
+}
+
+/// Returns the request for the first page of a node's matching records.
+pub fn query_request(node: NodeId, filter: Filter) -> v1::QueryAuditTrailRequest {
+    v1::QueryAuditTrailRequest {
+        node_id: node,
+        sequences: filter
+            .sequences
+            .map(|range| v1::SequenceRange { start: range.start, end: range.end }),
+        since_ms: filter.since.map(|time| time.0),
+        until_ms: filter.until.map(|time| time.0),
+        principal: filter.principal,
+        key_id: filter.key,
+        event_name: filter.name,
+        error_code: filter.error,
+        outcome: filter.outcome.map(|outcome| outcome.name().to_owned()),
+        limit: filter.limit.and_then(|limit| limit.try_into().ok()),
+        newest_first: filter.order == Order::NewestFirst,
+        issuer: filter.token.issuer,
+        subject: filter.token.subject,
     }
 }
 
@@ -97,24 +129,7 @@ pub struct NodeRecords {
 
 impl NodeRecords {
     pub fn new(node: NodeId, filter: Filter) -> Self {
-        let request = v1::QueryAuditTrailRequest {
-            node_id: node,
-            sequences: filter
-                .sequences
-                .map(|range| v1::SequenceRange { start: range.start, end: range.end }),
-            since_ms: filter.since.map(|time| time.0),
-            until_ms: filter.until.map(|time| time.0),
-            principal: filter.principal,
-            key_id: filter.key,
-            event_name: filter.name,
-            error_code: filter.error,
-            outcome: filter.outcome.map(|outcome| outcome.name().to_owned()),
-            limit: filter.limit.and_then(|limit| limit.try_into().ok()),
-            newest_first: filter.order == Order::NewestFirst,
-            issuer: filter.token.issuer.clone(),
-            subject: filter.token.subject.clone(),
-        };
-        let (next, token) = (Some(request), filter.token);
+        let (token, next) = (filter.token.clone(), Some(query_request(node, filter)));
         Self { node, page: VecDeque::new(), problems: BTreeSet::new(), next, token }
     }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use futures_util::future::join_all;
 use keyward_audit::{RealFiles, Verification, node_of};
+use keyward_client::Client;
 use keyward_console::output::{Format, objects, outln, print_done, print_json, print_list};
 use keyward_console::{ConnectArgs, Failure, with_spinner};
 use keyward_env::{Env, RealEnv};
@@ -82,28 +83,22 @@ pub async fn verify(connect: &ConnectArgs, args: VerifyArgs) -> Result<(), Failu
         (Some(key), _, Some(path)) => load_heads(&path, &key)?,
         _ => RegionHeads::fetch(&connect.operator()?).await?,
     };
-    let mut gaps = Vec::new();
+    let mut gaps: Vec<Gap>;
     let (reader, results) = if let Some(directory) = args.directory {
         let (node, result) = verify_directory(&heads, args.node, directory.clone()).await?;
-        gaps.extend(coverage::removed_in(&directory, node));
-        ("This machine compared the files", vec![(node, Ok(result))])
+        let results = vec![(node, Ok(result))];
+        gaps = coverage::removed_in(&directory, node).into_iter().collect();
+        gaps.extend(lost_or_unchecked(&heads, &results));
+        ("This machine compared the files", results)
     } else {
         let client = &connect.operator()?;
         let nodes = heads.select(args.node.as_slice());
         let checks =
             nodes.iter().map(|node| async move { (*node, verify_node(client, *node).await) });
         let results = with_spinner("verifying", join_all(checks)).await;
-        let later = RegionHeads::fetch(client).await?;
-        for (node, _) in results.iter().filter(|(_, result)| result.is_ok()) {
-            gaps.extend(coverage::removed_on(client, &later, *node).await);
-        }
-        if args.node.is_none() {
-            gaps.extend(coverage::other_nodes(&later, &nodes));
-        }
+        gaps = not_verified(client, &heads, &results, args.node.is_none()).await?;
         ("Each node compared its files", results)
     };
-    gaps.extend(coverage::crashes(&heads, &results.iter().map(|(node, _)| *node).collect()));
-    gaps.extend(results.iter().filter_map(|(node, result)| unchecked(*node, result)));
     print_results(connect.output, &results, &gaps);
     if connect.output == Format::Table {
         outln!("{reader} with the heads that {} had committed at {}.", heads.region, heads.time);
@@ -117,6 +112,44 @@ pub async fn verify(connect: &ConnectArgs, args: VerifyArgs) -> Result<(), Failu
         return complete;
     }
     Err(Failure::new(failed.join("; ")).next("see \"If verification fails\" in docs/audit.md"))
+}
+
+/// A node, and what its verification has found.
+pub type NodeResult = (NodeId, Result<Verification, Failure>);
+
+/// Returns what a verification by the nodes does not cover. `heads` are from before it.
+pub async fn not_verified(
+    client: &Client,
+    heads: &RegionHeads,
+    results: &[NodeResult],
+    is_of_all_members: bool,
+) -> Result<Vec<Gap>, Failure> {
+    let (later, mut gaps) = (RegionHeads::fetch(client).await?, Vec::new());
+    for (node, result) in results {
+        if result.is_ok() {
+            gaps.extend(coverage::removed_on(client, &later, *node).await);
+        }
+    }
+    if is_of_all_members {
+        gaps.extend(coverage::other_nodes(&later, &heads.members));
+    }
+    gaps.extend(lost_or_unchecked(heads, results));
+    Ok(gaps)
+}
+
+fn lost_or_unchecked(heads: &RegionHeads, results: &[NodeResult]) -> Vec<Gap> {
+    let mut gaps = coverage::crashes(heads, &results.iter().map(|(node, _)| *node).collect());
+    gaps.extend(results.iter().filter_map(|(node, result)| unchecked(*node, result)));
+    gaps
+}
+
+/// Returns the number of records after the last committed head, if the trail is intact.
+pub fn uncommitted(found: &Verification) -> Option<u64> {
+    let start = found.start.unwrap_or_default().sequence;
+    found
+        .findings
+        .is_empty()
+        .then_some(found.last.sequence.saturating_sub(found.covered.max(start)))
 }
 
 pub async fn verify_directory(
@@ -159,11 +192,7 @@ fn status(result: &Result<Verification, Failure>) -> &'static str {
     }
 }
 
-fn print_results(
-    format: Format,
-    results: &[(NodeId, Result<Verification, Failure>)],
-    gaps: &[Gap],
-) {
+fn print_results(format: Format, results: &[NodeResult], gaps: &[Gap]) {
     const COLUMNS: [&str; 9] = [
         "Node",
         "Status",
@@ -182,12 +211,10 @@ fn print_results(
         match result {
             Ok(found) => {
                 let (start, last) = (found.start.unwrap_or_default().sequence, found.last.sequence);
-                let uncommitted = last.saturating_sub(found.covered.max(start));
-                let uncommitted = found.findings.is_empty().then_some(uncommitted);
                 row.extend([
                     json!(start + 1),
                     json!(last),
-                    json!(uncommitted),
+                    json!(uncommitted(found)),
                     json!(found.unchained),
                 ]);
                 row.extend([json!(found.findings), json!(found.omitted_findings)]);
