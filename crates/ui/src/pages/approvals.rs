@@ -1,0 +1,227 @@
+//! The two-person rule, and the requests that wait for a second person.
+//!
+//! `request.rs` is the page of one request, with its `parameters.rs` and its `deciders.rs`.
+
+mod deciders;
+mod parameters;
+mod request;
+
+use keyward_commands::Request;
+use maud::{Markup, html};
+pub(crate) use request::{decide, show};
+use serde_json::Value;
+
+use crate::actor::Actor;
+use crate::html::{AFTER, Link, Page, Section, Shell, Tone, account_of, badge, card, empty, facts};
+use crate::html::{items, key_name, pager, principal, table, text, times, verbatim};
+use crate::problem::Problem;
+use crate::reply::Outcome;
+use crate::visit::Visit;
+
+/// The Region returns five requests in a call.
+const CALLS_PER_PAGE: usize = 10;
+const CALLS_FOR_OVERVIEW: usize = 4;
+const ROWS_IN_OVERVIEW: usize = 5;
+
+/// The parameters that say what a request is about, if it has no key.
+const SUBJECTS: [&str; 9] = [
+    "aliasName",
+    "arn",
+    "policyArn",
+    "userName",
+    "roleName",
+    "groupName",
+    "policyName",
+    "name",
+    "nodeId",
+];
+
+/// A request, as ListApprovals returns it.
+struct Approval(Value);
+
+impl Approval {
+    fn get(&self, member: &str) -> &str {
+        text(&self.0[member])
+    }
+
+    fn parameter(&self, name: &str) -> Option<&str> {
+        self.0["Parameters"][name].as_str()
+    }
+
+    fn is_pending(&self) -> bool {
+        self.get("Status") == "Pending"
+    }
+
+    fn link(&self) -> Link {
+        Link::to("/approvals").then(self.get("ApprovalId"))
+    }
+
+    fn badge(&self) -> Markup {
+        match self.get("Status") {
+            "Pending" => badge(Tone::Warning, "Waiting"),
+            "Approved" => badge(Tone::Good, "Approved"),
+            "Denied" => badge(Tone::Bad, "Denied"),
+            other => badge(Tone::Neutral, other),
+        }
+    }
+
+    fn expiry(&self, visit: &Visit) -> Markup {
+        let time = times::parse(&self.0["Expiration"]);
+        time.map(|time| times::relative(time, visit.now())).unwrap_or_default()
+    }
+
+    fn subject(&self) -> Markup {
+        let alias = self.parameter("keyId").filter(|name| name.starts_with("alias/"));
+        let other = SUBJECTS.iter().find_map(|name| self.parameter(name));
+        match self.parameter("keyArn") {
+            Some(key) => key_name(key, alias),
+            None => other.map(|it| verbatim(&format!("{it:.160}"))).unwrap_or_default(),
+        }
+    }
+}
+
+/// Some requests, in the order in which they expire.
+struct Listing {
+    rule: Value,
+    approvals: Vec<Approval>,
+    marker: Option<String>,
+}
+
+async fn fetch(actor: &Actor, marker: Option<&str>, calls: usize) -> Result<Listing, Problem> {
+    let mut all =
+        Listing { rule: Value::Null, approvals: Vec::new(), marker: marker.map(str::to_owned) };
+    for _ in 0..calls {
+        let mut page =
+            actor.call(Request::new("ListApprovals").optional("Marker", all.marker.take())).await?;
+        all.rule = page["Rule"].take();
+        all.marker = page["Marker"].as_str().map(str::to_owned);
+        all.approvals.extend(items(&page["Approvals"]).iter().cloned().map(Approval));
+        if all.marker.is_none() {
+            break;
+        }
+    }
+    Ok(all)
+}
+
+fn person(visit: &Visit, arn: &str) -> Markup {
+    principal(arn, visit.actors().find_map(|(actor, _)| account_of(actor.arn())))
+}
+
+fn people(visit: &Visit, arns: &Value) -> Markup {
+    html! {
+        @for (index, arn) in items(arns).iter().enumerate() {
+            @if index > 0 { ", " }
+            (person(visit, text(arn)))
+        }
+    }
+}
+
+fn waiting<'a>(visit: &Visit, approvals: impl Iterator<Item = &'a Approval>) -> Markup {
+    let row = |one: &Approval| {
+        let mut cells = leading_cells(visit, one);
+        cells.push(one.expiry(visit));
+        cells
+    };
+    table(&["Request", "For", "Asked by", "Expires"], approvals.map(row))
+}
+
+fn leading_cells(visit: &Visit, one: &Approval) -> Vec<Markup> {
+    // With the list's position, the request's page need not search from the start.
+    let link = one.link().optional(AFTER, visit.param(AFTER));
+    vec![
+        html! { a.name.operation href=(link) { (verbatim(one.get("Operation"))) } },
+        one.subject(),
+        person(visit, one.get("Requester")),
+    ]
+}
+
+fn nothing_waits(actor: &Actor) -> Markup {
+    let help = match actor.profile.is_operator {
+        Some(true) => "A call that needs a second person appears here.",
+        _ => "You see your own requests, and those that you may decide.",
+    };
+    empty("No request is waiting", help)
+}
+
+/// Shows the requests that expire first.
+pub(crate) async fn open_requests(visit: &Visit) -> Result<Markup, Problem> {
+    let actor = visit.analyst()?;
+    let found = fetch(actor, None, CALLS_FOR_OVERVIEW).await?;
+    let pending: Vec<_> = found.approvals.iter().filter(|one| one.is_pending()).collect();
+    let has_more = found.marker.is_some() || pending.len() > ROWS_IN_OVERVIEW;
+    Ok(html! {
+        @if found.rule.is_null() {
+            (empty("The two-person rule is off", "No call waits for a second person."))
+        } @else if pending.is_empty() && !has_more {
+            (nothing_waits(actor))
+        } @else {
+            @if !pending.is_empty() { (waiting(visit, pending.into_iter().take(ROWS_IN_OVERVIEW))) }
+            @if has_more { p { a href="/approvals" { "There are further requests" } } }
+        }
+    })
+}
+
+pub(crate) async fn list(visit: &Visit) -> Outcome {
+    let actor = visit.analyst()?;
+    let found = fetch(actor, visit.param(AFTER), CALLS_PER_PAGE).await?;
+    let page = Page::new(Section::Approvals, "Approvals")
+        .subtitle("Calls that need a second person")
+        .command(Shell::new("approval list"));
+    if found.rule.is_null() {
+        let help = html! {
+            "With it, a deletion or a new policy waits here until a second person approves. An "
+            "operator turns it on. The Region needs two operators for that."
+            (Shell::new("approval require Destruction Access"))
+        };
+        return Ok(page
+            .body(html! { section.card { (empty("The two-person rule is off", help)) } })
+            .into());
+    }
+    let (pending, decided): (Vec<_>, Vec<_>) =
+        found.approvals.iter().partition(|one| one.is_pending());
+    let is_whole = found.marker.is_none() && visit.param(AFTER).is_none();
+    let decided_row = |one: &&Approval| {
+        let mut cells = leading_cells(visit, one);
+        cells.push(html! { (one.badge()) " by " (person(visit, one.get("DecidedBy"))) });
+        cells.push(one.expiry(visit));
+        cells
+    };
+    let used = Link::to("/audit").with("operation", "UseApproval");
+    let history = html! { @if visit.operator().is_ok() { a href=(used) { "Used approvals" } } };
+    let body = html! {
+        @if !pending.is_empty() {
+            (card("Waiting for a decision", "The oldest first", waiting(visit, pending.into_iter())))
+        } @else if is_whole {
+            section.card { (nothing_waits(actor)) }
+        } @else {
+            p.muted { "No request on this page is waiting." }
+        }
+        @if !decided.is_empty() {
+            @let columns = ["Request", "For", "Asked by", "Decision", "Expires"];
+            (card("Decided", "Listed until the requester repeats the call", table(&columns, decided.iter().map(decided_row))))
+        }
+        (pager(visit, found.marker.as_deref()))
+        (card("The rule", history, rule(visit, &found.rule)))
+    };
+    Ok(page.body(body).into())
+}
+
+fn rule(visit: &Visit, rule: &Value) -> Markup {
+    let operations = html! {
+        div.line { @for name in items(&rule["Operations"]) { (badge(Tone::Neutral, verbatim(text(name)))) } }
+        p.muted.small { "Also the calls with which an operator could become a second person, such as creating a principal." }
+    };
+    let approvers = html! {
+        "Operators"
+        @if !items(&rule["Approvers"]).is_empty() { ". For their own account also " (people(visit, &rule["Approvers"])) }
+    };
+    let valid = times::period(rule["ValidSeconds"].as_i64().unwrap_or(0).saturating_mul(1000));
+    facts([
+        ("Applies to", operations),
+        ("Who decides", approvers),
+        (
+            "An approval allows",
+            html! { "One attempt of the same call, within " (valid) " of the request" },
+        ),
+    ])
+}

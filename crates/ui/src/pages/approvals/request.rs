@@ -1,0 +1,251 @@
+//! The page of one request, and the decision about it.
+
+use http::StatusCode;
+use keyward_commands::Request;
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::deciders::{Decider, deciders};
+use super::parameters::parameters;
+use super::{Approval, fetch, people, person};
+use crate::actor::Actor;
+use crate::html::{AFTER, Link, Page, Section, Shell, Tone, card, facts, items, notice, or_why};
+use crate::html::{select, short_name, text, times, verbatim};
+use crate::pages::key::deletion::recent_users;
+use crate::problem::Problem;
+use crate::reply::{Outcome, Reply};
+use crate::visit::Visit;
+
+/// The most calls in the search for a request. Each returns five.
+const CALLS_MAX: usize = 200;
+const PUBLIC_KEY: &str = "publicKeySha256";
+const HOLDER_KEY: &str = "holder-key";
+/// The operations after which a key's ciphertexts cannot be decrypted.
+const DELETIONS: [&str; 2] = ["ScheduleKeyDeletion", "DeleteImportedKeyMaterial"];
+
+/// Returns a request, if the actor may see it, and the rule.
+pub(super) async fn find(
+    actor: &Actor,
+    id: &str,
+    visit: &Visit,
+) -> Result<Option<(Approval, Value)>, Problem> {
+    let mut marker = visit.param(AFTER).map(str::to_owned);
+    let mut is_from_start = marker.is_none();
+    for _ in 0..CALLS_MAX {
+        let page = fetch(actor, marker.as_deref(), 1).await?;
+        if let Some(found) = page.approvals.into_iter().find(|one| one.get("ApprovalId") == id) {
+            return Ok(Some((found, page.rule)));
+        }
+        marker = page.marker;
+        if marker.is_none() && std::mem::replace(&mut is_from_start, true) {
+            return Ok(None);
+        }
+    }
+    let message = format!("The request is not among the first {} in the list.", CALLS_MAX * 5);
+    Err(Problem::not_found(message).link("Open it from the list", Link::to("/approvals")))
+}
+
+struct Case<'a> {
+    approval: Approval,
+    deciders: Vec<Decider<'a>>,
+}
+
+async fn load<'a>(visit: &'a Visit, id: &str) -> Result<Case<'a>, Problem> {
+    if id.len() != 16 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(Problem::invalid("An approval id has 16 hexadecimal digits.")
+            .link("Show all requests", Link::to("/approvals")));
+    }
+    let Some((approval, rule)) = find(visit.analyst()?, &id.to_lowercase(), visit).await? else {
+        let is_operator = visit.operator().is_ok();
+        let unseen = if is_operator { "" } else { " Or it is not yours to see." };
+        let unchanged = if visit.is_post() { " Your decision has changed nothing." } else { "" };
+        let message = format!(
+            "There is no open request {id}. The requester has repeated the call, or the request \
+             has expired, or has ended with a change of the rule or of its approver.{unseen}{unchanged}"
+        );
+        return Err(Problem::new(StatusCode::NOT_FOUND, "This request is not open", message)
+            .link("Show all requests", Link::to("/approvals")));
+    };
+    Ok(Case { deciders: deciders(visit, &approval, &rule).await?, approval })
+}
+
+pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
+    Ok(page(visit, &load(visit, id).await?, None).await.into())
+}
+
+pub(crate) async fn decide(visit: &Visit, id: &str) -> Outcome {
+    let case = load(visit, id).await?;
+    Ok(match send(visit, &case).await {
+        Ok(done) => Reply::done(case.approval.link().optional(AFTER, visit.param(AFTER)), done),
+        Err(problem) => page(visit, &case, Some(&problem)).await.status(problem.status).into(),
+    })
+}
+
+async fn send(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Result<String, Problem> {
+    let approves = match visit.field("decision") {
+        "approve" => true,
+        "deny" => false,
+        _ => return Err(Problem::invalid("Choose Approve or Deny. Nothing has changed.")),
+    };
+    // The Region would accept a second approval, and replace the first approver and their proof.
+    let status = approval.get("Status").to_lowercase();
+    if status == "denied" || (approves && !approval.is_pending()) {
+        let by = short_name(approval.get("DecidedBy"));
+        let message = format!("{by} has already {status} this request. Nothing has changed.");
+        return Err(Problem::new(StatusCode::CONFLICT, "The request is already decided", message));
+    }
+    let decider =
+        deciders.iter().find(|one| one.actor.arn() == visit.field("as")).ok_or_else(|| {
+            Problem::invalid("The form names a credential that the console does not have.")
+                .next("Nothing has changed. Decide again on this page.")
+        })?;
+    if !decider.may(approves) {
+        return Err(Problem::not_allowed(decider.why_not_approve.clone().unwrap_or_default()));
+    }
+    let holder_key = Some(visit.field(HOLDER_KEY).trim().to_lowercase());
+    let holder_key = holder_key.filter(|key| approves && !key.is_empty());
+    if holder_key.as_ref().is_some_and(|key| key.len() != 64 || hex::decode(key).is_err()) {
+        return Err(Problem::invalid("The holder's key must have 64 hexadecimal digits.").next(
+            "Ask the holder for the PublicKeySha256 that `keyward certificate request` printed.",
+        ));
+    }
+    let request = Request::new(if approves { "ApproveRequest" } else { "DenyRequest" })
+        .with("ApprovalId", approval.get("ApprovalId"))
+        .optional("HolderKeySha256", holder_key);
+    decider.actor.call(request).await?;
+    let [name, requester] = [decider.actor.arn(), approval.get("Requester")].map(short_name);
+    Ok(match (approves, approval.is_pending()) {
+        (true, _) => format!("Approved as {name}. {requester} can now repeat the call, once."),
+        (false, true) => format!("Denied as {name}."),
+        (false, false) => format!(
+            "Denied as {name}. That withdraws the approval of {}.",
+            short_name(approval.get("DecidedBy"))
+        ),
+    })
+}
+
+async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page {
+    let approval = &case.approval;
+    let (id, operation) = (approval.get("ApprovalId"), approval.get("Operation"));
+    let usage = match approval.parameter("keyArn").filter(|_| DELETIONS.contains(&operation)) {
+        Some(key) => Some(or_why(recent_users(visit, key).await)),
+        None => None,
+    };
+    let body = html! {
+        @if let Some(problem) = problem { (problem) }
+        div.approval {
+            div.stack {
+                (card("The exact request", "Secrets and other bytes appear only as hashes", parameters(approval)))
+                @if let Some(usage) = usage { (card("Who used the key lately", "", usage)) }
+            }
+            div.stack {
+                (card("Who asks", "", origin(visit, approval)))
+                (card("Decision", "", decision(visit, case)))
+            }
+        }
+    };
+    let subject = approval.subject();
+    let subtitle = html! {
+        "Asked by " (person(visit, approval.get("Requester")))
+        @if !subject.0.is_empty() { " for " (subject) }
+    };
+    let mut page = Page::new(Section::Approvals, operation)
+        .parent("Approvals", Link::to("/approvals"))
+        .badges(approval.badge())
+        .subtitle(subtitle)
+        .body(body)
+        .command(Shell::new("approval list"));
+    if approval.is_pending() {
+        page = page.command(Shell::new("approval approve").arg(id));
+    }
+    match approval.get("Status") {
+        "Denied" => page,
+        _ => page.command(Shell::new("approval deny").arg(id)),
+    }
+}
+
+fn origin(visit: &Visit, approval: &Approval) -> Markup {
+    let requester = approval.get("Requester");
+    let others = items(&approval.0["Holders"]).iter().filter(|one| text(one) != requester);
+    let others: Value = others.cloned().collect();
+    let mut rows = vec![("Requester", person(visit, requester))];
+    if !items(&others).is_empty() {
+        let note = html! { p.muted.small { "They could hold the same credential, so they cannot approve." } };
+        rows.push(("Also counts as", html! { (people(visit, &others)) (note) }));
+    }
+    let exact = times::parse(&approval.0["Expiration"]).map(times::exact).unwrap_or_default();
+    rows.push(("Expires", html! { (approval.expiry(visit)) div.muted.small { (exact) } }));
+    rows.push(("Approval id", html! { span.mono { (approval.get("ApprovalId")) } }));
+    facts(rows)
+}
+
+fn decision(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Markup {
+    let by = person(visit, approval.get("DecidedBy"));
+    let may_approve = deciders.iter().any(|one| one.may(true));
+    let approves = approval.is_pending() && may_approve;
+    let able: Vec<_> =
+        deciders.iter().filter(|one| one.may(approves)).map(|one| one.actor.arn()).collect();
+    let fields = html! {
+        div.stack {
+            @match able[..] {
+                [] => {},
+                [arn] => {
+                    input type="hidden" name="as" value=(arn);
+                    p { "You decide as " strong title=(arn) { (verbatim(short_name(arn))) } "." }
+                },
+                _ => {
+                    @let options: Vec<_> = able.iter().map(|arn| (*arn, short_name(arn))).collect();
+                    (select("Decide as", "as", Some(visit.field("as")), &options))
+                },
+            }
+            @if approves && approval.parameter(PUBLIC_KEY).is_some() { (holder_key(visit)) }
+            div.buttons {
+                @if approval.is_pending() {
+                    button.primary name="decision" value="approve" disabled[!approves] { "Approve" }
+                }
+                button.danger name="decision" value="deny" disabled[able.is_empty()] {
+                    @if approval.is_pending() { "Deny" } @else { "Withdraw the approval" }
+                }
+            }
+        }
+    };
+    let form = visit.form(&approval.link().optional(AFTER, visit.param(AFTER)), fields);
+    html! {
+        @match approval.get("Status") {
+            "Denied" => p { (by) " has denied this request. To ask again, the requester repeats the call twice: the first attempt gets this answer." },
+            "Approved" => {
+                p { (by) " has approved this request. Nothing changes until the requester repeats the call with the same parameters." }
+                @if !able.is_empty() { (form) }
+            },
+            _ => {
+                @if may_approve {
+                    p.muted { "An approval changes nothing yet. It lets the requester repeat exactly this call, once." }
+                    @if deciders.iter().any(|one| one.is_requester) {
+                        (notice(Tone::Warning, "This console also has a credential of the requester. The rule protects only if two people decide."))
+                    }
+                } @else {
+                    (notice(Tone::Neutral, html! {
+                        @for why in deciders.iter().flat_map(|one| &one.why_not_approve) { p { (verbatim(why)) } }
+                        p { "Give the approval id to another operator or approver. They decide with their own certificate." }
+                    }))
+                }
+                (form)
+            },
+        }
+    }
+}
+
+/// The field never gets the request's own hash: its purpose is a second source.
+fn holder_key(visit: &Visit) -> Markup {
+    html! {
+        label.field {
+            span { "The holder's key (optional)" }
+            input.mono type="text" name=(HOLDER_KEY) value=(visit.field(HOLDER_KEY)) maxlength="80"
+                autocomplete="off" spellcheck="false";
+            small {
+                "The PublicKeySha256 that the certificate's holder has given you in person. Never "
+                "copy it from the request. Without it, the certificate counts as the requester's."
+            }
+        }
+    }
+}
