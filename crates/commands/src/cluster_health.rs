@@ -83,7 +83,7 @@ pub fn judge(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verd
 }
 
 /// Returns why a node serves no calls.
-fn outage(node: &v1::NodeStatus) -> Option<String> {
+pub fn outage(node: &v1::NodeStatus) -> Option<String> {
     if !node.reachable {
         Some(format!("does not respond at {}", node.address))
     } else if let Some(why) = &node.outage {

@@ -9,12 +9,17 @@ mod facts;
 use std::path::PathBuf;
 
 use clap::Args;
+use keyward_client::{CallError, Client};
 use keyward_console::output::{Format, outln, print_json};
 use keyward_console::{ConnectArgs, Failure, NewFile, with_spinner};
+use keyward_env::BoxFuture;
 use serde_json::{Value, json};
 
-use checks::{Finding, Limits, Severity};
+use checks::Limits;
+pub use checks::{Finding, Severity};
 use facts::Facts;
+
+const DEFAULT_LIMITS: Limits = Limits { expiry_days: 14, backup_hours: 26 };
 
 /// The options of `keyward diagnose`.
 #[derive(Args)]
@@ -25,10 +30,10 @@ use facts::Facts;
 Exit status: 1 if a check finds a problem or cannot be made; with --strict, also if one warns.")]
 pub struct DiagnoseArgs {
     /// Report certificates that expire within this many days
-    #[arg(long, default_value_t = 14, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=3650))]
+    #[arg(long, default_value_t = DEFAULT_LIMITS.expiry_days, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=3650))]
     expiry_days: u32,
     /// Report a last backup that is older than this many hours
-    #[arg(long, default_value_t = 26, value_name = "HOURS", value_parser = clap::value_parser!(u32).range(1..=8760))]
+    #[arg(long, default_value_t = DEFAULT_LIMITS.backup_hours, value_name = "HOURS", value_parser = clap::value_parser!(u32).range(1..=8760))]
     backup_hours: u32,
     /// Fail on warnings too
     #[arg(long)]
@@ -76,6 +81,15 @@ pub async fn diagnose(connect: &ConnectArgs, args: DiagnoseArgs) -> Result<(), F
         true => Ok(()),
         false => Err(Failure::new(format!("these checks failed: {}", failed.join(", ")))),
     }
+}
+
+/// Returns what `keyward diagnose` finds without options.
+pub fn findings(client: &Client) -> BoxFuture<'_, Result<Vec<Finding>, CallError>> {
+    Box::pin(async move {
+        let facts = Facts::gather(client).await;
+        let findings = checks::all(&facts, DEFAULT_LIMITS);
+        facts.status.map(|_| findings)
+    })
 }
 
 fn report(facts: &Facts, findings: &[Finding]) -> Value {

@@ -1,13 +1,17 @@
 //! `keyward quota`: limits the calls of an account, a principal or a custom key store.
 
 use clap::{Args, Subcommand};
-use keyward_client::{Client, Retry};
+use keyward_client::{CallError, Client, Retry};
 use keyward_console::Failure;
 use keyward_console::output::{Format, errln, print_done, print_fields, print_list};
+use keyward_env::BoxFuture;
 use keyward_proto::v1;
 use serde_json::{Value, json};
 
 use crate::budgets::{BudgetCommand, budget};
+
+/// The largest response of GetQuotaUsage. On three nodes, each limit of a holder takes about 200 bytes.
+const USAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The commands of `keyward quota`.
 #[derive(Subcommand)]
@@ -242,11 +246,15 @@ async fn list_quotas(client: &Client) -> Result<Vec<v1::Quota>, Failure> {
     Ok(listed.quotas)
 }
 
+/// Calls GetQuotaUsage, whose response can exceed the usual limit of gRPC.
+pub fn quota_usage(client: &Client) -> BoxFuture<'_, Result<v1::GetQuotaUsageResponse, CallError>> {
+    Box::pin(client.quota(Retry::Safe, v1::GetQuotaUsageRequest {}, |c, r| async move {
+        c.max_decoding_message_size(USAGE_BYTES_MAX).get_quota_usage(r).await
+    }))
+}
+
 async fn fetch_usage(client: &Client) -> Result<v1::GetQuotaUsageResponse, Failure> {
-    let request = v1::GetQuotaUsageRequest {};
-    let usage = client
-        .quota(Retry::Safe, request, |mut c, r| async move { c.get_quota_usage(r).await })
-        .await?;
+    let usage = quota_usage(client).await?;
     for node in &usage.missing_nodes {
         errln!("node {node} did not respond: its share and its counts are missing here");
     }

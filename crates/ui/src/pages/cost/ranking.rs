@@ -1,0 +1,139 @@
+//! The keys, principals, operations or accounts that cost most. The Region sorts a report by name, so
+//! a ranking has to read all its pages.
+
+use keyward_usage::Row;
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::usage::Period;
+use crate::html::charts::{Colour, Unit, bar};
+use crate::html::{AFTER, Follow, Link, account_of, card, choices, empty, items, key_name, number};
+use crate::html::{principal, progress, table, verbatim};
+use crate::pages::overview::part::{self, Part};
+use crate::problem::Problem;
+use crate::visit::Visit;
+
+pub(super) const HEADING: &str = "What costs most";
+const GROUPINGS: [(&str, &str); 4] = [
+    ("key", "Key"),
+    ("principal", "Principal"),
+    ("operation", "Operation"),
+    ("account", "Account"),
+];
+const ROWS: usize = 50;
+/// The last rank that can be shown. It bounds the memory.
+const RANK_MAX: usize = 5000;
+
+pub(super) struct Ranking<'a> {
+    visit: &'a Visit,
+    period: Period,
+    pub by: &'static str,
+    column: &'static str,
+    skipped: usize,
+}
+
+struct Entry {
+    row: Row,
+    alias: Option<String>,
+}
+
+/// The most expensive rows among those that were read.
+#[derive(Default)]
+struct Leaders {
+    entries: Vec<Entry>,
+    seen: usize,
+}
+
+impl Leaders {
+    fn add(&mut self, entries: Vec<Entry>, kept: usize) {
+        self.seen += entries.len();
+        self.entries.extend(entries);
+        // The sort is stable, so equal rows stay in the order of their names.
+        self.entries.sort_by(|a, b| b.row.figures.cost.total_cmp(&a.row.figures.cost));
+        self.entries.truncate(kept);
+    }
+}
+
+impl<'a> Ranking<'a> {
+    pub fn of(visit: &'a Visit, period: Period) -> Result<Self, Problem> {
+        let invalid =
+            |message: &str| Problem::invalid(message).link("Show the cost", Link::to("/cost"));
+        let by = visit.param("by").unwrap_or("key");
+        let (by, column) = (GROUPINGS.into_iter().find(|(id, _)| *id == by))
+            .ok_or_else(|| invalid("The grouping must be key, principal, operation or account."))?;
+        let skipped =
+            visit.param(AFTER).unwrap_or("0").parse().ok().filter(|rows| *rows < RANK_MAX);
+        let skipped = skipped
+            .ok_or_else(|| invalid(&format!("The page must begin at a rank below {RANK_MAX}.")))?;
+        Ok(Self { visit, period, by, column, skipped })
+    }
+
+    /// Within the whole page, it ranks only the report's first page, and the script fetches the rest.
+    pub async fn show(&self, part: &Part<'_>) -> Result<(Markup, Follow), Problem> {
+        let request = self.period.request(self.visit.now(), self.by);
+        let (mut leaders, mut marker) = (Leaders::default(), None);
+        loop {
+            let page =
+                self.visit.analyst()?.call(request.clone().optional("Marker", marker)).await?;
+            let entry = |json: &serde_json::Value| {
+                let alias = json["Alias"].as_str().map(str::to_owned);
+                Ok(Entry { row: Row::deserialize(json).map_err(Problem::unreadable)?, alias })
+            };
+            let entries = items(&page["Rows"]).iter().map(entry).collect::<Result<_, Problem>>()?;
+            leaders.add(entries, self.skipped + ROWS);
+            marker = page["Marker"].as_str().map(str::to_owned);
+            if marker.is_none() || !part.is_alone() {
+                break;
+            }
+        }
+        let unfinished = html! {
+            "This ranks only the first " (number(leaders.seen as u64)) " names. "
+            a href=(part.link()) { "Ranking all of them…" }
+        };
+        let content = html! {
+            @if marker.is_some() { (progress(None, unfinished)) }
+            (self.table(&leaders))
+            (self.pager(leaders.seen))
+        };
+        let follow = marker.map_or(Follow::Nothing, |_| Follow::Refresh(part.link(), 0));
+        let here = part::whole(self.visit).without(AFTER);
+        let views = GROUPINGS.map(|(by, name)| (name, here.clone().with("by", by), by == self.by));
+        Ok((card(HEADING, choices("segments", "Group by", views), content), follow))
+    }
+
+    fn table(&self, leaders: &Leaders) -> Markup {
+        let shown = leaders.entries.get(self.skipped..).unwrap_or_default();
+        if shown.is_empty() {
+            return empty("Nothing to rank", "Keys and calls of the period appear here.");
+        }
+        let highest = leaders.entries[0].row.figures.cost;
+        let own_account = self.visit.actors().find_map(|(actor, _)| account_of(actor.arn()));
+        let row = |Entry { row: Row { name, figures }, alias }: &Entry| {
+            let name = match self.by {
+                _ if name.starts_with('(') => html! { span.muted { (name) } },
+                "key" => key_name(name, alias.as_deref()),
+                "principal" => principal(name, own_account),
+                _ => verbatim(name),
+            };
+            vec![
+                name,
+                html! { (number(figures.calls)) },
+                html! { (Unit::Dollars.text(figures.request_cost)) },
+                html! { (Unit::Dollars.text(figures.key_cost)) },
+                html! { strong { (Unit::Dollars.text(figures.cost)) } },
+                bar(figures.cost / highest, Colour::Main),
+            ]
+        };
+        let columns = [self.column, ">Calls", ">For calls", ">For keys", ">Total", "Compared"];
+        table(&columns, shown.iter().map(row))
+    }
+
+    fn pager(&self, rows: usize) -> Markup {
+        html! {
+            (part::pager(self.visit, self.skipped..self.skipped + ROWS, rows.min(RANK_MAX)))
+            @if rows > RANK_MAX && self.skipped + ROWS >= RANK_MAX {
+                p.muted { "The command below has all " (number(rows as u64)) " rows." }
+            }
+        }
+    }
+}
