@@ -5,7 +5,8 @@
 //!   must not have, and [`Policy::lint`] likely mistakes.
 //! * [`evaluate()`] decides a [`Request`] without allocating memory.
 //! * [`explain()`] gives the same verdict with its reasons.
-//! * [`could`] decides whether any request of a caller could be allowed.
+//! * [`could`] decides whether any request of a caller could be allowed. [`reach()`] does so
+//!   without the reasons.
 //!
 //! Policies and requests are untrusted. The parser limits the wildcard searches of a document, and
 //! each decision has a work limit. A request that exceeds the work limit is denied. A [`Budget`]
@@ -33,6 +34,7 @@ mod parse;
 mod pattern;
 mod policy;
 mod principal;
+mod reach;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -49,7 +51,8 @@ pub use explain::{Explanation, Finding, Side, could, explain};
 pub use grant::{GrantConstraint, GrantOperations, GrantSet, GrantTerms, GrantUse};
 pub use lint::Warning;
 pub use policy::{Policy, PolicyKind};
-pub use principal::{NamedPrincipal, Principal, PrincipalName, is_aws_service};
+pub use principal::{Level, NamedPrincipal, Principal, PrincipalName, is_aws_service};
+pub use reach::{Applicable, Reach, applicable, reach};
 pub use request::{
     Allowed, Context, Denial, PolicySource, PolicyType, PrincipalPolicies, Request, ResourcePolicy,
     search_steps,

@@ -81,8 +81,10 @@ impl<'a> Principal<'a> {
 
 /// How specifically a statement or grant names a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Level {
+pub enum Level {
+    /// The account, whose IAM policies decide too.
     Account,
+    /// The role.
     Role,
     /// The user, the role session, the service, or everyone.
     Caller,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KmsError, NodeId};
 use keyward_raft::Member;
-use keyward_state::{Command, UsageBatch};
+use keyward_state::{Command, State, UsageBatch};
 use keyward_usage::{Counts, Gap, GapKind, Grouping, Hour, Query, Report, Series};
 use parking_lot::Mutex;
 
@@ -223,9 +223,33 @@ impl<E: Env> Usage<E> {
             let _turns = turns;
             state.usage_report(rows, query, &goes_on)
         });
-        report.await.map_err(|error| match error.kind() {
-            std::io::ErrorKind::TimedOut => took_too_long(),
-            _ => internal_error("failed to read the totals of usage", &error),
-        })
+        report.await.map_err(|error| read_error(&error))
+    }
+
+    /// Adds each total in `hours` to `sum`. It checks no permission, and stops at the deadline.
+    pub(crate) async fn sum_calls<T: Send + 'static>(
+        &self,
+        (searcher, deadline): (Searcher, Duration),
+        hours: Range<Hour>,
+        mut sum: T,
+        add: fn(&mut T, Hour, Series, Counts),
+    ) -> Result<T, KmsError> {
+        let (turns, env) =
+            (self.searches.thread_for(searcher, deadline).await?, self.host.env().clone());
+        let sum = self.host.node.read_consistent(move |rows, _| {
+            let (_turns, goes_on) = (turns, || env.boot_now() < deadline);
+            State::visit_calls(rows, &hours, &goes_on, &mut |hour, series, counts| {
+                add(&mut sum, hour, series, counts);
+            })?;
+            Ok(sum)
+        });
+        sum.await.map_err(|error| read_error(&error))
+    }
+}
+
+fn read_error(error: &std::io::Error) -> KmsError {
+    match error.kind() {
+        std::io::ErrorKind::TimedOut => took_too_long(),
+        _ => internal_error("failed to read the totals of usage", error),
     }
 }

@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use keyward_model::{AccountId, Timestamp};
@@ -95,7 +96,62 @@ impl Key {
     }
 }
 
+/// An entry of the stored totals.
+enum Entry {
+    Calls(Hour, Series, Counts),
+    Lifetime(KeyLifetime),
+}
+
+fn check_time(goes_on: &dyn Fn() -> bool) -> io::Result<()> {
+    if goes_on() { Ok(()) } else { Err(io::ErrorKind::TimedOut.into()) }
+}
+
+/// Visits the calls in `hours`, and all stored lifetimes.
+fn scan(
+    rows: &dyn StoreSnapshot,
+    hours: &Range<Hour>,
+    goes_on: &dyn Fn() -> bool,
+    visit: &mut dyn FnMut(Entry),
+) -> io::Result<()> {
+    rows.scan(Table::RecentUsage, &mut |key, counts| {
+        check_time(goes_on)?;
+        let (hour, series) = decode(key)?;
+        if hours.contains(&hour) {
+            visit(Entry::Calls(hour, series, decode(counts)?));
+        }
+        Ok(())
+    })?;
+    rows.scan(Table::UsageHistory, &mut |key, value| {
+        check_time(goes_on)?;
+        match key.split_first_chunk().map(|(hour, rest)| (Hour(u32::from_be_bytes(*hour)), rest)) {
+            Some((_, [LIFETIME, ..])) => visit(Entry::Lifetime(decode(value)?)),
+            Some((hour, [CALLS, ..])) if hours.contains(&hour) => {
+                for (series, counts) in decode::<Vec<_>>(value)? {
+                    visit(Entry::Calls(hour, series, counts));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    })
+}
+
 impl State {
+    /// Visits the totals of calls in `hours`, in no particular order. Blocks and fails like
+    /// [`Self::usage_report`].
+    pub fn visit_calls(
+        rows: &dyn StoreSnapshot,
+        hours: &Range<Hour>,
+        goes_on: &dyn Fn() -> bool,
+        visit: &mut dyn FnMut(Hour, Series, Counts),
+    ) -> io::Result<()> {
+        scan(rows, hours, goes_on, &mut |entry| {
+            if let Entry::Calls(hour, series, counts) = entry {
+                visit(hour, series, counts);
+            }
+        })
+    }
+
     /// Computes a report from the rows of this state's store. Blocks on the disk. Fails with
     /// `TimedOut` once `goes_on` returns false.
     pub fn usage_report(
@@ -104,32 +160,14 @@ impl State {
         query: Query,
         goes_on: &dyn Fn() -> bool,
     ) -> io::Result<Report> {
+        let hours = query.hours.clone();
         let mut report = ReportBuilder::new(query);
-        let check_time = || if goes_on() { Ok(()) } else { Err(io::ErrorKind::TimedOut) };
-        rows.scan(Table::RecentUsage, &mut |key, counts| {
-            check_time()?;
-            let (hour, series) = decode(key)?;
-            report.add_calls(hour, &series, decode(counts)?);
-            Ok(())
-        })?;
-        rows.scan(Table::UsageHistory, &mut |key, value| {
-            check_time()?;
-            match key
-                .split_first_chunk()
-                .map(|(hour, rest)| (Hour(u32::from_be_bytes(*hour)), rest))
-            {
-                Some((_, [LIFETIME, ..])) => report.add_key(&decode(value)?),
-                Some((hour, [CALLS, ..])) if report.covers(hour) => {
-                    for (series, counts) in decode::<Vec<_>>(value)? {
-                        report.add_calls(hour, &series, counts);
-                    }
-                }
-                _ => {}
-            }
-            Ok(())
+        scan(rows, &hours, goes_on, &mut |entry| match entry {
+            Entry::Calls(hour, series, counts) => report.add_calls(hour, &series, counts),
+            Entry::Lifetime(lifetime) => report.add_key(&lifetime),
         })?;
         rows.scan(Table::Keys, &mut |_, value| {
-            check_time()?;
+            check_time(goes_on)?;
             let key: Key = decode(value)?;
             if key.deletion_date.is_none() && !self.is_aws_managed(&key) {
                 report.add_key(&key.lifetime(None));

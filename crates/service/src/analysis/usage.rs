@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyward_api::KeyName;
 use keyward_env::Env;
-use keyward_model::{KeyId, KmsError, Timestamp};
+use keyward_model::{KeyId, KmsError, NodeId, Timestamp};
 use keyward_usage::{Gap, GapKind, Hour, Query, RETENTION_MONTHS};
 use serde_json::{Value as Json, json};
 use time::OffsetDateTime;
@@ -42,14 +42,7 @@ impl<E: Env> Analyses<E> {
             ..this_month
         };
         let searcher = Searcher::of(&ctx.requester);
-        let turn = self.searches.turn_of(searcher, ctx.deadline).await?;
-        let missing = self
-            .usage
-            .flush_usage_of_all_nodes(FLUSH_TIMEOUT.min(self.host.remaining(ctx.deadline) / 2))
-            .await;
-        drop(turn);
-        // Waits until this node has applied the flushed calls.
-        self.host.admit(ctx.deadline).await?;
+        let missing = self.flush_all_nodes(ctx, FLUSH_TIMEOUT).await?;
         let report = self.usage.report_for(searcher, query, ctx.deadline).await?;
         let last = report.rows.last().filter(|_| report.is_truncated);
         let mut response = json!(report);
@@ -59,28 +52,58 @@ impl<E: Env> Analyses<E> {
             }
         }
         response["Marker"] = last.map(|row| resolve::marker_of('u', &row.name)).into();
-        let mut gaps = self.usage.gaps(&hours);
+        let gaps = self.usage_gaps((&hours, removed), &missing, report.calls_without_details);
+        response["NotCovered"] = json!(gaps);
+        response["MissingNodes"] = missing.into();
+        Ok(response)
+    }
+
+    /// Brings the newest calls into this node's totals. Returns the nodes that did not send theirs.
+    pub(super) async fn flush_all_nodes(
+        &self,
+        ctx: &ActionContext<'_>,
+        timeout: Duration,
+    ) -> Result<Vec<NodeId>, KmsError> {
+        let turn = self.searches.turn_of(Searcher::of(&ctx.requester), ctx.deadline).await?;
+        let timeout = timeout.min(self.host.remaining(ctx.deadline) / 2);
+        let missing = self.usage.flush_usage_of_all_nodes(timeout).await;
+        drop(turn);
+        // Waits until this node has applied the flushed calls.
+        self.host.admit(ctx.deadline).await?;
+        Ok(missing)
+    }
+
+    /// Returns what the totals of a [period](ActionContext::period) lack.
+    pub(super) fn usage_gaps(
+        &self,
+        (hours, removed): (&Range<Hour>, Option<Gap>),
+        missing: &[NodeId],
+        calls_without_details: u64,
+    ) -> Vec<Gap> {
+        let mut gaps = self.usage.gaps(hours);
         gaps.extend(removed);
         gaps.extend(missing.iter().map(|node| {
             let why = format!("node {node} did not respond, so its last calls may be missing");
             Gap::new(GapKind::Unavailable, *node, why)
         }));
-        if let calls @ 1.. = report.calls_without_details {
+        if let calls @ 1.. = calls_without_details {
             let why = format!(
                 "{calls} calls were counted without their key and principal, because an account \
                  had too many combinations of them. The audit trail has them"
             );
             gaps.push(Gap::new(GapKind::Summarized, None, why));
         }
-        response["NotCovered"] = json!(gaps);
-        response["MissingNodes"] = missing.into();
-        Ok(response)
+        gaps
     }
 }
 
 impl ActionContext<'_> {
     /// Returns the retained hours that overlap the requested period, and its part before them.
-    fn period(&self, this_month: &Range<Hour>) -> Result<(Range<Hour>, Option<Gap>), KmsError> {
+    /// `default` ends with the current hour.
+    pub(super) fn period(
+        &self,
+        default: &Range<Hour>,
+    ) -> Result<(Range<Hour>, Option<Gap>), KmsError> {
         let time = |name| {
             let parse = |text| match OffsetDateTime::parse(text, &Rfc3339) {
                 Ok(time) => Ok(Timestamp(time.unix_timestamp() * 1000)),
@@ -90,8 +113,8 @@ impl ActionContext<'_> {
             };
             self.request.get(name).map(parse).transpose()
         };
-        let retained = this_month.start.oldest_retained()..this_month.end;
-        let start = time("Since")?.map_or(this_month.start, Hour::of);
+        let retained = Hour(default.end.0.saturating_sub(1)).oldest_retained()..default.end;
+        let start = time("Since")?.map_or(default.start, Hour::of);
         let end = time("Until")?.map_or(retained.end, Hour::at_or_after);
         let hours = start.max(retained.start)..end.min(retained.end);
         if hours.is_empty() {

@@ -40,7 +40,7 @@ impl Context for Detector<'_> {
 }
 
 /// Runs `decide`. Also returns the side of a name in two spellings, if it has read one.
-pub(super) fn detect<'a, T>(
+pub(crate) fn detect<'a, T>(
     request: &Request<'a, '_>,
     decide: impl FnOnce(&Request<'a, '_>) -> T,
 ) -> (T, Option<Side>) {

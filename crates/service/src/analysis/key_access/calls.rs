@@ -1,0 +1,153 @@
+//! The calls on one key, by principal and operation.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use keyward_api::{Operation, Plane};
+use keyward_env::Env;
+use keyward_model::{KeyId, KmsError, PrincipalArn};
+use keyward_usage::{Counts, Grouping, Hour, Series};
+use serde_json::{Value as Json, json};
+
+use super::group_of;
+use crate::analysis::Analyses;
+use crate::identities::context::ActionContext;
+use crate::searches::Searcher;
+
+/// The period, unless the request has `Since`.
+const DEFAULT_HOURS: u32 = 90 * 24;
+/// How long a page waits for the newest calls of the nodes. A slower node is reported as a gap.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(600);
+
+/// The calls of one operation.
+#[derive(Clone, Copy, Default)]
+struct Total {
+    counts: Counts,
+    /// The last hour with a call that was not denied.
+    last: Option<Hour>,
+    last_denied: Option<Hour>,
+}
+
+/// The calls of a principal.
+#[derive(Clone, Default)]
+pub(in crate::analysis) struct Calls(BTreeMap<Operation, Total>);
+
+impl Calls {
+    fn add(&mut self, operation: Operation, more: Total) {
+        let total = self.0.entry(operation).or_default();
+        total.counts += more.counts;
+        total.last = total.last.max(more.last);
+        total.last_denied = total.last_denied.max(more.last_denied);
+    }
+
+    pub(super) fn add_all(&mut self, other: &Self) {
+        other.0.iter().for_each(|(operation, total)| self.add(*operation, *total));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the last hour with a call of the operation that was not denied.
+    pub(in crate::analysis) fn last(&self, operation: Operation) -> Option<Hour> {
+        self.0.get(&operation)?.last
+    }
+
+    fn uses(&self) -> impl Iterator<Item = &Total> {
+        self.0.iter().filter(|(operation, _)| operation.plane() == Plane::Use).map(|(_, one)| one)
+    }
+
+    /// Like [`Self::last`], for all cryptographic operations.
+    pub(super) fn last_use(&self) -> Option<Hour> {
+        self.uses().filter_map(|total| total.last).max()
+    }
+
+    pub(super) fn has_successful_use(&self) -> bool {
+        self.uses().any(|total| total.counts.succeeded > 0)
+    }
+
+    pub(super) fn has_denial(&self) -> bool {
+        self.0.values().any(|total| total.counts.denied > 0)
+    }
+
+    pub(super) fn to_json(&self) -> Json {
+        let show = |(operation, Total { counts, last, last_denied }): (&Operation, &Total)| {
+            json!({
+                "Operation": operation.name(),
+                "Group": group_of(*operation),
+                "Calls": all_of(*counts),
+                "Succeeded": counts.succeeded,
+                "Denied": counts.denied,
+                "LastHour": last.map(|hour| hour.to_string()),
+                "LastDeniedHour": last_denied.map(|hour| hour.to_string()),
+            })
+        };
+        self.0.iter().map(show).collect()
+    }
+}
+
+fn all_of(Counts { succeeded, denied, throttled, failed }: Counts) -> u64 {
+    [succeeded, denied, throttled, failed].into_iter().fold(0, u64::saturating_add)
+}
+
+/// The calls on a key in a period.
+pub(in crate::analysis) struct KeyCalls {
+    key: KeyId,
+    since: Hour,
+    pub(super) by_principal: BTreeMap<PrincipalArn, Calls>,
+    /// Calls that may have been on this key.
+    without_details: u64,
+    not_covered: Vec<String>,
+}
+
+impl KeyCalls {
+    fn add(&mut self, hour: Hour, series: Series, counts: Counts) {
+        let Some(principal) = series.principal else {
+            self.without_details = self.without_details.saturating_add(all_of(counts));
+            return;
+        };
+        if series.key.is_some_and(|(key, _)| key == self.key) {
+            let last = (all_of(counts) > counts.denied).then_some(hour);
+            let total = Total { counts, last, last_denied: (counts.denied > 0).then_some(hour) };
+            self.by_principal.entry(principal).or_default().add(series.operation, total);
+        }
+    }
+
+    /// Adds the members that say what a response knows about calls.
+    pub(in crate::analysis) fn describe(calls: Option<&Self>, response: &mut Json) {
+        response["UsageHidden"] = calls.is_none().into();
+        response["Since"] = calls.map(|calls| calls.since.to_string()).into();
+        response["NotCovered"] = calls.map_or(&[][..], |calls| &calls.not_covered).into();
+    }
+}
+
+impl<E: Env> Analyses<E> {
+    /// Returns the calls on a key of an account that the caller sees. `None` if the caller may not
+    /// read usage.
+    pub(in crate::analysis) async fn calls_on(
+        &self,
+        ctx: &ActionContext<'_>,
+        key: KeyId,
+    ) -> Result<Option<KeyCalls>, KmsError> {
+        let end = self.usage.usage_query(Grouping::Principal)?.hours.end;
+        let (hours, removed) = ctx.period(&(Hour(end.0.saturating_sub(DEFAULT_HOURS + 1))..end))?;
+        if !self.permits(ctx, "keyward:GetUsage").await? {
+            return Ok(None);
+        }
+        let missing = self.flush_all_nodes(ctx, FLUSH_TIMEOUT).await?;
+        let none = KeyCalls {
+            key,
+            since: hours.start,
+            by_principal: BTreeMap::new(),
+            without_details: 0,
+            not_covered: Vec::new(),
+        };
+        let search = (Searcher::of(&ctx.requester), ctx.deadline);
+        let calls = self.usage.sum_calls(search, hours.clone(), none, KeyCalls::add).await?;
+        let gaps = self.usage_gaps((&hours, removed), &missing, calls.without_details);
+        Ok(Some(KeyCalls {
+            not_covered: gaps.into_iter().map(|gap| gap.message).collect(),
+            ..calls
+        }))
+    }
+}

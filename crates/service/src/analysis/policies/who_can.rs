@@ -1,0 +1,202 @@
+//! WhoCan, which lists the principals for which some request on a key could pass.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyward_model::KmsError;
+use keyward_policy::{
+    ConditionKey, Context, Explanation, Finding, GrantUse, PrincipalName, Request, Side, Value,
+};
+use keyward_state::{BoundPolicy, Key};
+use serde_json::{Value as Json, json};
+
+use super::{Analysis, PAGE_MAX, findings};
+use crate::access::authorize::conditions::NO_CONTEXT;
+use crate::access::authorize::spellings::could;
+use crate::access::authorize::{AllowAll, Check, Requester, principals};
+use crate::analysis::web_identities::subjects_that_pass;
+use crate::resolve;
+
+/// The most subjects that `who-can` lists for a role.
+const WEB_IDENTITIES_MAX: usize = 200;
+
+/// Hides the name and tags of another account's principal, which conditions could otherwise probe.
+struct UnknownPrincipal<'a>(&'a dyn Context);
+
+impl Context for UnknownPrincipal<'_> {
+    fn values(&self, key: &ConditionKey, visit: &mut dyn FnMut(Value<'_>)) {
+        if self.is_known(key) {
+            self.0.values(key, visit);
+        }
+    }
+
+    fn lookup_steps(&self, key: &ConditionKey) -> usize {
+        self.0.lookup_steps(key)
+    }
+
+    fn is_known(&self, key: &ConditionKey) -> bool {
+        use ConditionKey::{PrincipalArn, PrincipalTag, PrincipalType, UserId, UserName};
+        self.0.is_known(key)
+            && !key.is_of_token()
+            && !matches!(key, PrincipalArn | PrincipalTag(_) | PrincipalType | UserId | UserName)
+    }
+}
+
+impl Analysis {
+    pub(crate) fn who_can(&self) -> Result<Json, KmsError> {
+        let (operation, action) = self.action()?;
+        let (operation, key, arn) =
+            self.key_for(operation)?.ok_or_else(|| KmsError::missing("keyId"))?;
+        let policy = self.state.key_policy(key);
+        let named = self.named(key, &[policy]);
+        let all = self.requesters(String::new());
+        let sessions = self.sessions(&named);
+        // The marker is a number, because the ARNs of other accounts are not the caller's to see.
+        let first = resolve::marker::<usize>('w', self.request.get("Marker"))?.unwrap_or(0);
+        let (mut found, mut listed_subjects, mut marker) = (BTreeMap::new(), 0, None);
+        for (index, requester) in all.iter().copied().chain(sessions).enumerate().skip(first) {
+            if index > first && (found.len() + listed_subjects >= PAGE_MAX.1 || !self.has_time()) {
+                marker = Some(resolve::marker_of('w', &index.to_string()));
+                break;
+            }
+            let check =
+                requester.key_check((operation, action), key, &arn, GrantUse::Context(&NO_CONTEXT));
+            let Some((shown, explanation)) =
+                self.could(&check, named.contains(requester.identity.arn()))
+            else {
+                continue;
+            };
+            let role = requester
+                .identity
+                .entity
+                .filter(|role| role.trust.is_some() && self.sees(role.account));
+            let assumers = role.iter().flat_map(|role| {
+                self.until_late(&all)
+                    // A session has the limits of its source's link.
+                    .filter(|one| Check { requester: one, ..check }.link_denial().is_none())
+                    .map(|one| one.role_check("sts:AssumeRole", role))
+                    .filter_map(|step| Some((self.could(&step, false)?.0, step)))
+            });
+            let assumers: Vec<_> = assumers.collect();
+            let chained = assumers
+                .iter()
+                .filter(|(_, step)| self.sees(step.requester.account()))
+                .map(|(_, step)| (step, Some(&check)));
+            let mut subjects: Vec<_> = self
+                .until_late(role.map(|_| (&check, None)).into_iter().chain(chained))
+                .flat_map(|(first, next)| subjects_that_pass(first, next))
+                .take(WEB_IDENTITIES_MAX + 1)
+                .collect();
+            let has_more = subjects.len() > WEB_IDENTITIES_MAX;
+            subjects.truncate(WEB_IDENTITIES_MAX);
+            listed_subjects += subjects.len();
+            let entry = json!({
+                "Arn": shown,
+                "Conditional": explanation.conditional,
+                "Findings": findings(explanation),
+                "AssumableBy": BTreeSet::from_iter(assumers.iter().map(|(arn, _)| arn)),
+                "WebIdentities": subjects,
+                "HasMoreWebIdentities": has_more,
+            });
+            found.insert(shown, entry);
+        }
+        Ok(json!({
+            "KeyArn": arn,
+            "KeyState": self.state.key_state(key).name(),
+            "Action": action,
+            "Principals": found.into_values().collect::<Json>(),
+            "Marker": marker,
+        }))
+    }
+
+    /// Returns the ARNs that the key's grants or these policies name.
+    pub(in crate::analysis) fn named<'a>(
+        &'a self,
+        key: &Key,
+        policies: &[&'a BoundPolicy],
+    ) -> BTreeSet<&'a str> {
+        let grantees = self.state.grants_of(key.id, None).map(|grant| grant.terms.grantee.as_str());
+        let principals = policies.iter().flat_map(|policy| policy.document.policy().principals());
+        let arns = principals.filter_map(|one| match &one.name {
+            PrincipalName::Arn(arn) | PrincipalName::RoleSession { arn, .. } => Some(arn.as_str()),
+            _ => None,
+        });
+        grantees.chain(arns).collect()
+    }
+
+    /// Returns the role sessions among these ARNs.
+    pub(in crate::analysis) fn sessions<'a>(
+        &'a self,
+        named: &BTreeSet<&'a str>,
+    ) -> impl Iterator<Item = Requester<'a>> {
+        self.until_late(named).filter(|arn| arn.starts_with("arn:aws:sts:")).filter_map(|arn| {
+            let roles = principals::find(&self.state, &PrincipalName::parse_aws(arn)?, &[])?;
+            self.requester(roles.first()?, Some(arn))
+        })
+    }
+
+    /// Returns whether the principal belongs to an account that the caller may not see.
+    pub(in crate::analysis) fn is_hidden(&self, principal: &Requester<'_>) -> bool {
+        !self.sees(principal.account()) && principal.identity.service().is_none()
+    }
+
+    /// Decides without the name, the tags and the policies of the principal.
+    pub(in crate::analysis) fn resource_side<T>(
+        &self,
+        check: &Check<'_>,
+        decide: impl FnOnce(&Request<'_, '_>) -> T,
+    ) -> T {
+        decide(&Request {
+            policies: &AllowAll(&self.state),
+            context: &UnknownPrincipal(check),
+            ..check.request()
+        })
+    }
+
+    /// If break-glass passes the check whatever the policies say, returns whether it is open.
+    pub(in crate::analysis) fn break_glass(&self, check: &Check<'_>) -> Option<bool> {
+        let (identity, account) = (&check.requester.identity, check.requester.account());
+        let seal = self.state.break_glass.get(&account)?;
+        let passes = matches!(check.action, "kms:GetKeyPolicy" | "kms:PutKeyPolicy")
+            && identity.home == self.state.region_id()
+            && self.state.is_break_glass_role(&identity.principal.arn)
+            && account == check.account
+            && !check.key.is_some_and(|key| self.state.is_aws_managed(key));
+        passes.then(|| seal.open(&self.state, self.now).is_some())
+    }
+
+    /// Returns the ARN of the principal, and the reasons, if some request passes the check. For an
+    /// account that the caller may not see, only the resource's side counts. The ARN is then that of
+    /// the account, unless the resource names the principal.
+    pub(in crate::analysis) fn could(
+        &self,
+        check: &Check<'_>,
+        is_named: bool,
+    ) -> Option<(String, Explanation)> {
+        if check.link_denial().is_some() {
+            return None;
+        }
+        let (identity, account) = (&check.requester.identity, check.requester.account());
+        if let Some(is_open) = self.break_glass(check) {
+            let text = "Open break-glass can read and replace every key policy.".to_owned();
+            let findings = vec![Finding { side: Side::Caller, text }];
+            let conditional = !is_open;
+            return Some((
+                identity.arn().to_owned(),
+                Explanation { allowed: true, conditional, findings, ..could(&check.request()) },
+            ));
+        }
+        if !self.is_hidden(check.requester) {
+            return Some((identity.arn().to_owned(), could(&check.request())))
+                .filter(|(_, result)| result.allowed);
+        }
+        let mut result = self.resource_side(check, could);
+        result.conditional = true;
+        result.findings.truncate(1);
+        result.findings.first_mut()?.text = format!(
+            "The key policy or a grant allows it. The IAM policies of account {account} decide too."
+        );
+        result.allowed.then(|| {
+            (if is_named { identity.arn().to_owned() } else { account.root_arn() }, result)
+        })
+    }
+}
