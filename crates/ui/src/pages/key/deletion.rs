@@ -1,0 +1,303 @@
+//! What breaks if a key is deleted, and the form that schedules the deletion.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use keyward_api::{Operation, Plane};
+use keyward_commands::Request;
+use keyward_model::limits::PENDING_WINDOW_DAYS_DEFAULT;
+use keyward_model::{KeySpec, KeyState};
+use keyward_proto::v1;
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::changes::{self, Change};
+use super::{Key, Tab, details, gaps, grants, in_hour, is_hidden, last_use};
+use crate::actor::May;
+use crate::html::{Page, Shell, Tone, card, facts, items, notice, number, plural};
+use crate::html::{principal, table, text, times, verbatim};
+use crate::pages::cost::usage::check_permission;
+use crate::problem::Problem;
+use crate::reply::{Outcome, Reply};
+use crate::visit::Visit;
+
+const ACTION: &str = "kms:ScheduleKeyDeletion";
+const WAITING_DAYS: RangeInclusive<i32> = 7..=30;
+/// How many days back the page looks for callers.
+const RECENT_DAYS: i64 = 90;
+const CALLERS_SHOWN: usize = 10;
+const GRANTEES_SHOWN: usize = 5;
+
+pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
+    let key = Key::load(visit, name).await?;
+    Ok(page(visit, &key, None).await.into())
+}
+
+pub(crate) async fn submit(visit: &Visit, name: &str) -> Outcome {
+    let key = Key::load(visit, name).await?;
+    Ok(match schedule(visit, &key).await {
+        Ok(done) => Reply::done(key.tab(Tab::Details), done),
+        Err(problem) => page(visit, &key, Some(&problem)).await.status(problem.status).into(),
+    })
+}
+
+async fn schedule(visit: &Visit, key: &Key) -> Result<String, Problem> {
+    let user = key.user_for(visit, ACTION)?;
+    if visit.field("name").trim() != key.name() {
+        let message =
+            format!("To delete this key, type its name: {}. Nothing has changed.", key.name());
+        return Err(Problem::invalid(message));
+    }
+    let days = changes::days(visit.field("days"), "waiting period", WAITING_DAYS)?;
+    let request = v1::ScheduleKeyDeletionRequest {
+        key_id: key.reference.clone(),
+        pending_window_in_days: Some(days),
+    };
+    let scheduled = change!(user, key.schedule_key_deletion, request).await?;
+    let when = match &scheduled.deletion_date {
+        Some(date) => format!("on {}", times::text(times::of_proto(date))),
+        None => format!("{days} days after its last replica"),
+    };
+    Ok(format!("The key will be deleted {when}. Until then, you can cancel the deletion."))
+}
+
+async fn page(visit: &Visit, key: &Key, problem: Option<&Problem>) -> Page {
+    let since = recent(visit);
+    let (callers, grantees, regions) =
+        tokio::join!(callers(visit, key, &since), grantees(visit, key), regions(visit, key));
+    let default_days = PENDING_WINDOW_DAYS_DEFAULT.to_string();
+    let days = if visit.is_post() { visit.field("days").trim() } else { &default_days };
+    let access = html! { a href=(key.tab(Tab::Access)) { "Who can use it" } };
+    let body = html! {
+        @if let Some(problem) = problem { (problem) }
+        div.deletion {
+            div.stack {
+                (card("Who used it lately", access, recent_use(visit, key, &callers)))
+                (card("What goes with it", "", consequences(key, grantees, regions)))
+            }
+            div.stack {
+                @if key.state() == Some(KeyState::Enabled) { (disable_first(visit, key)) }
+                (card("Schedule the deletion", "", form(visit, key, days)))
+            }
+        }
+    };
+    let callers = Shell::new("key access").arg(&key.reference).option("--show", Some("used"));
+    let schedule = Shell::new("key schedule-deletion").arg(&key.reference);
+    key.step(visit, &format!("Delete {}", key.name()))
+        .body(body)
+        .command(callers.option("--since", Some(since)))
+        .command(schedule.option("--days", Some(days)))
+}
+
+/// Shows who has used a key lately, to a person who approves its deletion.
+pub(crate) async fn recent_users(visit: &Visit, name: &str) -> Result<Markup, Problem> {
+    let key = Key::load(visit, name).await?;
+    Ok(recent_use(visit, &key, &callers(visit, &key, &recent(visit)).await))
+}
+
+fn recent(visit: &Visit) -> String {
+    times::rfc3339(visit.now() - RECENT_DAYS * times::DAY)
+}
+
+async fn callers(visit: &Visit, key: &Key, since: &str) -> Result<Value, Problem> {
+    let analyst = visit.analyst()?;
+    check_permission(analyst).await?;
+    let request = Request::new("ListKeyAccess").with("KeyId", &key.arn).with("Show", "used");
+    let found = analyst
+        .call(request.with("Since", since).optional("MaxItems", Some(CALLERS_SHOWN)))
+        .await?;
+    if found["UsageHidden"] == true {
+        return Err(Problem::not_allowed(
+            "You may not see the usage of this key (keyward:GetUsage).",
+        ));
+    }
+    Ok(found)
+}
+
+fn recent_use(visit: &Visit, key: &Key, callers: &Result<Value, Problem>) -> Markup {
+    let found = callers.as_ref().unwrap_or(&Value::Null);
+    let principals = items(&found["Principals"]);
+    let is_whole = found["Marker"].is_null();
+    let missing = items(&found["NotCovered"]).iter().map(text);
+    let missing: BTreeSet<_> = missing.chain(key.gaps.iter().map(String::as_str)).collect();
+    let last = times::parse(&key.row["LastUsed"]);
+    let is_recent = last.is_some_and(|last| visit.now() - last < RECENT_DAYS * times::DAY);
+    let (tone, verdict) = match principals.len() as u64 {
+        0 if is_recent => (Tone::Bad, format!("The key was used in the last {RECENT_DAYS} days.")),
+        0 if callers.is_err() || !is_whole => {
+            (Tone::Warning, "This page cannot tell who has used the key.".to_owned())
+        }
+        0 => {
+            let tone = if missing.is_empty() { Tone::Good } else { Tone::Neutral };
+            (tone, format!("No use is recorded in the last {RECENT_DAYS} days."))
+        }
+        count => {
+            let (least, count) =
+                (if is_whole { "" } else { "At least " }, plural(count, "principal"));
+            (Tone::Bad, format!("{least}{count} used the key in the last {RECENT_DAYS} days."))
+        }
+    };
+    let columns = ["Principal", "Operations", ">Calls", "Last call"];
+    html! {
+        (notice(tone, html! {
+            p { strong { (verdict) } }
+            @if last.is_some() { p { "Last successful use: " (last_use(visit, &key.row)) } }
+        }))
+        @if let Err(problem) = callers { (problem) }
+        @if !principals.is_empty() {
+            (table(&columns, principals.iter().map(|one| caller(visit, key, one))))
+        }
+        @if !is_whole {
+            p { a href=(key.tab(Tab::Access).with("show", "used")) { "Search for all callers" } }
+        }
+        (gaps(missing))
+        p.muted.small {
+            "This counts calls in this Region. Data that nobody has read lately, such as a backup, "
+            "can still need the key."
+        }
+    }
+}
+
+fn caller(visit: &Visit, key: &Key, caller: &Value) -> Vec<Markup> {
+    let is_use = |did: &&Value| {
+        let operation = Operation::named(text(&did["Operation"]));
+        operation.is_some_and(|it| it.plane() == Plane::Use) && did["LastHour"].is_string()
+    };
+    let uses: Vec<_> = items(&caller["Did"]).iter().filter(is_use).collect();
+    let names: Vec<_> = uses.iter().map(|did| text(&did["Operation"])).collect();
+    let count = |member: &str| uses.iter().filter_map(|did| did[member].as_u64()).sum::<u64>();
+    let last = uses.iter().filter_map(|did| times::parse(&did["LastHour"])).max();
+    vec![
+        principal(text(&caller["Arn"]), Some(&key.account)),
+        html! { (names.join(", ")) },
+        html! { (number(count("Calls").saturating_sub(count("Denied")))) },
+        last.map(|hour| in_hour(hour, visit.now())).unwrap_or_default(),
+    ]
+}
+
+async fn grantees(visit: &Visit, key: &Key) -> Result<Markup, Problem> {
+    let found = grants::list(visit, key, None).await?;
+    let names: BTreeSet<_> = found.grants.iter().map(grants::grantee).collect();
+    Ok(html! {
+        @if names.is_empty() {
+            span.muted { "None" }
+        } @else {
+            a href=(key.tab(Tab::Grants)) {
+                @if found.truncated { "More than " }
+                (plural(found.grants.len() as u64, "grant"))
+            }
+            @for (index, name) in names.iter().take(GRANTEES_SHOWN).enumerate() {
+                (if index == 0 { ", for " } else { ", " }) (principal(name, Some(&key.account)))
+            }
+            @if names.len() > GRANTEES_SHOWN { " and others" }
+        }
+    })
+}
+
+/// Returns nothing for a key of one Region.
+async fn regions(visit: &Visit, key: &Key) -> Option<Result<Markup, Problem>> {
+    if !key.id.starts_with("mrk-") {
+        return None;
+    }
+    Some(details::replication(visit, key).await.map(|status| {
+        let (own, others): (Vec<_>, Vec<_>) =
+            status.regions.iter().partition(|it| it.arn == key.arn);
+        let others: Vec<_> = others.iter().map(|it| it.region.as_str()).collect();
+        html! {
+            @if others.is_empty() {
+                span.muted { "None" }
+            } @else {
+                "The key stays in " (others.join(", ")) ", and can still be used there."
+                @if own.iter().any(|it| it.primary) {
+                    " This is the primary: it stops working at once, but its waiting period begins "
+                    "only when the last replica is deleted."
+                }
+            }
+        }
+    }))
+}
+
+fn consequences(
+    key: &Key,
+    grantees: Result<Markup, Problem>,
+    regions: Option<Result<Markup, Problem>>,
+) -> Markup {
+    let unknown = |why: &str| html! { strong { "Unknown. " } span.muted { (why) } };
+    let known = |part: Result<Markup, Problem>| part.unwrap_or_else(|it| unknown(it.message()));
+    let has_public_key =
+        KeySpec::named(text(&key.row["KeySpec"])).is_some_and(KeySpec::is_asymmetric);
+    let data = html! {
+        @match text(&key.row["KeyUsage"]) {
+            "SIGN_VERIFY" => "Nobody can sign with it again, or have the Region verify its signatures.",
+            "GENERATE_VERIFY_MAC" => "Its MACs can no longer be verified.",
+            "KEY_AGREEMENT" | "ENCAPSULATE_DECAPSULATE" => "Its shared secrets can no longer be derived.",
+            _ => "What it has encrypted, also through data keys, can no longer be decrypted.",
+        }
+        @if has_public_key { " Those who have its public key use that without any call." }
+    };
+    let names = items(&key.row["Aliases"]);
+    let aliases = html! {
+        @if !names.is_empty() {
+            div.line { @for name in names { span.pair { (verbatim(text(name))) } } }
+        } @else if is_hidden(&key.row, "kms:ListAliases") {
+            (unknown("You need kms:ListAliases."))
+        } @else {
+            span.muted { "None" }
+        }
+    };
+    let rows = [("Data", data), ("Aliases", aliases), ("Grants", known(grantees))];
+    facts(rows.into_iter().chain(regions.map(|regions| ("Other Regions", known(regions)))))
+}
+
+fn disable_first(visit: &Visit, key: &Key) -> Markup {
+    let content = html! {
+        p {
+            "A disabled key fails like a deleted one, but you can enable it again at any time. "
+            "Disable it for some weeks, and see whether anything breaks."
+        }
+        (Change::Disable.form(visit, key))
+    };
+    card("Safer: disable it first", "", content)
+}
+
+fn form(visit: &Visit, key: &Key, days: &str) -> Markup {
+    let may = key.may(ACTION);
+    let fields = html! {
+        div.stack {
+            p {
+                "The key stops working " strong { "at once" } ". You can cancel during the waiting "
+                "period. After that, the deletion cannot be undone."
+            }
+            label.field.days {
+                span { "Waiting period in days" }
+                input type="number" name="days" value=(days) required
+                    min=(WAITING_DAYS.start()) max=(WAITING_DAYS.end());
+            }
+            label.field {
+                span { "To confirm, type " code { (verbatim(key.name())) } }
+                input type="text" name="name" value=(visit.field("name")) required
+                    autocomplete="off" spellcheck="false";
+            }
+            div.buttons {
+                button.primary.danger { "Schedule deletion" }
+                a.button.quiet href=(key.link()) { "Keep the key" }
+            }
+            @if may == May::WithApproval {
+                p.muted.small {
+                    "A second person must approve this. Send the form to ask, and again, with the "
+                    "same waiting period, after the approval."
+                }
+            }
+        }
+    };
+    html! {
+        @if !key.state_allows(ACTION) && key.state_allows("kms:CancelKeyDeletion") {
+            p { "The deletion is already scheduled." }
+            (Change::CancelDeletion.form(visit, key))
+        } @else if let May::No(reason) = &may {
+            div.line { button.danger disabled { "Schedule deletion" } span.muted.small { (reason) } }
+        } @else {
+            (visit.form(&key.link().then("delete"), fields))
+        }
+    }
+}
