@@ -1,8 +1,14 @@
 //! Actions that explain: who can do what, why a call was denied, and what was used.
 
+mod as_caller;
 pub(crate) mod explain;
+mod identity_search;
+mod key_access;
+mod key_search;
 mod lint;
+mod own_permissions;
 pub(crate) mod policies;
+mod policy_preview;
 pub(crate) mod usage;
 mod web_identities;
 

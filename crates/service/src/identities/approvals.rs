@@ -464,16 +464,20 @@ impl<'a> ActionContext<'a> {
 
     /// An approver needs a certificate. Access keys prove less: an administrator of IAM can create
     /// them alone, and linked Regions know their secrets.
-    pub(crate) fn may_decide(&self, approval: &Approval) -> bool {
+    pub(crate) fn is_approver(&self) -> bool {
         let identity = &self.requester.identity;
-        let is_approver = self
+        let is_named = self
             .state
             .approval_rule
             .iter()
             .any(|rule| rule.approvers.contains(&identity.reference()));
+        identity.is_operator() || (is_named && identity.access_key.is_none())
+    }
+
+    pub(crate) fn may_decide(&self, approval: &Approval) -> bool {
         let is_of_account = !approval.is_of_operator
             && approval.requester.arn.account() == self.requester.account();
-        identity.is_operator() || (is_approver && is_of_account && identity.access_key.is_none())
+        self.is_approver() && (is_of_account || self.requester.identity.is_operator())
     }
 
     pub(crate) fn list_approvals(&self) -> Result<Json, KmsError> {

@@ -1,25 +1,138 @@
 //! The permissions that each action needs. No handler runs before they are checked.
 
-use keyward_api::actions::{Handler, Read, Write};
+use std::collections::BTreeMap;
+
+use keyward_api::ActionRequest;
+use keyward_api::actions::{ACTIONS, Action, Handler, Read, Write};
 use keyward_model::{EntityKind, KmsError};
-use keyward_state::{BUILT_IN_PREFIX, SessionKind};
+use keyward_state::{BUILT_IN_PREFIX, Entity, SessionKind};
 
 use super::context::ActionContext;
 use super::oidc_providers::UPDATE_KEYS;
 use crate::access::authorize::conditions::ActionParameters;
 use crate::access::authorize::{Check, Decisions, Subject};
 
+/// What decides about a call of an action.
+pub(crate) enum Rule {
+    Allowed,
+    /// With the reason.
+    Denied(&'static str),
+    /// The policies of the caller, and the trust policy of the role.
+    Role,
+    /// The caller must be able to decide the request that waits for approval.
+    Approver,
+    /// The caller needs one of these other permissions.
+    AnyOf(&'static [&'static str]),
+    /// The policies of the caller.
+    Policies,
+}
+
+/// Returns the permissions that decide an action which has none of its own. Such an action shows
+/// only what they show, so a Deny of them holds for it too.
+const fn borrowed_permissions(handler: Handler) -> &'static [&'static str] {
+    match handler {
+        Handler::SearchKeys => &["kms:ListKeys", "kms:ListAliases", "keyward:GetUsage"],
+        Handler::SearchIdentities => &["iam:ListUsers", "iam:ListRoles"],
+        Handler::ListKeyAccess => &["keyward:WhoCan", "keyward:GetUsage"],
+        Handler::PreviewKeyPolicy => &["keyward:WhoCan"],
+        _ => &[],
+    }
+}
+
+pub(crate) fn action_with(permission: &str) -> Option<&'static Action> {
+    ACTIONS.iter().find(|action| action.permission == permission)
+}
+
+/// Fails for an action whose name has no effect in a policy.
+pub(crate) fn require_own_permission(permission: &str) -> Result<(), KmsError> {
+    let Some(action) = action_with(permission) else { return Ok(()) };
+    let instead = match borrowed_permissions(action.handler) {
+        [] if action.handler == Handler::CheckPermissions => {
+            "every principal may ask about itself".to_owned()
+        }
+        [] => return Ok(()),
+        others => format!("ask about {}", others.join(" or ")),
+    };
+    Err(KmsError::validation(format!("{permission} has no permission of its own: {instead}")))
+}
+
 impl ActionContext<'_> {
-    /// Decides who may call the action. The first arm that matches applies.
-    pub(crate) fn authorize(&self, decisions: &Decisions) -> Result<(), KmsError> {
+    /// Returns what decides about the call. The first arm that matches applies.
+    pub(crate) fn rule(&self) -> Rule {
         use Handler as H;
-        let Self { requester, request, target, tags, .. } = self;
-        let (identity, action, resource) = (&requester.identity, request.action, &self.resource());
-        let require = |holds: bool, reason: &str| match holds {
-            true => Ok(()),
-            false => {
-                Err(requester.denied(action.permission, resource, &format!("because {reason}")))
+        let (identity, request) = (&self.requester.identity, self.request);
+        let require = |holds, reason| if holds { Rule::Allowed } else { Rule::Denied(reason) };
+        let kind = identity.entity.map(|entity| entity.kind);
+        match (request.action.handler, identity.session_kind()) {
+            (H::GetCallerIdentity, _) => Rule::Allowed,
+            (H::AssumeRoleWithWebIdentity, _) => {
+                Rule::Denied("it needs no credentials: call it on this Region's AWS port")
             }
+            (_, Some(SessionKind::Forwarded { .. } | SessionKind::Service { .. })) => {
+                Rule::Denied("a service's session can only call KMS")
+            }
+            (H::CreateForwardAccessSession | H::CreateServiceSession | H::AuthorizeRequest, _) => {
+                require(kind == Some(EntityKind::Service), "the caller is not a service")
+            }
+            (H::GetSessionToken, session) => require(
+                kind == Some(EntityKind::User) && session.is_none(),
+                "it needs a user's long-term credentials",
+            ),
+            (H::AssumeRole, _) if identity.is_operator() => {
+                Rule::Denied("operators cannot assume roles")
+            }
+            // The role's session would outlast break-glass and its alarm.
+            (H::AssumeRole, Some(SessionKind::BreakGlass)) => {
+                Rule::Denied("break-glass cannot assume roles")
+            }
+            (H::AssumeRole, _) => Rule::Role,
+            (H::OpenBreakGlass, _) => {
+                self.why_not_open_break_glass().map_or(Rule::Allowed, Rule::Denied)
+            }
+            (H::ApproveRequest | H::DenyRequest, _) => Rule::Approver,
+            _ if identity.is_operator() => Rule::Allowed,
+            (H::CloseBreakGlass, _) => require(
+                self.has_opened_break_glass() || self.is_keeper(),
+                "it has not opened break-glass, and is neither a keeper nor an operator",
+            ),
+            (H::SetApprovalRule | H::SealBreakGlass | H::ListBreakGlass, _)
+            | (H::SetServiceScope | H::ListServiceScopes, _) => {
+                Rule::Denied("the caller is not an operator")
+            }
+            _ if self.account != self.requester.account() => {
+                Rule::Denied("only operators can choose the account")
+            }
+            // The list has only the caller's own requests, and those that it may decide.
+            (H::ListApprovals | H::CheckPermissions, _) => Rule::Allowed,
+            // The handlers leave out each member that the caller may not see.
+            (H::SearchKeys, _) if request.get("KeyId").is_some() => Rule::Allowed,
+            (H::SearchIdentities, _) if request.get("Principal").is_some() => Rule::Allowed,
+            (H::SearchKeys, _) => Rule::AnyOf(borrowed_permissions(H::SearchKeys)),
+            (_, Some(SessionKind::User)) => {
+                Rule::Denied("a session of GetSessionToken cannot call IAM")
+            }
+            (H::Read(_, Read::Get | Read::Version | Read::Versions), _)
+                if self.resource().starts_with(BUILT_IN_PREFIX) =>
+            {
+                Rule::Allowed
+            }
+            // A malicious Region could give its own principals any policy.
+            (H::Write(..), _) if !identity.is_local(self.state) => {
+                Rule::Denied("it belongs to another Region: call IAM at that Region's endpoint")
+            }
+            (handler, _) => match borrowed_permissions(handler) {
+                [] => Rule::Policies,
+                others => Rule::AnyOf(others),
+            },
+        }
+    }
+
+    /// Decides whether the caller may call the action.
+    pub(crate) fn authorize(&self, decisions: &Decisions) -> Result<(), KmsError> {
+        let Self { requester, request, target, tags, .. } = self;
+        let (action, resource) = (request.action, &self.resource());
+        let deny = |reason: &str| {
+            Err(requester.denied(action.permission, resource, &format!("because {reason}")))
         };
         let enforce_one = |check: Check<'_>| {
             let parameters =
@@ -35,69 +148,27 @@ impl ActionContext<'_> {
             tags: target.map(|target| &target.tags),
             ..requester.identity_check(action.permission, resource)
         };
-        let kind = identity.entity.map(|entity| entity.kind);
-        match (action.handler, identity.session_kind()) {
-            (H::GetCallerIdentity, _) => Ok(()),
-            (H::AssumeRoleWithWebIdentity, _) => {
-                require(false, "it needs no credentials: call it on this Region's AWS port")
-            }
-            (_, Some(SessionKind::Forwarded { .. } | SessionKind::Service { .. })) => {
-                require(false, "a service's session can only call KMS")
-            }
-            (H::CreateForwardAccessSession | H::CreateServiceSession | H::AuthorizeRequest, _) => {
-                require(kind == Some(EntityKind::Service), "the caller is not a service")
-            }
-            (H::GetSessionToken, session) => require(
-                kind == Some(EntityKind::User) && session.is_none(),
-                "it needs a user's long-term credentials",
-            ),
-            (H::AssumeRole, _) if identity.is_operator() => {
-                require(false, "operators cannot assume roles")
-            }
-            // The role's session would outlast break-glass and its alarm.
-            (H::AssumeRole, Some(SessionKind::BreakGlass)) => {
-                require(false, "break-glass cannot assume roles")
-            }
-            (H::AssumeRole, _) => {
+        match self.rule() {
+            Rule::Allowed => Ok(()),
+            Rule::Denied(reason) => deny(reason),
+            Rule::Role => {
                 let role = target.ok_or_else(|| {
                     requester.opaque_denial(action.permission, Subject::Named(resource))
                 })?;
                 enforce(requester.role_check(action.permission, role), Some("sts:TagSession"))
             }
-            (H::OpenBreakGlass, _) => {
-                self.why_not_open_break_glass().map_or(Ok(()), |reason| require(false, reason))
+            Rule::Approver if self.may_decide(self.approval()?) => Ok(()),
+            Rule::Approver => {
+                deny("the caller is not an approver of this request, or has no certificate")
             }
-            (H::ApproveRequest | H::DenyRequest, _) => require(
-                self.may_decide(self.approval()?),
-                "the caller is not an approver of this request, or has no certificate",
-            ),
-            _ if identity.is_operator() => Ok(()),
-            (H::CloseBreakGlass, _) => require(
-                self.has_opened_break_glass() || self.is_keeper(),
-                "it has not opened break-glass, and is neither a keeper nor an operator",
-            ),
-            (H::SetApprovalRule | H::SealBreakGlass | H::ListBreakGlass, _)
-            | (H::SetServiceScope | H::ListServiceScopes, _) => {
-                require(false, "the caller is not an operator")
+            Rule::AnyOf(permissions) => {
+                let passes = |one: &&&str| {
+                    decisions.unrecorded(|own| self.authorize_as(one, None, own)).is_ok()
+                };
+                let deciding = permissions.iter().find(passes).unwrap_or(&permissions[0]);
+                self.authorize_as(deciding, None, decisions)
             }
-            _ if self.account != requester.account() => {
-                require(false, "only operators can choose the account")
-            }
-            // The list has only the caller's own requests, and those that it may decide.
-            (H::ListApprovals, _) => Ok(()),
-            (_, Some(SessionKind::User)) => {
-                require(false, "a session of GetSessionToken cannot call IAM")
-            }
-            (H::Read(_, Read::Get | Read::Version | Read::Versions), _)
-                if resource.starts_with(BUILT_IN_PREFIX) =>
-            {
-                Ok(())
-            }
-            // A malicious Region could give its own principals any policy.
-            (H::Write(..), _) if !identity.is_local(self.state) => {
-                require(false, "it belongs to another Region: call IAM at that Region's endpoint")
-            }
-            (H::Write(_, Write::Create), _) => {
+            Rule::Policies if matches!(action.handler, Handler::Write(_, Write::Create)) => {
                 // A new entity has the tags of its request.
                 let check = Check { tags: Some(tags), ..check };
                 enforce(check, Some(&action.permission.replace("Create", "Tag")))?;
@@ -106,7 +177,37 @@ impl ActionContext<'_> {
                     false => Ok(()),
                 }
             }
-            _ => enforce(check, None),
+            Rule::Policies => enforce(check, None),
         }
+    }
+
+    /// Decides another call of the caller, without optional parameters: an action, or an operation
+    /// of KMS that has no key.
+    pub(crate) fn authorize_as(
+        &self,
+        permission: &str,
+        target: Option<&Entity>,
+        decisions: &Decisions,
+    ) -> Result<(), KmsError> {
+        match action_with(permission) {
+            Some(action) => self.as_call_of(action, target, |other| other.authorize(decisions)),
+            None => self.requester.identity_check(permission, "*").enforce(decisions),
+        }
+    }
+
+    /// Returns whether [`Self::authorize_as`] passes. It must run in a search.
+    pub(crate) fn permits(&self, permission: &str, target: Option<&Entity>) -> bool {
+        self.authorize_as(permission, target, &Decisions::of_search()).is_ok()
+    }
+
+    /// Passes to `work` the context that a call of another action would have, without parameters.
+    pub(crate) fn as_call_of<T>(
+        &self,
+        action: &'static Action,
+        target: Option<&Entity>,
+        work: impl FnOnce(&ActionContext<'_>) -> T,
+    ) -> T {
+        let request = &ActionRequest { action, parameters: BTreeMap::new() };
+        work(&ActionContext { request, target, tags: BTreeMap::new(), ..*self })
     }
 }

@@ -12,7 +12,7 @@ use keyward_api::{GetKeyLastUsageRequest, GetKeyLastUsageResponse, KeyLastUsageD
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, NodeId, Timestamp};
 use keyward_raft::Member;
-use keyward_state::{Command, KeyUse};
+use keyward_state::{Command, KeyUse, State};
 use parking_lot::Mutex;
 
 use super::Keys;
@@ -117,7 +117,7 @@ fn not_reported() -> KmsError {
 
 impl<E: Env> Keys<E> {
     /// Has every member report its uses. Returns the members that have not done so in time.
-    pub(super) async fn collect_key_uses(&self, deadline: Duration) -> Vec<NodeId> {
+    pub(crate) async fn collect_key_uses(&self, deadline: Duration) -> Vec<NodeId> {
         // The call needs the other half of its time.
         let timeout = REQUEST_TIMEOUT.min(self.host.remaining(deadline) / 2);
         let report = |Member { node, address, .. }| async move {
@@ -166,8 +166,7 @@ impl<E: Env> Keys<E> {
         _: &GetKeyLastUsageRequest,
     ) -> Result<GetKeyLastUsageResponse, KmsError> {
         let key = &ctx.key()?.key;
-        let uses = [ctx.state.key_use(&key.id).copied(), self.key_uses.get(&key.id)];
-        let last = uses.into_iter().flatten().max_by_key(|used| used.at);
+        let last = self.last_use(ctx.state, &key.id);
         let since = ctx.state.key_uses_since.unwrap_or(ctx.state.time);
         let known_until = last.map_or(key.created, |used| used.at);
         Ok(GetKeyLastUsageResponse {
@@ -182,6 +181,12 @@ impl<E: Env> Keys<E> {
             tracking_start_date: Some(date(since.max(key.created))),
             key_creation_date: Some(date(key.created)),
         })
+    }
+
+    /// Returns the last use of a key that was reported, or that this node has served.
+    pub(crate) fn last_use(&self, state: &State, key: &KeyId) -> Option<KeyUse> {
+        let uses = [state.key_use(key).copied(), self.key_uses.get(key)];
+        uses.into_iter().flatten().max_by_key(|used| used.at)
     }
 
     /// Remembers a use of a key.

@@ -101,6 +101,17 @@ impl<E: Env> Keys<E> {
     }
 }
 
+impl Requester<'_> {
+    /// Returns whether open break-glass allows the operation, whatever the policies say.
+    pub(crate) fn is_break_glass_call(&self, operation: Operation, key: &Key) -> bool {
+        self.identity.is_break_glass()
+            && self.narrow_links().next().is_none()
+            && key.account == self.account()
+            && !self.state.is_aws_managed(key)
+            && matches!(operation, Operation::GetKeyPolicy | Operation::PutKeyPolicy)
+    }
+}
+
 impl CallContext<'_> {
     /// Checks every permission that the request needs, and stores the keys that it may use.
     pub(crate) fn authorize(&mut self) -> Result<(), KmsError> {
@@ -241,12 +252,7 @@ impl CallContext<'_> {
             arn: self.resolver().arn(key),
             tests_last_use: false,
         };
-        if self.requester.identity.is_break_glass()
-            && self.requester.narrow_links().next().is_none()
-            && key.account == self.requester.account()
-            && !self.state.is_aws_managed(key)
-            && matches!(self.operation, Operation::GetKeyPolicy | Operation::PutKeyPolicy)
-        {
+        if self.requester.is_break_glass_call(self.operation, key) {
             decisions.record_allowed([Some(&"break-glass".into()), None]);
             return Ok(permitted);
         }

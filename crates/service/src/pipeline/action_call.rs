@@ -149,7 +149,7 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
             Handler::SimulateRequest => kms.analyses.analyze(ctx, Analysis::simulate).await,
             Handler::WhoCan => kms.analyses.analyze(ctx, Analysis::who_can).await,
             Handler::LintPolicies => kms.analyses.analyze(ctx, Analysis::lint).await,
-            Handler::SearchKeys => kms.analyses.search_keys(ctx).await,
+            Handler::SearchKeys => kms.analyses.search_keys(ctx, &kms.keys).await,
             Handler::SearchIdentities => kms.analyses.search_identities(ctx).await,
             Handler::CheckPermissions => kms.analyses.check_permissions(ctx).await,
             Handler::ListKeyAccess => kms.analyses.list_key_access(ctx).await,

@@ -148,9 +148,18 @@ async fn a_principal_without_iam_permissions_can_call_only_the_actions_that_need
             not_denied.push(action.name());
         }
     }
-    // The last two fail earlier, because the approval does not exist.
+    // SearchKeys needs a permission of KMS. The last two fail earlier, because the approval does
+    // not exist.
     assert_eq!(
         not_denied,
-        ["GetCallerIdentity", "GetSessionToken", "ListApprovals", "ApproveRequest", "DenyRequest"]
+        [
+            "GetCallerIdentity",
+            "GetSessionToken",
+            "SearchKeys",
+            "CheckPermissions",
+            "ListApprovals",
+            "ApproveRequest",
+            "DenyRequest"
+        ]
     );
 }

@@ -45,6 +45,19 @@ impl StepsLeft {
 }
 
 impl Decisions {
+    /// Returns decisions that have the steps of another thread. Only a search may use them.
+    pub(crate) fn of_search() -> Self {
+        Self { steps_left: StepsLeft(CALL_STEPS_MAX.into()), ..Self::default() }
+    }
+
+    /// Runs decisions whose work counts, but whose reasons stay out of the audit record.
+    pub(crate) fn unrecorded<T>(&self, decide: impl FnOnce(&Self) -> T) -> T {
+        let own = Self { steps_left: StepsLeft(self.steps_left.get().into()), ..Self::default() };
+        let result = decide(&own);
+        self.steps_left.set(own.steps_left.get());
+        result
+    }
+
     /// Returns whether the decisions were cut short. Their results then mean nothing, and the call
     /// must use [`Requester::decide_again`].
     pub(crate) fn are_too_costly(&self) -> bool {
@@ -70,8 +83,7 @@ impl Decisions {
     ) -> Result<T, KmsError> {
         self.clear();
         let work = move || {
-            let own = Self::default();
-            own.steps_left.set(CALL_STEPS_MAX);
+            let own = Self::of_search();
             let result = decide(&own);
             let result = if own.are_too_costly() { Err(too_costly()) } else { result };
             ((result, own.reasons.into_inner()), CALL_STEPS_MAX - own.steps_left.get())
@@ -83,6 +95,11 @@ impl Decisions {
 }
 
 impl Check<'_> {
+    /// Returns whether [`Self::enforce`] would pass. It must run in a search.
+    pub(crate) fn passes(&self) -> bool {
+        self.verdict(&Budget::unlimited()).is_ok() && self.link_denial().is_none()
+    }
+
     /// Like [`Decisions::within_budget`], and notes whose resource the work is for.
     pub(super) fn within_budget<T>(
         &self,
