@@ -1,5 +1,7 @@
 //! Explains a past call from its audit record, which has the reasons for its authorization.
 
+mod simulation;
+
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -184,6 +186,10 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
     if let Some(token) = token.filter(|_| sees_caller) {
         explanation["Issuer"] = format!("https://{}", token.issuer).into();
         explanation["Subject"] = token.subject.into();
+    }
+    // It has values of both sides.
+    if sees_caller && sees_resource && hidden.is_empty() {
+        explanation["Simulation"] = simulation::simulation(record).into();
     }
     Some(explanation)
 }

@@ -1,0 +1,251 @@
+//! Explains a past call: what decided it, and what the same call would get now.
+
+pub(crate) mod findings;
+pub(crate) mod policies;
+
+use http::StatusCode;
+use keyward_commands::Request;
+use maud::{Markup, html};
+use serde_json::Value;
+
+use self::findings::findings_of;
+use self::policies::Decision;
+use super::identities::iam::Reader;
+use super::simulator::question::Question;
+use crate::html::{Link, Page, Section, Shell, Tone, account_of, badge, card, facts, items};
+use crate::html::{key_name, or_why, principal, prose, short_name, text, times, verbatim};
+use crate::problem::Problem;
+use crate::reply::{Outcome, Reply};
+use crate::visit::Visit;
+
+const PASTED_BYTES_MAX: usize = 8000;
+
+fn is_request_id(word: &str) -> bool {
+    let lengths: Vec<_> = word.split('-').map(str::len).collect();
+    (lengths == [8, 4, 4, 4, 12] || lengths == [32])
+        && word.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+}
+
+/// Returns the request id that a text is, or that an error message in it names. The ids of keys
+/// look the same, so within a message only one with a label counts.
+fn request_id(pasted: &str) -> Option<String> {
+    let pasted = pasted.to_ascii_lowercase();
+    let labels = ["request id", "requestid", "request-id", "request_id", "keyward explain"];
+    let ends = labels.iter().flat_map(|it| pasted.match_indices(it).map(|(at, _)| at + it.len()));
+    let word_at = |at: usize| {
+        let rest = pasted[at..].trim_start_matches(|c: char| !c.is_alphanumeric());
+        let word = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next()?;
+        is_request_id(word).then_some((at, word))
+    };
+    let labelled = ends.filter_map(word_at).max().map(|(_, id)| id);
+    labelled.or(is_request_id(&pasted).then_some(&pasted)).map(str::to_owned)
+}
+
+pub(crate) async fn find(visit: &Visit) -> Outcome {
+    let Some(pasted) = visit.param("id") else { return Ok(lookup("", None).into()) };
+    if pasted.len() > PASTED_BYTES_MAX {
+        let message =
+            format!("The text has more than {PASTED_BYTES_MAX} bytes. Paste only the error.");
+        return Ok(lookup("", Some(Problem::invalid(message))).into());
+    }
+    match request_id(pasted) {
+        Some(id) => Ok(Reply::go(Link::to("/audit/requests").then(&id))),
+        None => Ok(lookup(pasted, Some(no_id())).into()),
+    }
+}
+
+fn no_id() -> Problem {
+    Problem::new(
+        StatusCode::BAD_REQUEST,
+        "This has no request id",
+        "A denial ends with its id, as in: (request id 1234abcd-12ab-34cd-56ef-1234567890ab)",
+    )
+}
+
+fn lookup(pasted: &str, problem: Option<Problem>) -> Page {
+    let status = problem.as_ref().map_or(StatusCode::OK, |problem| problem.status);
+    let body = html! {
+        section.card.narrow {
+            @if let Some(problem) = problem { (problem) }
+            form.stack method="get" action="/audit/requests" {
+                label.field {
+                    span { "Request id, or the whole error message" }
+                    textarea.mono name="id" rows="5" maxlength=(PASTED_BYTES_MAX) required
+                        spellcheck="false" placeholder="AccessDeniedException: User: … (request id …)" {
+                        (pasted)
+                    }
+                }
+                div.buttons { button.primary { "Explain" } }
+            }
+        }
+    };
+    Page::new(Section::Audit, "Explain a call")
+        .parent("Audit", Link::to("/audit"))
+        .subtitle("Find out which statement decided a call, and what would change the result.")
+        .status(status)
+        .body(body)
+        .command(Shell::new("explain").arg("REQUEST-ID"))
+}
+
+pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
+    let Some(id) = request_id(id) else { return Ok(lookup(id, Some(no_id())).into()) };
+    let reader = Reader::new(visit).await?;
+    let request = Request::new("ExplainRequest").with("RequestId", &id);
+    let call = match reader.call(reader.arn(), request).await {
+        Err(problem) if problem.status == StatusCode::NOT_FOUND => {
+            let next = "Check the id, and that the call went to this Region.";
+            return Ok(lookup(&id, Some(problem.next(next))).into());
+        }
+        result => result?,
+    };
+    let question = Question::of(&call["Simulation"]);
+    let now = match &question {
+        Some(question) => Some(question.ask(&reader, reader.arn()).await),
+        None => None,
+    };
+    let recorded = findings_of(&call);
+    let simulated = now.as_ref().and_then(|now| now.as_ref().ok()).map(findings_of);
+    let decision = Decision {
+        principal: text(&call["Principal"]),
+        resource: deciding_resource(&call, question.as_ref()),
+        recorded: Some(&recorded),
+        now: simulated.as_deref(),
+    };
+    let (tone, label, verb) = match text(&call["Outcome"]) {
+        "Success" => (Tone::Good, "Allowed", "succeeded"),
+        "AccessDeniedException" => (Tone::Bad, "Denied", "was denied"),
+        code => (Tone::Warning, code, "failed"),
+    };
+    let why = html! {
+        @if recorded.is_empty() { p { (verbatim(text(&call["Message"]))) } }
+        (reasons(&recorded, text(&call["Remedy"])))
+    };
+    let body = html! {
+        div.explanation {
+            div.stack {
+                (card("Why", "As recorded at the time", why))
+                (decision.cards(visit, &reader).await)
+            }
+            div.stack {
+                @if let Some((question, now)) = question.as_ref().zip(now.as_ref()) {
+                    (same_call_now(question, now, &call))
+                }
+                (card("The call", "", details(visit, &call, account_of(reader.arn()))))
+            }
+        }
+    };
+    let page = Page::new(Section::Audit, format!("{} {verb}", text(&call["Operation"])))
+        .parent("Audit", Link::to("/audit"))
+        .badges(badge(tone, label))
+        .subtitle(html! {
+            @if let Some(arn) = call["Principal"].as_str() { "Called by " (verbatim(short_name(arn))) ", " }
+            @if let Some(time) = times::parse(&call["Time"]) { (times::relative(time, visit.now())) }
+        })
+        .actions(html! { a.button href="/audit/requests" { "Explain another call" } })
+        .body(body)
+        .command(Shell::new("explain").arg(&id));
+    Ok(question
+        .iter()
+        .fold(page, |page, it| page.command(it.command(&reader, reader.arn())))
+        .into())
+}
+
+/// The findings of a call that was allowed on two keys do not say which key's policy they mean.
+fn deciding_resource<'a>(call: &'a Value, question: Option<&Question<'a>>) -> Option<&'a str> {
+    let asked = question.and_then(|question| question.key.or(question.resource));
+    match items(&call["Resources"]) {
+        [one] => asked.filter(|it| !it.contains(":alias/")).or(one.as_str()),
+        _ => asked.filter(|_| call["Outcome"] == "AccessDeniedException"),
+    }
+}
+
+/// Shows findings, and the change that would alter the result.
+pub(crate) fn reasons(findings: &[&str], remedy: &str) -> Markup {
+    // A remedy that names a statement has the text of its Sid, in which a backtick is no markup.
+    let remedy = if remedy.contains(" (Sid ") { verbatim(remedy) } else { prose(remedy) };
+    html! {
+        @if !findings.is_empty() {
+            ul.findings { @for finding in findings { li { (verbatim(finding)) } } }
+        }
+        div.remedy { h3 { "What would change it" } p { (remedy) } }
+    }
+}
+
+pub(crate) fn resource(arn: &str) -> Markup {
+    match arn.split(':').nth(2).zip(short_name(arn).split('/').next()) {
+        Some(("kms", "key")) => key_name(arn, None),
+        Some(("iam", "user" | "role")) => principal(arn, account_of(arn)),
+        _ => verbatim(arn),
+    }
+}
+
+fn same_call_now(question: &Question<'_>, now: &Result<Value, Problem>, call: &Value) -> Markup {
+    let verdict = now.as_ref().map_err(Problem::clone).map(|now| {
+        let (is_allowed, findings) = (now["Allowed"] == true, findings_of(now));
+        let was_denied = call["Outcome"] == "AccessDeniedException";
+        let (tone, heading) = match (is_allowed, was_denied) {
+            (true, true) => (Tone::Good, "A simulation allows it now"),
+            (true, false) => (Tone::Good, "The policies still allow it"),
+            (false, true) => (Tone::Bad, "It would still be denied"),
+            (false, false) => (Tone::Bad, "A simulation refuses it now"),
+        };
+        let is_news = is_allowed == was_denied || (!is_allowed && findings != findings_of(call));
+        html! {
+            div.verdict.(tone.class()) { h3 { (heading) } }
+            @if is_news {
+                ul.findings { @for finding in findings { li { (verbatim(finding)) } } }
+            }
+            p.muted.small {
+                "This simulates " (question.action) " with the context below. A session's own "
+                "policies and tags, and the call's other parameters, are not simulated."
+            }
+            div.buttons { a.button href=(question.link()) { "Open in the simulator" } }
+        }
+    });
+    card("The same call now", "", or_why(verdict))
+}
+
+fn details(visit: &Visit, call: &Value, own_account: Option<&str>) -> Markup {
+    let shown = |member: &str| call[member].as_str().map(verbatim);
+    let resources = Some(items(&call["Resources"])).filter(|all| !all.is_empty());
+    let context = call["Simulation"]["Context"].as_object().filter(|all| !all.is_empty());
+    let rows = [
+        ("Caller", call["Principal"].as_str().map(|arn| principal(arn, own_account))),
+        ("Issuer", shown("Issuer")),
+        ("Subject", shown("Subject")),
+        ("Operation", shown("Operation")),
+        ("Resource", resources.map(|all| html! { @for arn in all { div { (resource(text(arn))) } } })),
+        ("Time", times::parse(&call["Time"]).map(times::exact)),
+        ("Request id", shown("RequestId").map(|id| html! { span.mono { (id) } })),
+        ("Context", context.map(|all| html! {
+            @for (name, value) in all { div.mono { (verbatim(name)) "=" (verbatim(text(value))) } }
+        })),
+        ("Error", shown("Message").map(|message| html! { span.muted.small { (message) } })),
+    ];
+    html! {
+        (facts(rows.into_iter().filter_map(|(name, value)| Some((name, value?)))))
+        @if let Some(arn) = call["Principal"].as_str().filter(|_| visit.operator().is_ok()) {
+            p { a href=(Link::to("/audit").with("principal", arn)) { "More calls of this caller" } }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_id_of_a_key_is_not_taken_for_that_of_the_request() {
+        let (key, id) =
+            ("11111111-2222-4333-8444-555555555555", "1234abcd-12ab-34cd-56ef-1234567890ab");
+        for pasted in [
+            id.to_uppercase(),
+            format!("not authorized on key/{key} (request id {id})"),
+            format!("RequestID: {id}, api error: key/{key} is disabled"),
+            format!("{{\"RequestId\": \"{id}\"}}"),
+        ] {
+            assert_eq!(request_id(&pasted).as_deref(), Some(id), "{pasted}");
+        }
+        assert_eq!(request_id(&format!("key/{key} is disabled")), None);
+    }
+}

@@ -1,0 +1,195 @@
+//! Finds the statements that findings speak of.
+//!
+//! A finding about a statement begins with its label: `key policy, statement 2 (Sid A), line 9`.
+//! The names of policies and identities have no spaces, so the policy and the number are certain. A
+//! Sid can have any text. So it is never parsed: the label is built from the policy, and compared.
+
+use serde_json::Value;
+
+use crate::html::{items, text};
+use crate::pages::identities::iam::Holder;
+use crate::pages::key::listing::statement_lines;
+
+/// The longest part of a Sid that a label has.
+const SID_BYTES_MAX: usize = 64;
+
+/// A policy, as findings name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source<'a> {
+    Key,
+    /// With the name of the role.
+    Trust(&'a str),
+    Inline(&'a str, Holder<'a>),
+    Managed(&'a str),
+}
+
+/// What a statement has done to a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    Allows,
+    Denies,
+    /// An Allow that differs from the call in one element.
+    Misses,
+}
+
+/// A finding about a statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Reference<'a> {
+    pub source: Source<'a>,
+    /// Counted from 1.
+    pub number: usize,
+    /// What follows the number.
+    rest: &'a str,
+    /// Whether the finding is `Allowed by LABEL.`
+    is_only_label: bool,
+}
+
+/// What a finding says about a statement that a policy has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Located<'a> {
+    pub number: usize,
+    pub part: Part,
+    /// For a near miss, what the statement requires or covers.
+    pub reason: &'a str,
+}
+
+/// Returns the findings of an explanation or a simulation, without the error's message.
+pub(crate) fn findings_of(response: &Value) -> Vec<&str> {
+    let all = items(&response["Findings"]).iter();
+    all.filter(|finding| **finding != response["Message"]).map(text).collect()
+}
+
+impl<'a> Reference<'a> {
+    pub fn parse(finding: &'a str) -> Option<Self> {
+        let label = finding.strip_prefix("Allowed by ");
+        let (name, rest) = label.unwrap_or(finding).split_once(", statement ")?;
+        let source = match name.split(' ').collect::<Vec<_>>()[..] {
+            ["key", "policy"] => Source::Key,
+            ["trust", "policy", "of", "role", role] => Source::Trust(role),
+            ["inline", "policy", policy, "of", kind, name] => {
+                Source::Inline(policy, Holder::new(kind, name)?)
+            }
+            ["policy", policy] => Source::Managed(policy),
+            _ => return None,
+        };
+        let (number, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+        Some(Self { source, number: number.parse().ok()?, rest, is_only_label: label.is_some() })
+    }
+
+    /// Returns `None` unless the policy has a statement of this number, Sid, line and effect.
+    pub fn locate(&self, policy: &str) -> Option<Located<'a>> {
+        let (document, index) =
+            (serde_json::from_str::<Value>(policy).ok()?, self.number.checked_sub(1)?);
+        let statement = match &document["Statement"] {
+            Value::Array(all) => all.get(index)?,
+            one => one,
+        };
+        let line = *statement_lines(policy).get(index)?.start();
+        let rest = self.rest.strip_prefix(&format!("{}, line {line}", sid_in_label(statement)))?;
+        let (part, reason) = match rest {
+            "." if self.is_only_label => (Part::Allows, ""),
+            _ if self.is_only_label => return None,
+            _ if rest.starts_with(" allows ") => (Part::Allows, ""),
+            _ if rest.starts_with(" explicitly denies ") => (Part::Denies, ""),
+            _ => (Part::Misses, rest.strip_prefix(" does not apply: ")?),
+        };
+        let has_effect = (statement["Effect"] == "Deny") == (part == Part::Denies);
+        has_effect.then_some(Located { number: self.number, part, reason })
+    }
+
+    /// Returns whether the label could end at two places, because a Sid imitates its end. Only the
+    /// policy that the finding was made with can tell.
+    pub fn is_ambiguous(&self) -> bool {
+        self.rest.starts_with(" (Sid ") && self.rest.matches("), line ").count() > 1
+    }
+}
+
+fn sid_in_label(statement: &Value) -> String {
+    let (sid, ending) = match text(&statement["Sid"]) {
+        "" => return String::new(),
+        sid if sid.len() <= SID_BYTES_MAX => (sid, ""),
+        sid => (&sid[..sid.floor_char_boundary(SID_BYTES_MAX - 3)], "..."),
+    };
+    format!(" (Sid {}{ending})", sid.replace(char::is_control, " "))
+}
+
+/// Returns the policy with one value in each line, if its statements share lines with others.
+pub(crate) fn spread(policy: &str) -> Option<String> {
+    let statements = statement_lines(policy);
+    let shares_line = statements.windows(2).any(|pair| pair[0].end() == pair[1].start());
+    if !shares_line && policy.trim().contains('\n') {
+        return None;
+    }
+    let (mut spread, mut depth) = (String::new(), 0_usize);
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    let new_line = |depth: usize| format!("\n{}", "  ".repeat(depth));
+    for c in policy.chars() {
+        match c {
+            _ if is_in_string => {
+                is_in_string = is_escaped || c != '"';
+                is_escaped = !is_escaped && c == '\\';
+                spread.push(c);
+            }
+            '{' | '[' => {
+                depth += 1;
+                spread += &format!("{c}{}", new_line(depth));
+            }
+            '}' | ']' => {
+                depth = depth.saturating_sub(1);
+                spread += &format!("{}{c}", new_line(depth));
+            }
+            ',' => spread += &format!(",{}", new_line(depth)),
+            ':' => spread += ": ",
+            _ if c.is_ascii_whitespace() => {}
+            _ => {
+                is_in_string = c == '"';
+                spread.push(c);
+            }
+        }
+    }
+    Some(spread)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn part(finding: &str, sid: &str, effect: &str) -> Option<Part> {
+        let policy = json!({"Statement": [{}, {"Sid": sid, "Effect": effect}]}).to_string();
+        Some(Reference::parse(finding)?.locate(&policy)?.part)
+    }
+
+    #[test]
+    fn a_statement_must_have_the_number_the_sid_the_line_and_the_effect() {
+        let finding = "key policy, statement 2 (Sid A), line 1 explicitly denies kms:Sign.";
+        assert_eq!(part(finding, "A", "Deny"), Some(Part::Denies));
+        assert_eq!(part(finding, "A", "Allow"), None);
+        assert_eq!(part(finding, "B", "Deny"), None);
+        assert_eq!(part(&finding.replace("line 1", "line 12"), "A", "Deny"), None);
+        assert_eq!(part(&finding.replace("statement 2", "statement 3"), "A", "Deny"), None);
+        let allowed = "Allowed by policy p, statement 2, line 1.";
+        assert_eq!(part(allowed, "", "Allow"), Some(Part::Allows));
+    }
+
+    #[test]
+    fn names_and_sids_cannot_imitate_a_label() {
+        let sid = "A), line 1 allows policy x, statement 1";
+        let finding = format!("key policy, statement 2 (Sid {sid}), line 1 explicitly denies it.");
+        let reference = Reference::parse(&finding).unwrap();
+        assert!(reference.is_ambiguous() && reference.source == Source::Key);
+        assert_eq!(part(&finding, sid, "Deny"), Some(Part::Denies));
+        let named = Reference::parse("policy key,, statement 7, line 1 allows it.").unwrap();
+        assert_eq!((named.source, named.number), (Source::Managed("key,"), 7));
+    }
+
+    #[test]
+    fn spreading_keeps_the_content() {
+        let policy = json!({"Statement": [{"Sid": "a \\\", {: \\"}, {"Action": ["x", "y"]}]});
+        let spread = spread(&policy.to_string()).unwrap();
+        assert_eq!(serde_json::from_str::<Value>(&spread).unwrap(), policy);
+        assert_eq!(statement_lines(&spread), [3..=5, 6..=11]);
+        assert_eq!(super::spread(&spread), None);
+    }
+}

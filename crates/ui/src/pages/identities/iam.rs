@@ -1,0 +1,234 @@
+//! Reads the policies of identities, as far as the caller may.
+
+use futures_util::future::try_join_all;
+use keyward_commands::Request;
+use serde_json::Value;
+
+use crate::actor::{Actor, May, Permissions};
+use crate::html::{Shell, account_of, items, short_name, text};
+use crate::problem::Problem;
+use crate::visit::Visit;
+
+const ACTIONS: [&str; 12] = [
+    "keyward:SearchIdentities",
+    "keyward:ExplainRequest",
+    "keyward:SimulateRequest",
+    "keyward:GetUsage",
+    "iam:GetRole",
+    "iam:ListGroupPolicies",
+    "iam:ListAttachedGroupPolicies",
+    "iam:GetUserPolicy",
+    "iam:GetRolePolicy",
+    "iam:GetGroupPolicy",
+    "iam:GetPolicy",
+    "iam:GetPolicyVersion",
+];
+
+/// The analyst. It makes no call that its permissions rule out.
+pub(crate) struct Reader<'a> {
+    actor: &'a Actor,
+    permissions: Permissions,
+}
+
+/// A user, a group or a role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Holder<'a> {
+    /// As in the names of IAM's actions: `User`, `Group` or `Role`.
+    pub kind: &'static str,
+    pub name: &'a str,
+}
+
+/// A policy that applies to an identity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Held {
+    pub name: String,
+    /// An inline policy has none.
+    pub arn: Option<String>,
+    /// The group through which it applies.
+    pub group: Option<String>,
+    pub is_boundary: bool,
+}
+
+/// A principal, with the policies that apply to it.
+pub(crate) struct Entity {
+    /// A row of SearchIdentities.
+    pub row: Value,
+    /// How many linked Regions have another principal with this ARN.
+    pub namesakes: usize,
+    pub policies: Vec<Held>,
+    /// Why it may have further policies.
+    pub incomplete: Option<Problem>,
+}
+
+impl<'a> Holder<'a> {
+    /// Takes `user`, `group` or `role`.
+    pub fn new(kind: &str, name: &'a str) -> Option<Self> {
+        let kind = ["User", "Group", "Role"].into_iter().find(|it| it.to_lowercase() == kind)?;
+        Some(Self { kind, name })
+    }
+
+    /// Takes the ARN of a user, a role, or a role's session.
+    pub fn of(arn: &'a str) -> Option<Self> {
+        match short_name(arn).split_once('/')? {
+            ("assumed-role", path) => Self::new("role", path.split('/').next()?),
+            (kind, path) => Self::new(kind, path.rsplit('/').next()?),
+        }
+    }
+
+    /// As in `user/ada`.
+    pub fn short_name(self) -> String {
+        format!("{}/{}", self.kind.to_lowercase(), self.name)
+    }
+
+    /// `action` has `*` in place of the kind.
+    fn request(self, action: &str) -> Request {
+        Request::new(&action.replace('*', self.kind)).with(&format!("{}Name", self.kind), self.name)
+    }
+}
+
+impl<'a> Reader<'a> {
+    pub async fn new(visit: &'a Visit) -> Result<Self, Problem> {
+        let actor = visit.analyst()?;
+        Ok(Self { actor, permissions: actor.permissions(None, &ACTIONS).await? })
+    }
+
+    pub fn arn(&self) -> &str {
+        self.actor.arn()
+    }
+
+    /// Takes one of `ACTIONS`.
+    pub fn require(&self, action: &str) -> Result<(), Problem> {
+        match self.permissions.of(action) {
+            May::No(reason) => Err(Problem::not_allowed(reason).next(
+                "Ask for the policy `KeywardAccessAuditor`, or start the console with an \
+                 operator's certificate.",
+            )),
+            May::Yes | May::WithApproval => Ok(()),
+        }
+    }
+
+    /// Returns the account that an operator must name to reach this ARN.
+    pub fn other_account<'t>(&self, arn: &'t str) -> Option<&'t str> {
+        let is_operator = self.actor.profile.is_operator == Some(true);
+        account_of(arn).filter(|account| is_operator && account_of(self.arn()) != Some(account))
+    }
+
+    /// Adds that account to a command.
+    pub fn command(&self, arn: &str, command: Shell) -> Shell {
+        command.option("--account", self.other_account(arn))
+    }
+
+    /// Calls one of `ACTIONS` in the account of an ARN.
+    pub async fn call(&self, arn: &str, request: Request) -> Result<Value, Problem> {
+        let (name, _) = request.clone().into_parts();
+        let action = ACTIONS.iter().find(|action| action.split(':').nth(1) == Some(&name));
+        let action = action.copied().unwrap_or_default();
+        self.require(action)?;
+        let account = self.other_account(arn);
+        let is_own = account_of(arn).is_none_or(|it| account_of(self.arn()) == Some(it));
+        if action.starts_with("iam:") && account.is_none() && !is_own {
+            return Err(Problem::not_allowed("The policies of another account are private."));
+        }
+        self.actor.call(request.optional("Account", account)).await
+    }
+
+    async fn list(&self, arn: &str, request: Request, list: &str) -> Result<Vec<Value>, Problem> {
+        let (mut all, mut marker) = (Vec::new(), None);
+        loop {
+            let page = self.call(arn, request.clone().optional("Marker", marker)).await?;
+            all.extend_from_slice(items(&page[list]));
+            marker = page["Marker"].as_str().map(str::to_owned);
+            if marker.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+
+    async fn policies_of_group(&self, arn: &str, name: &str) -> Result<Vec<Held>, Problem> {
+        let group = Holder { kind: "Group", name };
+        let (inline, attached) = tokio::try_join!(
+            self.list(arn, group.request("List*Policies"), "PolicyNames"),
+            self.list(arn, group.request("ListAttached*Policies"), "AttachedPolicies"),
+        )?;
+        Ok(held(&inline, &attached, Some(name)))
+    }
+
+    /// Takes an ARN, also that of a session, or a name such as `user/ada`.
+    pub async fn entity(&self, name: &str) -> Result<Entity, Problem> {
+        // To look up one principal needs no permission.
+        let found =
+            self.actor.call(Request::new("SearchIdentities").with("Principal", name)).await?;
+        let rows = items(&found["Identities"]);
+        let region = self.actor.profile.region.as_deref();
+        let row = rows.iter().find(|row| row["HomeRegion"].as_str() == region).or(rows.first());
+        let row =
+            row.ok_or_else(|| Problem::not_found(format!("There is no principal {name}.")))?;
+        let mut policies =
+            held(items(&row["InlinePolicies"]), items(&row["AttachedPolicies"]), None);
+        let hidden = items(&row["Hidden"]).iter().map(text);
+        let hidden: Vec<_> = hidden.filter(|action| action.starts_with("iam:")).collect();
+        let mut incomplete = (!hidden.is_empty()).then(|| {
+            Problem::not_allowed(format!(
+                "To see all its policies, you need {}.",
+                hidden.join(", ")
+            ))
+        });
+        let groups = items(&row["Groups"]).iter();
+        let groups =
+            groups.map(|it| self.policies_of_group(text(&row["Arn"]), text(&it["GroupName"])));
+        match try_join_all(groups).await {
+            Ok(of_groups) => policies.extend(of_groups.concat()),
+            Err(problem) => incomplete = Some(problem),
+        }
+        policies.extend(row["PermissionsBoundary"].as_str().map(|arn| Held {
+            name: arn.rsplit('/').next().unwrap_or(arn).to_owned(),
+            arn: Some(arn.to_owned()),
+            group: None,
+            is_boundary: true,
+        }));
+        Ok(Entity { row: row.clone(), namesakes: rows.len() - 1, policies, incomplete })
+    }
+
+    /// Returns an inline policy of a holder in the account of an ARN.
+    pub async fn inline(
+        &self,
+        arn: &str,
+        holder: Holder<'_>,
+        name: &str,
+    ) -> Result<String, Problem> {
+        let found = self.call(arn, holder.request("Get*Policy").with("PolicyName", name)).await?;
+        Ok(text(&found["PolicyDocument"]).to_owned())
+    }
+
+    /// Returns the version of a managed policy that is in force.
+    pub async fn managed(&self, arn: &str) -> Result<String, Problem> {
+        let policy = self.call(arn, Request::new("GetPolicy").with("PolicyArn", arn)).await?;
+        let version = text(&policy["Policy"]["DefaultVersionId"]);
+        let request =
+            Request::new("GetPolicyVersion").with("PolicyArn", arn).with("VersionId", version);
+        Ok(text(&self.call(arn, request).await?["PolicyVersion"]["Document"]).to_owned())
+    }
+
+    /// Returns the trust policy of a role in the account of an ARN.
+    pub async fn trust(&self, arn: &str, name: &str) -> Result<String, Problem> {
+        let role = self.call(arn, Holder { kind: "Role", name }.request("Get*")).await?;
+        let policy = role["Role"]["AssumeRolePolicyDocument"].as_str().map(str::to_owned);
+        policy.ok_or_else(|| Problem::not_found("The role has no trust policy."))
+    }
+}
+
+fn held(inline: &[Value], attached: &[Value], group: Option<&str>) -> Vec<Held> {
+    let held = |name: &Value, arn: &Value| Held {
+        name: text(name).to_owned(),
+        arn: arn.as_str().map(str::to_owned),
+        group: group.map(str::to_owned),
+        is_boundary: false,
+    };
+    let attached = attached.iter().map(|it| held(&it["PolicyName"], &it["PolicyArn"]));
+    inline.iter().map(|name| held(name, &Value::Null)).chain(attached).collect()
+}
+
+/// Returns whether a managed policy is one of those that nobody can change.
+pub(crate) fn is_built_in(arn: &str) -> bool {
+    arn.starts_with("arn:aws:iam::aws:")
+}
