@@ -5,20 +5,25 @@ use http::{HeaderValue, Response, StatusCode, header};
 use maud::Markup;
 
 use crate::guard;
-use crate::html::{Link, Page};
+use crate::html::{Link, Page, Tone, notice, verbatim};
 use crate::problem::Problem;
 
 pub(crate) type Outcome = Result<Reply, Problem>;
 
 pub(crate) enum Reply {
     Page(Box<Page>),
-    Redirect { to: Link, done: Option<String> },
+    Redirect { to: Link, done: Option<Markup> },
 }
 
 impl Reply {
     /// Goes to another page after a change. That page says what was done.
     pub fn done(to: Link, what: impl Into<String>) -> Self {
-        Self::Redirect { to, done: Some(what.into()) }
+        Self::with_notice(to, notice(Tone::Good, verbatim(&what.into())))
+    }
+
+    /// Like [`Self::done`], for a change that has succeeded only in part.
+    pub fn with_notice(to: Link, notice: Markup) -> Self {
+        Self::Redirect { to, done: Some(notice) }
     }
 
     pub fn go(to: Link) -> Self {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, header};
 use keyward_env::{Env, RealEnv};
+use maud::Markup;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 
@@ -35,7 +36,7 @@ pub(crate) struct Session {
     user: Option<u32>,
     ends: Duration,
     /// The result of the last change, for the page that follows it.
-    done: Mutex<Option<String>>,
+    done: Mutex<Option<Markup>>,
 }
 
 #[derive(Default)]
@@ -121,13 +122,13 @@ impl Session {
         is_same(&self.token, token)
     }
 
-    pub fn remember(&self, done: Option<String>) {
+    pub fn remember(&self, done: Option<Markup>) {
         if done.is_some() {
             *self.done.lock() = done;
         }
     }
 
-    pub fn take_done(&self) -> Option<String> {
+    pub fn take_done(&self) -> Option<Markup> {
         self.done.lock().take()
     }
 }

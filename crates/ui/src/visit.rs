@@ -73,9 +73,11 @@ impl Visit {
         self.form.as_ref().and_then(|form| form.get(name)).unwrap_or_default()
     }
 
-    /// Returns the address of this page, with its parameters.
+    /// Returns the address of this page, with its parameters. Those that begin with `_` only continue
+    /// a search, and are left out.
     pub fn here(&self) -> Link {
-        let given = self.query.0.iter().filter(|(_, value)| !value.is_empty());
+        let given =
+            self.query.0.iter().filter(|(name, value)| !value.is_empty() && !name.starts_with('_'));
         given.fold(Link::of_request(&self.path), |link, (name, value)| link.with(name, value))
     }
 

@@ -41,7 +41,7 @@ pub(crate) fn document(visit: &Visit, page: &Page) -> Markup {
             main #content tabindex="-1" {
                 (heading(visit, page))
                 @if let Some(done) = visit.session.take_done() {
-                    div.notice.good #done role="status" { (verbatim(&done)) }
+                    div.stack #done role="status" { (done) }
                 }
                 (page.body)
                 @if !page.commands.is_empty() {
