@@ -4,9 +4,11 @@ mod approvals;
 mod break_glass;
 mod explain;
 mod identities;
+mod key_access;
 mod oidc_providers;
 mod policies;
 mod request;
+mod search;
 mod services;
 mod shares;
 
@@ -23,7 +25,9 @@ use serde_json::Value;
 
 pub use explain::WhoCanArgs;
 pub(crate) use explain::parse_issuer;
+pub use key_access::KeyAccessArgs;
 pub use request::Request;
+pub use search::{KeySearchArgs, PrincipalSearchArgs};
 
 const CALLER_HELP: &str = "These commands call with the certificate on the command line. Otherwise they prefer \
      KEYWARD_OPERATOR_CERT to KEYWARD_CERT.";
@@ -103,6 +107,7 @@ impl AccessCommand {
                 | Policy::Update { file, .. }
                 | Policy::Put { file, .. } => Some(file),
                 Policy::Lint(args) => args.file.as_ref(),
+                Policy::Preview(args) => Some(&args.file),
                 _ => None,
             },
             _ => None,

@@ -9,6 +9,7 @@ use keyward_state::{RegionVersion, built_in_policies, is_later_built_in};
 
 use super::explain::{LintArgs, SimulateArgs};
 use super::identities::{GROUP, Identity};
+use super::key_access::PreviewArgs;
 use super::{Actions, Request, items, text};
 use crate::keys::{print_policy, read_policy};
 
@@ -105,6 +106,12 @@ read.json:
   keyward policy lint --key-id alias/orders
   keyward policy lint --file trust.json")]
     Lint(LintArgs),
+    /// Show who would gain or lose access to a key with another key policy. Changes nothing
+    #[command(after_help = "Example:
+  keyward policy preview alias/orders policy.json
+
+narrowed, widened and changed mean that an action stays allowed, but under other conditions.")]
+    Preview(PreviewArgs),
 }
 
 #[derive(Args)]
@@ -184,6 +191,7 @@ impl PolicyCommand {
             }
             Self::Simulate(args) => return args.run(actions).await,
             Self::Lint(args) => return args.run(actions).await,
+            Self::Preview(args) => return args.run(actions).await,
         };
         actions.change(request, &format!("{done}, on every node of this Region")).await
     }
