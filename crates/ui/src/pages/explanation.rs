@@ -3,13 +3,16 @@
 pub(crate) mod findings;
 pub(crate) mod policies;
 
+use std::collections::BTreeMap;
+
 use http::StatusCode;
 use keyward_commands::Request;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use self::findings::findings_of;
+use self::findings::{decisive, findings_of};
 use self::policies::Decision;
+use super::audit::aliases_of;
 use super::identities::iam::Reader;
 use super::simulator::question::Question;
 use crate::html::{Link, Page, Section, Shell, Tone, account_of, badge, card, facts, items};
@@ -104,11 +107,12 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
         None => None,
     };
     let recorded = findings_of(&call);
-    let simulated = now.as_ref().and_then(|now| now.as_ref().ok()).map(findings_of);
+    let simulated = now.as_ref().and_then(|now| now.as_ref().ok()).map(decisive);
+    let deciding = decisive(&call);
     let decision = Decision {
         principal: text(&call["Principal"]),
         resource: deciding_resource(&call, question.as_ref()),
-        recorded: Some(&recorded),
+        recorded: Some(&deciding),
         now: simulated.as_deref(),
     };
     let (tone, label, verb) = match text(&call["Outcome"]) {
@@ -116,6 +120,9 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
         "AccessDeniedException" => (Tone::Bad, "Denied", "was denied"),
         code => (Tone::Warning, code, "failed"),
     };
+    let resources = items(&call["Resources"]).iter().map(text);
+    let (policies, aliases) =
+        tokio::join!(decision.cards(visit, &reader), aliases(visit, resources));
     let why = html! {
         @if recorded.is_empty() { p { (verbatim(text(&call["Message"]))) } }
         (reasons(&recorded, text(&call["Remedy"])))
@@ -124,13 +131,13 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
         div.explanation {
             div.stack {
                 (card("Why", "As recorded at the time", why))
-                (decision.cards(visit, &reader).await)
+                (policies)
             }
             div.stack {
                 @if let Some((question, now)) = question.as_ref().zip(now.as_ref()) {
                     (same_call_now(question, now, &call))
                 }
-                (card("The call", "", details(visit, &call, account_of(reader.arn()))))
+                (card("The call", "", details(visit, &call, &aliases, account_of(reader.arn()))))
             }
         }
     };
@@ -138,7 +145,9 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
         .parent("Audit", Link::to("/audit"))
         .badges(badge(tone, label))
         .subtitle(html! {
-            @if let Some(arn) = call["Principal"].as_str() { "Called by " (verbatim(short_name(arn))) ", " }
+            @if let Some(arn) = call["Principal"].as_str() { "Called by " (verbatim(short_name(arn))) }
+            @for arn in items(&call["Resources"]).iter().take(1) { " on " (resource(text(arn), &aliases)) }
+            ", "
             @if let Some(time) = times::parse(&call["Time"]) { (times::relative(time, visit.now())) }
         })
         .actions(html! { a.button href="/audit/requests" { "Explain another call" } })
@@ -165,15 +174,24 @@ pub(crate) fn reasons(findings: &[&str], remedy: &str) -> Markup {
     let remedy = if remedy.contains(" (Sid ") { verbatim(remedy) } else { prose(remedy) };
     html! {
         @if !findings.is_empty() {
-            ul.findings { @for finding in findings { li { (verbatim(finding)) } } }
+            ul.grounds { @for finding in findings { li { (verbatim(finding)) } } }
         }
         div.remedy { h3 { "What would change it" } p { (remedy) } }
     }
 }
 
-pub(crate) fn resource(arn: &str) -> Markup {
+/// An alias for the ARN of each key.
+pub(crate) type Aliases = BTreeMap<String, String>;
+
+pub(crate) async fn aliases<'a>(visit: &Visit, arns: impl IntoIterator<Item = &'a str>) -> Aliases {
+    let keys =
+        arns.into_iter().filter(|arn| arn.starts_with("arn:aws:kms:") && arn.contains(":key/"));
+    aliases_of(visit, keys.collect()).await
+}
+
+pub(crate) fn resource(arn: &str, aliases: &Aliases) -> Markup {
     match arn.split(':').nth(2).zip(short_name(arn).split('/').next()) {
-        Some(("kms", "key")) => key_name(arn, None),
+        Some(("kms", "key")) => key_name(arn, aliases.get(arn).map(String::as_str)),
         Some(("iam", "user" | "role")) => principal(arn, account_of(arn)),
         _ => verbatim(arn),
     }
@@ -193,7 +211,7 @@ fn same_call_now(question: &Question<'_>, now: &Result<Value, Problem>, call: &V
         html! {
             div.verdict.(tone.class()) { h3 { (heading) } }
             @if is_news {
-                ul.findings { @for finding in findings { li { (verbatim(finding)) } } }
+                ul.grounds { @for finding in findings { li { (verbatim(finding)) } } }
             }
             p.muted.small {
                 "This simulates " (question.action) " with the context below. A session's own "
@@ -205,7 +223,7 @@ fn same_call_now(question: &Question<'_>, now: &Result<Value, Problem>, call: &V
     card("The same call now", "", or_why(verdict))
 }
 
-fn details(visit: &Visit, call: &Value, own_account: Option<&str>) -> Markup {
+fn details(visit: &Visit, call: &Value, aliases: &Aliases, own_account: Option<&str>) -> Markup {
     let shown = |member: &str| call[member].as_str().map(verbatim);
     let resources = Some(items(&call["Resources"])).filter(|all| !all.is_empty());
     let context = call["Simulation"]["Context"].as_object().filter(|all| !all.is_empty());
@@ -214,13 +232,13 @@ fn details(visit: &Visit, call: &Value, own_account: Option<&str>) -> Markup {
         ("Issuer", shown("Issuer")),
         ("Subject", shown("Subject")),
         ("Operation", shown("Operation")),
-        ("Resource", resources.map(|all| html! { @for arn in all { div { (resource(text(arn))) } } })),
+        ("Resource", resources.map(|all| html! { @for arn in all { div { (resource(text(arn), aliases)) } } })),
         ("Time", times::parse(&call["Time"]).map(times::exact)),
         ("Request id", shown("RequestId").map(|id| html! { span.mono { (id) } })),
         ("Context", context.map(|all| html! {
-            @for (name, value) in all { div.mono { (verbatim(name)) "=" (verbatim(text(value))) } }
+            @for (name, value) in all { div.small { span.muted { (verbatim(name)) " =" } " " (verbatim(text(value))) } }
         })),
-        ("Error", shown("Message").map(|message| html! { span.muted.small { (message) } })),
+        ("Error", shown("Message").map(|message| html! { div.muted.small { (message) } })),
     ];
     html! {
         (facts(rows.into_iter().filter_map(|(name, value)| Some((name, value?)))))

@@ -128,6 +128,6 @@ fn expiry(visit: &Visit, time: &Value) -> Markup {
             badge(Tone::Warning, times::relative(time, visit.now()))
         }
         Some(time) => times::relative(time, visit.now()),
-        None => html! { span.muted { "No valid one" } },
+        None => html! { span.muted { "None" } },
     }
 }

@@ -8,9 +8,9 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use self::question::{Question, read_context};
-use super::explanation::findings::findings_of;
+use super::explanation::findings::{decisive, findings_of};
 use super::explanation::policies::Decision;
-use super::explanation::{reasons, resource};
+use super::explanation::{Aliases, aliases, reasons, resource};
 use super::identities::iam::Reader;
 use crate::html::{Link, Page, Section, Shell, Tone, account_of, card, empty, input};
 use crate::html::{principal, text, verbatim};
@@ -46,19 +46,21 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
         Ok(answer) => answer,
         Err(problem) => return failed(page, in_words_of_form(problem)),
     };
-    let findings = findings_of(&answer);
+    let (findings, deciding) = (findings_of(&answer), decisive(&answer));
     let decision = Decision {
         principal: text(&answer["Principal"]),
         resource: answer["Resource"].as_str(),
         recorded: None,
-        now: Some(&findings),
+        now: Some(&deciding),
     };
+    let (policies, aliases) =
+        tokio::join!(decision.cards(visit, &reader), aliases(visit, decision.resource));
     let result = html! {
         section.card {
-            (verdict(&answer, own))
+            (verdict(&answer, &aliases, own))
             (reasons(&findings, text(&answer["Remedy"])))
         }
-        (decision.cards(visit, &reader).await)
+        (policies)
     };
     Ok(page.body(layout(result)).into())
 }
@@ -77,7 +79,7 @@ fn in_words_of_form(problem: Problem) -> Problem {
     }
 }
 
-fn verdict(answer: &Value, own: &str) -> Markup {
+fn verdict(answer: &Value, aliases: &Aliases, own: &str) -> Markup {
     let is_allowed = answer["Allowed"] == true;
     let tone = if is_allowed { Tone::Good } else { Tone::Bad };
     html! {
@@ -87,7 +89,7 @@ fn verdict(answer: &Value, own: &str) -> Markup {
                 (principal(text(&answer["Principal"]), account_of(own)))
                 @if is_allowed { " may call " } @else { " cannot call " }
                 strong { (verbatim(text(&answer["Action"]))) }
-                @if answer["Resource"] != "*" { " on " (resource(text(&answer["Resource"]))) }
+                @if answer["Resource"] != "*" { " on " (resource(text(&answer["Resource"]), aliases)) }
                 "."
             }
         }
@@ -122,7 +124,7 @@ fn form(visit: &Visit) -> Markup {
                     aria-describedby="context-help" placeholder="kms:EncryptionContext:team=shop" {
                     (visit.param("context").unwrap_or_default())
                 }
-                small #context-help { "The values of condition keys: one NAME=VALUE in each line." }
+                small #context-help { "Condition keys, one NAME=VALUE in each line." }
             }
             div.buttons { button.primary { "Simulate" } a.button.quiet href="/simulator" { "Clear" } }
         }

@@ -7,6 +7,7 @@
 use serde_json::Value;
 
 use crate::html::{items, text};
+use crate::pages::audit::indented;
 use crate::pages::identities::iam::Holder;
 use crate::pages::key::listing::statement_lines;
 
@@ -57,6 +58,17 @@ pub(crate) struct Located<'a> {
 pub(crate) fn findings_of(response: &Value) -> Vec<&str> {
     let all = items(&response["Findings"]).iter();
     all.filter(|finding| **finding != response["Message"]).map(text).collect()
+}
+
+/// Like [`findings_of`], but without the Allows that a Deny overrides.
+pub(crate) fn decisive(response: &Value) -> Vec<&str> {
+    let mut findings = findings_of(response);
+    if text(&response["Remedy"]).starts_with("Remove or narrow the Deny ") {
+        let is_obstacle =
+            |it: &str| it.contains(" explicitly denies ") || it.contains(" does not apply: ");
+        findings.retain(|finding| is_obstacle(finding) || Reference::parse(finding).is_none());
+    }
+    findings
 }
 
 impl<'a> Reference<'a> {
@@ -117,37 +129,7 @@ fn sid_in_label(statement: &Value) -> String {
 pub(crate) fn spread(policy: &str) -> Option<String> {
     let statements = statement_lines(policy);
     let shares_line = statements.windows(2).any(|pair| pair[0].end() == pair[1].start());
-    if !shares_line && policy.trim().contains('\n') {
-        return None;
-    }
-    let (mut spread, mut depth) = (String::new(), 0_usize);
-    let (mut is_in_string, mut is_escaped) = (false, false);
-    let new_line = |depth: usize| format!("\n{}", "  ".repeat(depth));
-    for c in policy.chars() {
-        match c {
-            _ if is_in_string => {
-                is_in_string = is_escaped || c != '"';
-                is_escaped = !is_escaped && c == '\\';
-                spread.push(c);
-            }
-            '{' | '[' => {
-                depth += 1;
-                spread += &format!("{c}{}", new_line(depth));
-            }
-            '}' | ']' => {
-                depth = depth.saturating_sub(1);
-                spread += &format!("{}{c}", new_line(depth));
-            }
-            ',' => spread += &format!(",{}", new_line(depth)),
-            ':' => spread += ": ",
-            _ if c.is_ascii_whitespace() => {}
-            _ => {
-                is_in_string = c == '"';
-                spread.push(c);
-            }
-        }
-    }
-    Some(spread)
+    (shares_line || !policy.trim().contains('\n')).then(|| indented(policy))
 }
 
 #[cfg(test)]

@@ -94,10 +94,12 @@ impl<'a> Decision<'a> {
             let content = or_why(document.map(|document| self.marked(source, &document)));
             card(&heading, if self.recorded.is_some() { "As it is now" } else { "" }, content)
         });
-        html! {
-            (self.missing_identity_allow(reader))
-            @for card in join_all(cards).await { (card) }
-        }
+        let mut cards = join_all(cards).await;
+        let first = self.now.or(self.recorded).and_then(<[_]>::first);
+        let has_decided = first.is_some_and(|first| first.starts_with(NO_IDENTITY_ALLOW));
+        cards
+            .insert(if has_decided { 0 } else { cards.len() }, self.missing_identity_allow(reader));
+        html! { @for card in cards { (card) } }
     }
 
     fn missing_identity_allow(&self, reader: &Reader<'_>) -> Markup {
@@ -128,7 +130,10 @@ impl<'a> Decision<'a> {
     ) -> Result<Document, Problem> {
         let (caller, resource) = (self.principal, self.resource.unwrap_or_default());
         let (text, change) = match source {
-            Source::Key => return key_policy(visit, resource).await,
+            Source::Key => {
+                let statement = references(self.now).find(|it| it.source == source);
+                return key_policy(visit, resource, statement.map(|it| it.number)).await;
+            }
             Source::Trust(role) => {
                 let command = Shell::new("role set-trust").arg(role).arg("FILE");
                 (
@@ -190,7 +195,7 @@ impl<'a> Decision<'a> {
                 @match it.part {
                     Part::Misses => (verbatim(it.reason)),
                     _ if self.recorded.is_none() => ".",
-                    _ if recorded.iter().any(|other| is_same(it, other)) => " now, and is the one that the record names.",
+                    _ if recorded.iter().any(|other| is_same(it, other)) => " now. The record has the same number, Sid and line.",
                     _ => " now. The record does not name it.",
                 }
             }));
@@ -254,7 +259,12 @@ fn managed_arn<'a>(entity: &'a Entity, name: &str) -> Result<&'a str, Problem> {
     }
 }
 
-async fn key_policy(visit: &Visit, arn: &str) -> Result<Document, Problem> {
+/// The link to the editor leads to `statement`.
+async fn key_policy(
+    visit: &Visit,
+    arn: &str,
+    statement: Option<usize>,
+) -> Result<Document, Problem> {
     let user = visit.user()?;
     let permissions =
         user.permissions(Some(arn), &["kms:GetKeyPolicy", "kms:PutKeyPolicy"]).await?;
@@ -269,7 +279,7 @@ async fn key_policy(visit: &Visit, arn: &str) -> Result<Document, Problem> {
                 May::No(reason) => {
                     button disabled { "Edit the key policy" } span.muted.small { (verbatim(&reason)) }
                 },
-                _ => a.button href=(Link::key(arn).then("policy")) { "Edit the key policy" },
+                _ => a.button href=(Link::key(arn).then("policy").optional("statement", statement)) { "Edit the key policy" },
             }
         }
     };

@@ -34,7 +34,10 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
             (notice(Tone::Info, html! { (verbatim(short_name(name))) " is a session of this role." }))
         }
         @if entity.namesakes > 0 {
-            (notice(Tone::Warning, "A linked Region has another principal with this ARN."))
+            (notice(Tone::Warning, html! {
+                "Several Regions have a principal with this ARN. This is the one of "
+                (verbatim(text(&row["HomeRegion"]))) ". The calls are those of all of them."
+            }))
         }
         div.identity {
             div.stack {
@@ -177,7 +180,7 @@ async fn policies(visit: &Visit, reader: &Reader<'_>, entity: &Entity) -> Markup
     html! {
         (card("Policies", "", list))
         @if let Some((held, policy)) = chosen.zip(shown) {
-            div #policy { (card(&format!("Policy {}", held.name), "", or_why(policy.map(|it| document(&it))))) }
+            div #policy { (card(&format!("Policy “{}”", held.name), "", or_why(policy.map(|it| document(&it))))) }
         }
     }
 }
