@@ -45,7 +45,7 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
             @if is_operator {
                 (region) (calls) div.columns { (checks) (approvals) }
             } @else {
-                (calls) div.columns { (region) (approvals) }
+                div.columns { (region) (approvals) } (calls)
             }
         }
     };

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use super::cost::usage::{self, Period, Usage};
 use super::overview::part::{self, PART, Part};
-use crate::html::{Follow, Link, Page, Section, Shell, card, filters, input};
+use crate::html::{Follow, Link, Page, Section, Shell, card, filters, input, times};
 use crate::problem::Problem;
 use crate::reply::Outcome;
 use crate::visit::Visit;
@@ -24,7 +24,7 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
     let budgets = Part::new(visit, "budgets", budgets::HEADING);
     let (limits, throttled, budgets) = tokio::join!(
         limits.show(part::within(15, limits::show(visit, &selection, limits.link()))),
-        throttled.show(part::within(30, throttled_calls(visit, period))),
+        throttled.show(part::within(30, throttled_calls(visit, period, throttled.link()))),
         budgets.show(part::within(15, budgets::show(visit, &selection))),
     );
     let is_operator = visit.operator().is_ok();
@@ -53,10 +53,17 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
     Ok(page.command(period.command(visit.now(), "hour")).into())
 }
 
-async fn throttled_calls(visit: &Visit, period: Period) -> Result<(Markup, Follow), Problem> {
+async fn throttled_calls(
+    visit: &Visit,
+    period: Period,
+    again: Link,
+) -> Result<(Markup, Follow), Problem> {
     let analyst = visit.analyst()?;
     usage::check_permission(analyst).await?;
     let usage = Usage::load(analyst, period, visit.now(), None).await?;
     let content = html! { (usage.throttled_chart()) (usage.gaps()) };
-    Ok((card("Throttled calls", period.chooser(visit), content), Follow::Nothing))
+    Ok((
+        card("Throttled calls", period.chooser(visit), content),
+        Follow::Refresh(again, times::MINUTE as u32),
+    ))
 }

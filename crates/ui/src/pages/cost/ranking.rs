@@ -79,7 +79,9 @@ impl<'a> Ranking<'a> {
                 let alias = json["Alias"].as_str().map(str::to_owned);
                 Ok(Entry { row: Row::deserialize(json).map_err(Problem::unreadable)?, alias })
             };
-            let entries = items(&page["Rows"]).iter().map(entry).collect::<Result<_, Problem>>()?;
+            // What keys cost belongs to no principal and no operation.
+            let rows = items(&page["Rows"]).iter().filter(|row| row["Name"] != "(key cost)");
+            let entries = rows.map(entry).collect::<Result<_, Problem>>()?;
             leaders.add(entries, self.skipped + ROWS);
             marker = page["Marker"].as_str().map(str::to_owned);
             if marker.is_none() || !part.is_alone() {
@@ -106,6 +108,7 @@ impl<'a> Ranking<'a> {
         if shown.is_empty() {
             return empty("Nothing to rank", "Keys and calls of the period appear here.");
         }
+        let has_keys = matches!(self.by, "key" | "account");
         let highest = leaders.entries[0].row.figures.cost;
         let own_account = self.visit.actors().find_map(|(actor, _)| account_of(actor.arn()));
         let row = |Entry { row: Row { name, figures }, alias }: &Entry| {
@@ -115,17 +118,20 @@ impl<'a> Ranking<'a> {
                 "principal" => principal(name, own_account),
                 _ => verbatim(name),
             };
-            vec![
-                name,
-                html! { (number(figures.calls)) },
-                html! { (Unit::Dollars.text(figures.request_cost)) },
-                html! { (Unit::Dollars.text(figures.key_cost)) },
-                html! { strong { (Unit::Dollars.text(figures.cost)) } },
-                bar(figures.cost / highest, Colour::Main),
-            ]
+            let mut cells = vec![name, html! { (number(figures.calls)) }];
+            if has_keys {
+                let parts = [figures.request_cost, figures.key_cost];
+                cells.extend(parts.map(|cost| html! { (Unit::Dollars.text(cost)) }));
+            }
+            cells.push(html! { strong { (Unit::Dollars.text(figures.cost)) } });
+            cells.push(bar(figures.cost / highest, Colour::Main));
+            cells
         };
-        let columns = [self.column, ">Calls", ">For calls", ">For keys", ">Total", "Compared"];
-        table(&columns, shown.iter().map(row))
+        let columns: &[&str] = match has_keys {
+            true => &[self.column, ">Calls", ">For calls", ">For keys", ">Total", "Compared"],
+            false => &[self.column, ">Calls", ">For calls", "Compared"],
+        };
+        table(columns, shown.iter().map(row))
     }
 
     fn pager(&self, rows: usize) -> Markup {

@@ -1,5 +1,6 @@
 //! Usage over time: a period, its totals from GetUsage, and their charts.
 
+use http::StatusCode;
 use keyward_commands::Request;
 use keyward_usage::{Figures, Report};
 use maud::{Markup, html};
@@ -88,8 +89,10 @@ pub(crate) async fn check_permission(actor: &Actor) -> Result<(), Problem> {
         return Ok(());
     }
     match actor.permissions(None, &[ACTION]).await?.of(ACTION) {
-        May::No(reason) => Err(Problem::not_allowed(reason)
-            .next("Ask an administrator for the managed policy `KeywardAccessAuditor`.")),
+        May::No(reason) => {
+            Err(Problem::new(StatusCode::FORBIDDEN, "You may not see usage", reason)
+                .next("Ask an administrator for the managed policy `KeywardAccessAuditor`."))
+        }
         _ => Ok(()),
     }
 }

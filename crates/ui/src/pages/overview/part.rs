@@ -14,7 +14,7 @@ use crate::visit::Visit;
 /// The parameter that asks for only one part.
 pub(crate) const PART: &str = "part";
 /// How long a whole page waits for a part.
-const WAIT: Duration = Duration::from_millis(750);
+const WAIT: Duration = Duration::from_millis(600);
 
 pub(crate) struct Part<'a> {
     visit: &'a Visit,

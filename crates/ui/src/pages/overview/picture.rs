@@ -4,7 +4,7 @@ use keyward_commands::outage;
 use keyward_proto::v1::{ClusterStatusResponse, NodeStatus, RegionLink};
 use maud::{Markup, html};
 
-use crate::html::{Tone, badge, number, plural, times, verbatim};
+use crate::html::{Tone, badge, plural, times, verbatim};
 
 /// The most nodes side by side. A second row is above the leader.
 const ROW_MAX: usize = 4;
@@ -75,12 +75,17 @@ fn node(node: &NodeStatus, leader: Option<&NodeStatus>) -> Markup {
             }
             @for root in &node.root_ids {
                 div.root title=(root) {
-                    span { "Root " (verbatim(root)) }
+                    span { "Root " span.mono { (verbatim(short_root(root))) } }
                     @if node.failing_root_ids.contains(root) { (badge(Tone::Bad, "fails")) }
                 }
             }
         }
     }
+}
+
+/// Returns the kind of a root, and the beginning of its hash.
+fn short_root(id: &str) -> &str {
+    id.find(':').and_then(|colon| id.get(..colon + 9)).unwrap_or(id)
 }
 
 /// Describes the changes that one Region still lacks.
@@ -117,7 +122,7 @@ fn link(link: &RegionLink) -> Markup {
             }
             div.node.(tone.class()) {
                 div.line { strong { (link.region) } (badge(tone, state)) }
-                div { "Primary of " (number(link.primaries)) " of the keys here" }
+                @if link.primaries > 0 { div { "Has the primary of " (plural(link.primaries, "key")) } }
                 div { @match &link.trust {
                     Some(trust) => { "Trusted for " (plural(trust.accounts.len() as u64, "account")) },
                     None => "Trusted for all accounts",

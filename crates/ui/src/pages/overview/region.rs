@@ -15,6 +15,8 @@ use crate::visit::Visit;
 
 /// How often the picture of a Region in trouble is drawn again.
 const REFRESH_MS: u32 = 5000;
+/// A page that stays open must not say "Healthy" for ever.
+const QUIET_REFRESH_MS: u32 = 60_000;
 
 /// Sets `is_down` if the Region serves no calls.
 pub(super) async fn show(
@@ -22,7 +24,7 @@ pub(super) async fn show(
     again: Link,
     is_down: &AtomicBool,
 ) -> Result<(Markup, Follow), Problem> {
-    let Ok(operator) = visit.operator() else { return for_user(visit).await };
+    let Ok(operator) = visit.operator() else { return for_user(visit, is_down).await };
     let status = ask!(operator, operator.cluster_status, v1::ClusterStatusRequest {});
     let status = match within(5, status).await {
         Ok(status) => status,
@@ -33,6 +35,13 @@ pub(super) async fn show(
                  machine reaches them. This page keeps trying.",
             );
             return Ok((card("Region", "", problem), Follow::Refresh(again, REFRESH_MS)));
+        }
+        // Without a majority, the Region could not say that this caller is no operator.
+        Err(problem)
+            if operator.profile.is_operator.is_none()
+                && problem.code() == Some("AccessDeniedException") =>
+        {
+            return for_user(visit, is_down).await;
         }
         Err(problem) => return Err(problem),
     };
@@ -64,7 +73,7 @@ pub(super) async fn show(
         (picture::draw(&status, state, known))
     };
     let is_well = verdict.health == Health::Healthy && links.is_ok() && failing().next().is_none();
-    Ok((content, if is_well { Follow::Nothing } else { Follow::Refresh(again, REFRESH_MS) }))
+    Ok((content, Follow::Refresh(again, if is_well { QUIET_REFRESH_MS } else { REFRESH_MS })))
 }
 
 fn trouble(status: &v1::ClusterStatusResponse, verdict: &Verdict) -> Markup {
@@ -105,9 +114,11 @@ fn failing_link(region: &str, why: &str) -> Markup {
 }
 
 /// Only operators may ask about nodes. Any caller sees whether the Region serves it.
-async fn for_user(visit: &Visit) -> Result<(Markup, Follow), Problem> {
+async fn for_user(visit: &Visit, is_down: &AtomicBool) -> Result<(Markup, Follow), Problem> {
     let request = keyward_commands::Request::new("CheckPermissions");
-    let found = within(5, visit.user()?.call(request)).await?;
+    let found = within(5, visit.user()?.call(request)).await.inspect_err(|problem| {
+        is_down.store(problem.status.is_server_error(), Ordering::Relaxed);
+    })?;
     let arn = text(&found["Arn"]);
     let content = html! {
         (facts([

@@ -9,7 +9,7 @@ use super::samples::{Rate, STEP_MS, Samples, is_rate};
 use crate::actor::Actor;
 use crate::html::charts::{Chart, Colour, Series, Slot, Unit, meter};
 use crate::html::{AFTER, Follow, Link, Shell, Tone, account_of, card, empty, notice, number};
-use crate::html::{plural, principal, table, times, verbatim};
+use crate::html::{plural, principal, prose, table, times, verbatim};
 use crate::pages::overview::part;
 use crate::problem::Problem;
 use crate::visit::Visit;
@@ -134,15 +134,30 @@ async fn unused(operator: &Actor) -> Result<(Markup, bool), Problem> {
                 html! { "One caller can use up the whole Region. To limit each:" (example) },
             )
         }
-        count => empty(
-            "No call has counted against a quota yet",
-            format!(
-                "The Region has {}. A limit appears here with its first call.",
-                plural(count, "quota")
-            ),
-        ),
+        count => html! {
+            p.muted {
+                "No node has recent calls for " (plural(count, "quota")) ". The use of a limit appears \
+                 with its next call."
+            }
+            (table(&["Applies to", "Operations", "Limits"], quotas.iter().take(ROWS).map(quota_row)))
+            @if quotas.len() > ROWS { p.muted.small { (prose("`keyward quota list` has the others.")) } }
+        },
     };
     Ok((content, !quotas.is_empty()))
+}
+
+fn limit_text(limit: &v1::QuotaLimit) -> String {
+    format!("{} a {}", number(limit.limit), limit.window)
+}
+
+fn quota_row(quota: &v1::Quota) -> Vec<Markup> {
+    let name = quota.name.clone().unwrap_or_default();
+    let limits: Vec<_> = quota.limits.iter().map(limit_text).collect();
+    vec![
+        principal(&name.holder.unwrap_or_else(|| name.scope.replace('-', " ")), None),
+        html! { (name.covers) },
+        html! { (limits.join(", ")) },
+    ]
 }
 
 impl<'a> Line<'a> {
@@ -178,7 +193,7 @@ impl<'a> Line<'a> {
             self.holder(account),
             html! { (covers(self.bucket)) },
             html! { @if let Some(used) = self.used { (unit.text(used)) } },
-            html! { (number(limit.limit)) " a " (limit.window) },
+            html! { (limit_text(&limit)) },
             match self.used {
                 Some(used) => meter(used, self.limit),
                 None => html! { span.muted { "measuring…" } },
