@@ -11,7 +11,9 @@ use serde_json::Value;
 use super::key::{description, gaps, last_use, pair, reference, state_badge, state_label};
 use crate::actor::May;
 use crate::html::{AFTER, Follow, Link, Page, Section, Shell, account_of, empty, filters, input};
-use crate::html::{items, key_name, live, or_why, pager, progress, select, table, text, times};
+use crate::html::{
+    Tone, badge, items, key_name, live, or_why, pager, progress, select, table, text, times,
+};
 use crate::problem::Problem;
 use crate::reply::Outcome;
 use crate::visit::Visit;
@@ -87,7 +89,7 @@ impl<'a> Search<'a> {
             .option("--used-since", self.used_since.as_ref())
             .option("--unused-since", self.unused_since.as_ref());
         match self.text {
-            Some(text) => command.flag("--", text.starts_with('-')).arg(text),
+            Some(text) => command.arg(text),
             None => command,
         }
     }
@@ -197,15 +199,13 @@ fn row(visit: &Visit, key: &Value) -> Vec<Markup> {
             @if let Some(account) = account.filter(|_| account != usual) {
                 " " span.muted.small.nowrap { (account) }
             }
+            @if key["MultiRegion"] == true { " " (badge(Tone::Info, "Multi-Region")) }
             div.muted.small { (description(key)) }
         },
         key["KeyState"].as_str().map(state_badge).unwrap_or_default(),
         html! {
             (types::spec_label(text(&key["KeySpec"])))
-            div.muted.small {
-                (types::usage_label(text(&key["KeyUsage"])))
-                @if key["MultiRegion"] == true { " · " span.nowrap { "multi-Region" } }
-            }
+            div.muted.small { (types::usage_label(text(&key["KeyUsage"]))) }
         },
         html! {
             @if let Some(tags) = tags.filter(|tags| !tags.is_empty()) {

@@ -193,10 +193,8 @@ impl Change {
                 of_key("key enable-rotation").option("--days", Some(visit.field("days").trim()))
             }
             Self::DisableRotation => of_key("key disable-rotation"),
-            Self::Tag => of_key("key tag")
-                .flag("--", name.starts_with('-'))
-                .arg(format!("{name}={}", visit.field("value"))),
-            Self::Untag => of_key("key untag").flag("--", name.starts_with('-')).arg(name),
+            Self::Tag => of_key("key tag").arg(format!("{name}={}", visit.field("value"))),
+            Self::Untag => of_key("key untag").arg(name),
             Self::Alias => {
                 Shell::new("alias create").arg(alias_name(visit.field("alias"))).arg(&key.reference)
             }

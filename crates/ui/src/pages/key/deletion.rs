@@ -141,7 +141,7 @@ fn recent_use(visit: &Visit, key: &Key, callers: &Result<Value, Problem>) -> Mar
     html! {
         (notice(tone, html! {
             p { strong { (verdict) } }
-            @if last.is_some() { p { "Last successful use: " (last_use(visit, &key.row)) } }
+            @if last.is_some() { p { "Last use: " (last_use(visit, &key.row)) } }
         }))
         @if let Err(problem) = callers { (problem) }
         @if !principals.is_empty() {
@@ -239,9 +239,10 @@ fn consequences(
     let aliases = html! {
         @if !names.is_empty() {
             div.line { @for name in names { span.pair { (verbatim(text(name))) } } }
-        } @else if is_hidden(&key.row, "kms:ListAliases") {
-            (unknown("You need kms:ListAliases."))
-        } @else {
+        }
+        @if is_hidden(&key.row, "kms:ListAliases") {
+            span.muted { "To see them all, you need kms:ListAliases." }
+        } @else if names.is_empty() {
             span.muted { "None" }
         }
     };

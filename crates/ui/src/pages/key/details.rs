@@ -4,7 +4,7 @@ use keyward_proto::v1;
 use maud::{Markup, html};
 
 use super::changes::Change;
-use super::{Key, Tab, gaps, is_hidden, last_use};
+use super::{Key, Tab, gaps, is_hidden, last_use, pair};
 use crate::actor::May;
 use crate::html::{AFTER, Shell, Tone, badge, card, facts, items, notice, or_why, pager};
 use crate::html::{table, text, times, verbatim};
@@ -111,7 +111,7 @@ fn properties(visit: &Visit, key: &Key, described: &Result<v1::KeyMetadata, Prob
 }
 
 fn hidden(permission: &str) -> Markup {
-    html! { p.muted { "To see them, you need " code { (permission) } "." } }
+    html! { p.muted { "To see them all, you need " code { (permission) } "." } }
 }
 
 fn aliases(visit: &Visit, key: &Key) -> Markup {
@@ -119,9 +119,10 @@ fn aliases(visit: &Visit, key: &Key) -> Markup {
     html! {
         @if !aliases.is_empty() {
             div.line { @for alias in aliases { span.pair { (verbatim(text(alias))) } } }
-        } @else if is_hidden(&key.row, "kms:ListAliases") {
+        }
+        @if is_hidden(&key.row, "kms:ListAliases") {
             (hidden("kms:ListAliases"))
-        } @else {
+        } @else if aliases.is_empty() {
             p.muted { "None. An alias lets applications name the key without its id." }
         }
         (Change::Alias.form(visit, key))
@@ -131,17 +132,18 @@ fn aliases(visit: &Visit, key: &Key) -> Markup {
 fn tags(visit: &Visit, key: &Key) -> Markup {
     let tags = key.row["Tags"].as_object().filter(|tags| !tags.is_empty());
     let may_remove = Change::Untag.may(key);
-    let row = |(name, value): (&String, &serde_json::Value)| {
-        let remove = html! {
+    let tag = |name: &str, value: &str| {
+        let content = html! {
+            (pair(name, value))
             input type="hidden" name="name" value=(name);
             button.quiet.small disabled[!may_remove.is_allowed()]
                 aria-label={ "Remove the tag " (name) } { "Remove" }
         };
-        vec![verbatim(name), verbatim(text(value)), Change::Untag.send(visit, key, remove)]
+        Change::Untag.send(visit, key, content)
     };
     html! {
         @if let Some(tags) = tags {
-            (table(&["Name", "Value", ">Change"], tags.iter().map(row)))
+            div.stack.tight.tags { @for (name, value) in tags { (tag(name, text(value))) } }
             @if let May::No(reason) = &may_remove {
                 @if may_remove != Change::Tag.may(key) { p.muted.small { (reason) } }
             }
@@ -243,7 +245,7 @@ async fn materials(visit: &Visit, key: &Key) -> Result<Markup, Problem> {
     };
     Ok(html! {
         @if !found.rotations.is_empty() {
-            (table(&["Material id", "State", "Rotated in", "How"], found.rotations.iter().map(row)))
+            (table(&["Material id", "State", "Rotated", "How"], found.rotations.iter().map(row)))
         }
         (pager(visit, found.next_marker.as_deref()))
     })

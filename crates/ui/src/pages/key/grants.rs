@@ -76,7 +76,7 @@ fn constraints(constraints: &v1::GrantConstraints) -> Markup {
             @if !pairs.is_empty() {
                 div.line {
                     span.muted { (label) }
-                    @for (name, value) in pairs { (super::pair(name, value)) }
+                    @for (name, value) in pairs { " " (super::pair(name, value)) }
                 }
             }
         }

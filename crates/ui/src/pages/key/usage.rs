@@ -35,7 +35,6 @@ async fn content(visit: &Visit, key: &Key, period: Period, now: i64) -> Result<M
     let total = &usage.report.total;
     let records = Link::to("/audit").with("key", &key.arn);
     let records = html! { @if visit.operator().is_ok() { a href=(records) { "Audit records" } } };
-    let costs = format!("{} key, {} calls", dollars(total.key_cost), dollars(total.request_cost));
     Ok(html! {
         div { (period.chooser(visit)) }
         (usage.gaps())
@@ -43,7 +42,7 @@ async fn content(visit: &Visit, key: &Key, period: Period, now: i64) -> Result<M
             (stat("Calls", number(total.calls), "with any outcome"))
             (stat("Denied", number(total.denied), "for lack of permission"))
             (stat("Throttled", number(total.throttled), "by a quota"))
-            (stat("AWS would charge", dollars(total.cost), costs))
+            (stat("AWS would charge", dollars(total.cost), "for the key and its calls"))
         }
         div.columns {
             (card("Calls", "", usage.calls_chart()))

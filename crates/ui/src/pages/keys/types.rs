@@ -4,7 +4,7 @@ use keyward_model::{KeySpec, KeyUsage, Origin};
 
 pub(crate) fn spec_label(spec: &str) -> String {
     match KeySpec::named(spec) {
-        Some(KeySpec::SymmetricDefault) => "Symmetric (AES-256)".to_owned(),
+        Some(KeySpec::SymmetricDefault) => "Symmetric".to_owned(),
         Some(KeySpec::Ed25519) => "Ed25519".to_owned(),
         Some(KeySpec::Secp256k1) => "ECC secp256k1".to_owned(),
         _ => spec.replace("ECC_NIST_P", "ECC P-").replace('_', "-"),
@@ -15,7 +15,7 @@ pub(crate) fn usage_label(usage: &str) -> &str {
     match KeyUsage::named(usage) {
         Some(KeyUsage::EncryptDecrypt) => "Encrypt and decrypt",
         Some(KeyUsage::SignVerify) => "Sign and verify",
-        Some(KeyUsage::GenerateVerifyMac) => "Generate and verify MACs",
+        Some(KeyUsage::GenerateVerifyMac) => "Authenticate (MAC)",
         Some(KeyUsage::KeyAgreement) => "Agree on secrets",
         Some(KeyUsage::EncapsulateDecapsulate) => "Encapsulate secrets",
         None => usage,
