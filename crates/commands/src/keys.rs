@@ -44,7 +44,7 @@ use keyward_model::{AliasName, KeySpec, KeyUsage, Origin};
 use keyward_proto::v1;
 use serde_json::{Value, json};
 
-use super::access::WhoCanArgs;
+use super::access::{KeyAccessArgs, KeySearchArgs, WhoCanArgs};
 use super::all_regions;
 use encryption::EncryptionCommand;
 use import::ImportCommand;
@@ -150,6 +150,8 @@ pub enum KeyCommand {
     },
     /// List the account's keys
     List,
+    /// Find keys by alias, description, tag, state and last use
+    Search(KeySearchArgs),
     /// Show the properties of a key
     Describe {
         /// Id, ARN or alias of the key
@@ -276,6 +278,8 @@ the old material."
 
 Calls with --operator-cert if it is set, and otherwise with --cert.")]
     WhoCan(WhoCanArgs),
+    /// Show what each principal can do with a key, beside what it did
+    Access(KeyAccessArgs),
     #[command(flatten)]
     Import(ImportCommand),
     #[command(flatten)]
@@ -544,7 +548,9 @@ pub async fn key(
     command: KeyCommand,
 ) -> Result<(), Failure> {
     let client = &match command {
-        KeyCommand::WhoCan(_) => connect.operator_or_caller()?,
+        KeyCommand::WhoCan(_) | KeyCommand::Access(_) | KeyCommand::Search(_) => {
+            connect.operator_or_caller()?
+        }
         _ => connect.client()?,
     };
     match command {
@@ -757,6 +763,8 @@ pub async fn key(
         }
         KeyCommand::Policy(command) => command.run(client, format).await?,
         KeyCommand::WhoCan(args) => args.run(connect).await?,
+        KeyCommand::Search(args) => args.run(connect).await?,
+        KeyCommand::Access(args) => args.run(connect).await?,
         KeyCommand::Import(command) => import::run(client, format, command).await?,
         KeyCommand::Encryption(command) => {
             finish_dry_run(format, encryption::run(client, format, command).await)?

@@ -87,7 +87,7 @@ pub enum Command {
     Grant(GrantCommand),
     #[command(flatten)]
     Access(AccessCommand),
-    /// Manage principals and their certificates (operators only)
+    /// Manage principals and their certificates (operators only, except for search)
     #[command(subcommand)]
     Principal(PrincipalCommand),
     /// Manage access keys, with which principals use the AWS CLI and the AWS SDKs (operators only)
@@ -187,9 +187,7 @@ impl Command {
             Self::File(command) => file::file(connect, format, command).await,
             Self::Grant(command) => command.run(&connect.client()?, format).await,
             Self::Access(command) => command.run(connect).await,
-            Self::Principal(command) => {
-                principals::principal(&connect.operator()?, format, command).await
-            }
+            Self::Principal(command) => principals::principal(connect, format, command).await,
             Self::AccessKey(command) => {
                 access_keys::access_key(&connect.operator()?, format, command).await
             }

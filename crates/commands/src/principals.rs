@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use keyward_client::{CallError, Client, Retry};
-use keyward_console::Failure;
 use keyward_console::output::{Format, date, objects, outln, print_done, print_fields, print_list};
+use keyward_console::{ConnectArgs, Failure};
 use keyward_proto::v1;
 use serde_json::{Value, json};
 
+use super::access::PrincipalSearchArgs;
 use super::all_regions;
 use super::certificate_files::CertificateFiles;
 
@@ -65,6 +66,8 @@ pub enum PrincipalCommand {
     },
     /// List the principals and their certificates
     List,
+    /// Find principals by name and kind. Also for callers with iam:ListUsers or iam:ListRoles
+    Search(PrincipalSearchArgs),
     /// List a principal's certificates by family: each one that an operator obtained, with its
     /// renewals. Needs Region version 4
     #[command(after_help = "Example:
@@ -148,11 +151,16 @@ impl WaitArgs {
 }
 
 pub async fn principal(
-    client: &Client,
+    connect: &ConnectArgs,
     format: Format,
     command: PrincipalCommand,
 ) -> Result<(), Failure> {
+    let client = &match command {
+        PrincipalCommand::Search(_) => connect.operator_or_caller()?,
+        _ => connect.operator()?,
+    };
     match command {
+        PrincipalCommand::Search(args) => args.run(connect).await?,
         PrincipalCommand::Create { arn, kinds, out, days, csr, outside: _ } => {
             let files = out.map(|out| CertificateFiles::open(&out, csr.as_deref())).transpose()?;
             let request = v1::CreatePrincipalRequest {

@@ -76,6 +76,16 @@ fn element(out: &mut String, name: &str, value: &Json) {
         }
         Json::String(text) => escape(out, text),
         Json::Array(items) => items.iter().for_each(|item| element(out, "member", item)),
+        // The keys of these maps need not be names of XML.
+        Json::Object(members) if matches!(name, "Tags" | "Permissions") => {
+            for (key, value) in members {
+                out.push_str("<entry><key>");
+                escape(out, key);
+                out.push_str("</key>");
+                element(out, "value", value);
+                out.push_str("</entry>");
+            }
+        }
         Json::Object(members) => members.iter().for_each(|(name, value)| element(out, name, value)),
         other => out.push_str(&other.to_string()),
     }
