@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use http::StatusCode;
 use keyward_commands::Request;
+use keyward_env::{Env, RealEnv};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -148,7 +149,7 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
             @if let Some(arn) = call["Principal"].as_str() { "Called by " (verbatim(short_name(arn))) }
             @for arn in items(&call["Resources"]).iter().take(1) { " on " (resource(text(arn), &aliases)) }
             ", "
-            @if let Some(time) = times::parse(&call["Time"]) { (times::relative(time, visit.now())) }
+            @if let Some(time) = times::parse(&call["Time"]) { (times::relative(time, RealEnv.wall_now_ms())) }
         })
         .actions(html! { a.button href="/audit/requests" { "Explain another call" } })
         .body(body)
