@@ -25,7 +25,7 @@ use crate::visit::Visit;
 const GET: &str = "kms:GetKeyPolicy";
 const PUT: &str = "kms:PutKeyPolicy";
 const LINT: &str = "keyward:LintPolicies";
-const WHO_CAN: &str = "keyward:WhoCan";
+const PREVIEW: &str = "keyward:PreviewKeyPolicy";
 
 pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
     let key = Key::load(visit, name).await?;
@@ -89,13 +89,13 @@ async fn may_analyze(visit: &Visit, key: &Key) -> (May, May) {
         permissions.map_or_else(|why| May::No(why.message().to_owned()), |all| all.of(action))
     };
     // The lint of a document names no key.
-    tokio::join!(ask(None, LINT), ask(Some(&key.arn), WHO_CAN))
+    tokio::join!(ask(None, LINT), ask(Some(&key.arn), PREVIEW))
 }
 
 /// Shows who would gain and who would lose access if the key had this policy.
 pub(crate) async fn effects(visit: &Visit, key_arn: &str, policy: &str) -> Result<Markup, Problem> {
     let (key, analyst) = (Key::load(visit, key_arn).await?, visit.analyst()?);
-    if let May::No(reason) = analyst.permissions(Some(&key.arn), &[WHO_CAN]).await?.of(WHO_CAN) {
+    if let May::No(reason) = analyst.permissions(Some(&key.arn), &[PREVIEW]).await?.of(PREVIEW) {
         return Err(Problem::not_allowed(reason));
     }
     let impact = Impact::of(visit, analyst, &key, policy, None).await?;

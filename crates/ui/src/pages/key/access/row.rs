@@ -133,11 +133,11 @@ impl Table<'_> {
                     @if let Some((first, rest)) = row.reasons.split_first() {
                         span.label { "Why" }
                         div.reasons {
-                            div { (self.reason(text(first))) }
+                            div { (self.reason(row, first)) }
                             @if !rest.is_empty() {
                                 details {
                                     summary { (plural(rest.len() as u64, "more reason")) }
-                                    @for reason in rest { div { (self.reason(text(reason))) } }
+                                    @for reason in rest { div { (self.reason(row, reason)) } }
                                 }
                             }
                         }
@@ -153,20 +153,21 @@ impl Table<'_> {
         let shown = match actions.len() {
             all if all <= SHOWN + 1 => all,
             _ if is_use => SHOWN,
-            _ => used.min(SHOWN),
+            _ => 0,
         };
         let (first, rest) = actions.split_at(shown);
         html! {
             div.chips {
-                @for can in first { (self.chip(row, can)) }
+                @for can in first { (self.chip(row, can)) " " }
                 @if !rest.is_empty() {
                     details {
                         summary {
                             @if first.is_empty() { (rest.len()) " actions" }
                             @else { (rest.len()) " more" }
-                            @if self.has_did && used <= shown && !self.has_gaps { ", not used" }
+                            @if used > shown { ", " (used - shown) " used" }
+                            @else if self.has_did && !self.has_gaps { ", not used" }
                         }
-                        div.chips { @for can in rest { (self.chip(row, can)) } }
+                        div.chips { @for can in rest { (self.chip(row, can)) " " } }
                     }
                 }
             }
@@ -198,21 +199,44 @@ impl Table<'_> {
         }
     }
 
-    /// Links a reason to the statement or the grant that it begins with.
-    fn reason(&self, reason: &str) -> Markup {
-        let statement = reason.strip_prefix("key policy, statement ").and_then(|rest| {
-            rest.split(|c: char| !c.is_ascii_digit()).next()?.parse::<usize>().ok()
-        });
-        let link = match statement {
-            Some(number) => Some(self.key.tab(Tab::Policy).with("statement", number)),
-            None => reason.starts_with("grant ").then(|| self.key.tab(Tab::Grants)),
+    /// Shortens a reason, and links it to the statement or the grant that it begins with.
+    fn reason(&self, row: &Row<'_>, reason: &Value) -> Markup {
+        let reason = text(reason);
+        // A Sid or a condition can contain these words too.
+        let [source, rest] = Vec::from_iter(reason.split(" allows kms:"))[..] else {
+            return verbatim(reason);
         };
-        match link.zip(reason.find(" allows ")) {
-            Some((link, end)) => html! {
-                a href=(link) { (verbatim(&reason[..end])) } (verbatim(&reason[end..]))
-            },
-            None => verbatim(reason),
+        let (name, link) = self.source(source);
+        let rest = rest.replace(" (actual value: depends on the request)", "");
+        let rest = rest.replacen(&format!(" for {}", row.arn), "", 1);
+        let rest = rest.trim_end_matches('.');
+        html! {
+            span title=(reason) {
+                @if let Some(link) = link { a href=(link) { (verbatim(&name)) } }
+                @else { (verbatim(&name)) }
+                // A single reason allows all actions of its row.
+                @if row.reasons.len() > 1 { " allows " (verbatim(rest)) }
+                @else if let Some((_, conditions)) = rest.split_once(" if ") {
+                    ", if " (verbatim(conditions))
+                }
+            }
         }
+    }
+
+    fn source(&self, label: &str) -> (String, Option<Link>) {
+        if let Some(id) = label.strip_prefix("grant ") {
+            return (format!("Grant {id:.12}…"), Some(self.key.tab(Tab::Grants)));
+        }
+        let Some(rest) = label.strip_prefix("key policy, statement ") else {
+            return (label.replace(&format!("arn:aws:iam::{}:", self.key.account), ""), None);
+        };
+        let number = rest.split([' ', ',']).next().unwrap_or_default();
+        let name = match rest.split_once(" (Sid ").and_then(|(_, sid)| sid.rsplit_once("), line "))
+        {
+            Some((sid, _)) => format!("Key policy: {sid}"),
+            None => format!("Key policy, statement {number}"),
+        };
+        (name, Some(self.key.tab(Tab::Policy).with("statement", number)))
     }
 
     fn did(&self, row: &Row<'_>) -> Markup {
@@ -247,7 +271,7 @@ impl Table<'_> {
             html! {
                 @if count > 0 {
                     div.calls.denied[outcome.is_some()] {
-                        span { (operation) }
+                        span { (operation) } " "
                         a href=[self.visit.operator().is_ok().then_some(link)] {
                             @if outcome.is_some() { (number(count)) " denied" }
                             @else { (plural(count, "call")) }

@@ -119,7 +119,7 @@ impl Form<'_> {
     fn checks(&self) -> Markup {
         html! {
             @if self.findings.all.is_empty() && self.draft.stored.is_ok() {
-                (notice(Tone::Good, "The saved policy has no warnings."))
+                (notice(Tone::Good, "Lint finds no mistake in the saved text."))
             }
             (self.findings.list())
             p.muted {
@@ -207,7 +207,7 @@ impl Form<'_> {
                 }
             }
             @if review.failure.is_none() { (self.approval_hint()) }
-            div.buttons.pinned {
+            div.buttons {
                 button.primary.danger[is_risky] name=(SAVE) value="yes" {
                     (if has_conflict { "Replace the newer policy" } else { "Save policy" })
                 }

@@ -132,7 +132,7 @@ fn one(visit: &Visit, key: &Key, change: &Value) -> Markup {
     html! {
         li {
             div.line {
-                (principal(text(&change["Arn"]), Some(&key.account)))
+                (principal(text(&change["Arn"]), Some(&key.account))) " "
                 @if !used.is_empty() { (badge(Tone::Bad, "Calls would fail")) }
                 @else if may_fail { (badge(Tone::Warning, "In use: calls may fail")) }
             }
@@ -165,11 +165,11 @@ fn chips(actions: &[&Value], tone: Tone) -> Markup {
         actions.split_at(if actions.len() <= SHOWN + 1 { actions.len() } else { SHOWN });
     html! {
         div.chips {
-            @for item in first { (chip(item)) }
+            @for item in first { (chip(item)) " " }
             @if !rest.is_empty() {
                 details {
                     summary { (rest.len()) " more" }
-                    div.chips { @for item in rest { (chip(item)) } }
+                    div.chips { @for item in rest { (chip(item)) " " } }
                 }
             }
         }
