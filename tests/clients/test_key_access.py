@@ -287,7 +287,7 @@ def test_a_preview_binds_and_refuses_as_put_does(dev, operator, auditor, key):
     [line] = auditor.run(f"policy preview {key} -", stdin=key_policy()).stdout.splitlines()[1:]
     assert line.split() == [arn, "loses", "kms:Encrypt", access(auditor, key)[arn]["Did"][0]["LastHour"]]
 
-    operator("policy put audit user/dev -", stdin=policy(allow("keyward:WhoCan")))
+    operator("policy put audit user/dev -", stdin=policy(allow(["keyward:WhoCan", "keyward:SimulateRequest"])))
     as_dev = Person(operator.regions, {name: value for name, value in operator.env.items() if "OPERATOR" not in name})
     for text, expected in [
         (key_policy(), [False, False]),

@@ -21,6 +21,7 @@ from support import ACCOUNT, OTHER_REGION, REGION, TIMEOUT_SECONDS, wait_until
 
 IAM = f"arn:aws:iam::{ACCOUNT}"
 READ_KEYS = ["kms:DescribeKey", "kms:ListAliases", "kms:ListResourceTags", "kms:GetKeyLastUsage"]
+PREVIEW = "keyward:WhoCan keyward:SimulateRequest"
 LIST_KEYS = allow(["kms:ListKeys", *READ_KEYS])
 
 
@@ -416,16 +417,27 @@ class TestOwnPermissions:
         assert may(user, "kms:CreateAlias", key) and user.can("CreateAlias", AliasName="alias/team-a", TargetKeyId=key)
         assert may(user, "iam:GetUser") and user.can("GetUser") and not may(user, "iam:GetRole")
 
-    @pytest.mark.parametrize("granted", [None, "keyward:WhoCan", "keyward:GetUsage", "iam:ListRoles", "kms:ListKeys"])
+    @pytest.mark.parametrize(
+        "granted",
+        [
+            None,
+            "keyward:WhoCan",
+            "keyward:GetUsage",
+            "iam:ListRoles",
+            "kms:ListKeys",
+            "keyward:SimulateRequest",
+            PREVIEW,
+        ],
+    )
     def test_the_new_actions_follow_the_older_permissions(self, dev, granted):
         key = dev.key()
         calls = {
             "SearchKeys": ({}, ["keyward:GetUsage", "kms:ListKeys"]),
             "SearchIdentities": ({}, ["iam:ListRoles"]),
-            "ListKeyAccess": ({"KeyId": key}, ["keyward:WhoCan", "keyward:GetUsage"]),
-            "PreviewKeyPolicy": ({"KeyId": key, "PolicyDocument": key_policy()}, ["keyward:WhoCan"]),
+            "ListKeyAccess": ({"KeyId": key}, ["keyward:WhoCan", "keyward:GetUsage", PREVIEW]),
+            "PreviewKeyPolicy": ({"KeyId": key, "PolicyDocument": key_policy()}, [PREVIEW]),
         }
-        user = dev.user(allow([f"keyward:{name}" for name in calls] + [granted or "kms:Encrypt"]))
+        user = dev.user(allow([f"keyward:{name}" for name in calls] + (granted or "kms:Encrypt").split()))
         for name, (parameters, needed) in calls.items():
             assert may(user, f"keyward:{name}") == (granted in needed)
             if granted in needed:

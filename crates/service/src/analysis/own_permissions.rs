@@ -173,6 +173,14 @@ impl<'a> Questions<'a> {
                 }
                 Ok(Err(format!("You need {}.", others.join(" or "))))
             }
+            Rule::AllOf(others) => {
+                for other in others {
+                    if let Err(reason) = self.ask(other, None)?.0 {
+                        return Ok(Err(reason));
+                    }
+                }
+                Ok(Ok(()))
+            }
             Rule::Policies => match action.handler {
                 Handler::Read(kind, _) | Handler::Write(kind, _) => {
                     self.on_any(None, name, &kind.arn(ctx.account, "/"))

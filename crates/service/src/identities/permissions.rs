@@ -23,19 +23,25 @@ pub(crate) enum Rule {
     Approver,
     /// The caller needs one of these other permissions.
     AnyOf(&'static [&'static str]),
+    /// The caller needs each of these other permissions.
+    AllOf(&'static [&'static str]),
     /// The policies of the caller.
     Policies,
 }
 
-/// Returns the permissions that decide an action which has none of its own. Such an action shows
-/// only what they show, so a Deny of them holds for it too.
-const fn borrowed_permissions(handler: Handler) -> &'static [&'static str] {
+/// Returns what decides an action apart from its caller. Some actions have no permission of their
+/// own. They show only what other permissions show, so a Deny of those holds for them too.
+const fn permissions_of(handler: Handler) -> Rule {
     match handler {
-        Handler::SearchKeys => &["kms:ListKeys", "kms:ListAliases", "keyward:GetUsage"],
-        Handler::SearchIdentities => &["iam:ListUsers", "iam:ListRoles"],
-        Handler::ListKeyAccess => &["keyward:WhoCan", "keyward:GetUsage"],
-        Handler::PreviewKeyPolicy => &["keyward:WhoCan"],
-        _ => &[],
+        Handler::CheckPermissions => Rule::Allowed,
+        Handler::SearchKeys => {
+            Rule::AnyOf(&["kms:ListKeys", "kms:ListAliases", "keyward:GetUsage"])
+        }
+        Handler::SearchIdentities => Rule::AnyOf(&["iam:ListUsers", "iam:ListRoles"]),
+        Handler::ListKeyAccess => Rule::AnyOf(&["keyward:WhoCan", "keyward:GetUsage"]),
+        // A policy of the caller's choice can probe principals, as a simulation can.
+        Handler::PreviewKeyPolicy => Rule::AllOf(&["keyward:WhoCan", "keyward:SimulateRequest"]),
+        _ => Rule::Policies,
     }
 }
 
@@ -46,12 +52,11 @@ pub(crate) fn action_with(permission: &str) -> Option<&'static Action> {
 /// Fails for an action whose name has no effect in a policy.
 pub(crate) fn require_own_permission(permission: &str) -> Result<(), KmsError> {
     let Some(action) = action_with(permission) else { return Ok(()) };
-    let instead = match borrowed_permissions(action.handler) {
-        [] if action.handler == Handler::CheckPermissions => {
-            "every principal may ask about itself".to_owned()
-        }
-        [] => return Ok(()),
-        others => format!("ask about {}", others.join(" or ")),
+    let instead = match permissions_of(action.handler) {
+        Rule::Allowed => "every principal may ask about itself".to_owned(),
+        Rule::AnyOf(others) => format!("ask about {}", others.join(" or ")),
+        Rule::AllOf(others) => format!("ask about {}", others.join(" and ")),
+        _ => return Ok(()),
     };
     Err(KmsError::validation(format!("{permission} has no permission of its own: {instead}")))
 }
@@ -103,11 +108,11 @@ impl ActionContext<'_> {
                 Rule::Denied("only operators can choose the account")
             }
             // The list has only the caller's own requests, and those that it may decide.
-            (H::ListApprovals | H::CheckPermissions, _) => Rule::Allowed,
+            (H::ListApprovals, _) => Rule::Allowed,
             // The handlers leave out each member that the caller may not see.
             (H::SearchKeys, _) if request.get("KeyId").is_some() => Rule::Allowed,
             (H::SearchIdentities, _) if request.get("Principal").is_some() => Rule::Allowed,
-            (H::SearchKeys, _) => Rule::AnyOf(borrowed_permissions(H::SearchKeys)),
+            (handler @ (H::SearchKeys | H::CheckPermissions), _) => permissions_of(handler),
             (_, Some(SessionKind::User)) => {
                 Rule::Denied("a session of GetSessionToken cannot call IAM")
             }
@@ -120,10 +125,7 @@ impl ActionContext<'_> {
             (H::Write(..), _) if !identity.is_local(self.state) => {
                 Rule::Denied("it belongs to another Region: call IAM at that Region's endpoint")
             }
-            (handler, _) => match borrowed_permissions(handler) {
-                [] => Rule::Policies,
-                others => Rule::AnyOf(others),
-            },
+            (handler, _) => permissions_of(handler),
         }
     }
 
@@ -167,6 +169,9 @@ impl ActionContext<'_> {
                 };
                 let deciding = permissions.iter().find(passes).unwrap_or(&permissions[0]);
                 self.authorize_as(deciding, None, decisions)
+            }
+            Rule::AllOf(permissions) => {
+                permissions.iter().try_for_each(|one| self.authorize_as(one, None, decisions))
             }
             Rule::Policies if matches!(action.handler, Handler::Write(_, Write::Create)) => {
                 // A new entity has the tags of its request.
