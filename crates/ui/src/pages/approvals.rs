@@ -36,16 +36,20 @@ const SUBJECTS: [&str; 9] = [
     "nodeId",
 ];
 
-/// A request, as ListApprovals returns it.
-struct Approval(Value);
+struct Approval {
+    /// As ListApprovals returns it.
+    json: Value,
+    /// The present alias of its key.
+    alias: Option<String>,
+}
 
 impl Approval {
     fn get(&self, member: &str) -> &str {
-        text(&self.0[member])
+        text(&self.json[member])
     }
 
     fn parameter(&self, name: &str) -> Option<&str> {
-        self.0["Parameters"][name].as_str()
+        self.json["Parameters"][name].as_str()
     }
 
     fn is_pending(&self) -> bool {
@@ -66,7 +70,7 @@ impl Approval {
     }
 
     fn expiry(&self, visit: &Visit) -> Markup {
-        let time = times::parse(&self.0["Expiration"]);
+        let time = times::parse(&self.json["Expiration"]);
         time.map(|time| times::relative(time, visit.now())).unwrap_or_default()
     }
 
@@ -74,7 +78,7 @@ impl Approval {
         let alias = self.parameter("keyId").filter(|name| name.starts_with("alias/"));
         let other = SUBJECTS.iter().find_map(|name| self.parameter(name));
         match self.parameter("keyArn") {
-            Some(key) => key_name(key, alias),
+            Some(key) => key_name(key, alias.or(self.alias.as_deref())),
             None => other.map(|it| verbatim(&format!("{it:.160}"))).unwrap_or_default(),
         }
     }
@@ -95,12 +99,22 @@ async fn fetch(actor: &Actor, marker: Option<&str>, calls: usize) -> Result<List
             actor.call(Request::new("ListApprovals").optional("Marker", all.marker.take())).await?;
         all.rule = page["Rule"].take();
         all.marker = page["Marker"].as_str().map(str::to_owned);
-        all.approvals.extend(items(&page["Approvals"]).iter().cloned().map(Approval));
+        all.approvals.extend(
+            items(&page["Approvals"]).iter().cloned().map(|json| Approval { json, alias: None }),
+        );
         if all.marker.is_none() {
             break;
         }
     }
     Ok(all)
+}
+
+async fn name_keys(visit: &Visit, approvals: &mut [Approval]) {
+    let keys = approvals.iter().filter_map(|one| one.parameter("keyArn")).collect();
+    let names = super::audit::aliases_of(visit, keys).await;
+    for one in approvals {
+        one.alias = one.parameter("keyArn").and_then(|key| names.get(key)).cloned();
+    }
 }
 
 fn person(visit: &Visit, arn: &str) -> Markup {
@@ -146,7 +160,8 @@ fn nothing_waits(actor: &Actor) -> Markup {
 /// Shows the requests that expire first.
 pub(crate) async fn open_requests(visit: &Visit) -> Result<Markup, Problem> {
     let actor = visit.analyst()?;
-    let found = fetch(actor, None, CALLS_FOR_OVERVIEW).await?;
+    let mut found = fetch(actor, None, CALLS_FOR_OVERVIEW).await?;
+    name_keys(visit, &mut found.approvals).await;
     let pending: Vec<_> = found.approvals.iter().filter(|one| one.is_pending()).collect();
     let has_more = found.marker.is_some() || pending.len() > ROWS_IN_OVERVIEW;
     Ok(html! {
@@ -163,7 +178,8 @@ pub(crate) async fn open_requests(visit: &Visit) -> Result<Markup, Problem> {
 
 pub(crate) async fn list(visit: &Visit) -> Outcome {
     let actor = visit.analyst()?;
-    let found = fetch(actor, visit.param(AFTER), CALLS_PER_PAGE).await?;
+    let mut found = fetch(actor, visit.param(AFTER), CALLS_PER_PAGE).await?;
+    name_keys(visit, &mut found.approvals).await;
     let page = Page::new(Section::Approvals, "Approvals")
         .subtitle("Calls that need a second person")
         .command(Shell::new("approval list"));

@@ -1,10 +1,12 @@
 //! The audit trails of all nodes, as one list.
 //!
 //! * `criteria.rs` reads the filters, `search.rs` finds the records, and `gaps.rs` what is missing.
+//!   `calls.rs` keeps their calls from being cancelled.
 //! * `row.rs` shows a record in the list, with `aliases.rs`. `record.rs` shows all of it.
 //! * `verifier.rs` verifies the trails, and `verification.rs` shows the result.
 
 mod aliases;
+mod calls;
 mod criteria;
 mod gaps;
 mod record;
@@ -13,6 +15,8 @@ mod search;
 mod verification;
 mod verifier;
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_commands::audit::remote::RegionHeads;
@@ -48,6 +52,14 @@ pub(crate) struct Memory {
     verifier: verifier::Verifier,
 }
 
+/// Returns aliases of these keys, as far as they are at hand. Only an operator may see every key.
+pub(crate) async fn aliases_of(visit: &Visit, keys: BTreeSet<&str>) -> aliases::Names {
+    match (visit.operator(), calls::operator(&visit.console).await) {
+        (Ok(_), Ok(operator)) => visit.console.audit.aliases.of(&operator, keys, ALIAS_TIME).await,
+        _ => aliases::Names::new(),
+    }
+}
+
 async fn heads(operator: &Actor) -> Result<RegionHeads, Problem> {
     let response = ask!(operator, audit.get_audit_heads, v1::GetAuditHeadsRequest {}).await?;
     RegionHeads::of(response).map_err(Problem::unreadable)
@@ -67,7 +79,7 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
         (&visit.console.audit.verifier, Budget::new(visit.param(WANTED).is_none()));
     let _searching = verifier.searching();
     let (heads, criteria) = tokio::join!(heads(operator), Criteria::of(visit));
-    let heads = heads?;
+    let (heads, operator) = (Arc::new(heads?), &calls::operator(&visit.console).await?);
     let found = match &criteria {
         Ok(criteria) => records(visit, operator, criteria, &heads, &mut budget).await,
         Err(problem) => Err(problem.clone()),
@@ -123,12 +135,12 @@ fn remarks(visit: &Visit, criteria: &Criteria) -> Markup {
 /// Searches for a while, and shows what it has found.
 async fn records(
     visit: &Visit,
-    operator: &Actor,
+    operator: &Arc<Actor>,
     criteria: &Criteria,
-    heads: &RegionHeads,
+    heads: &Arc<RegionHeads>,
     budget: &mut Budget,
 ) -> Result<Markup, Problem> {
-    let Memory { aliases, notebook, .. } = &visit.console.audit;
+    let notebook = &visit.console.audit.notebook;
     let start = Cursor::parse(visit.param(AFTER))?;
     let from = Cursor::parse(visit.param(FROM).or(visit.param(AFTER)))?;
     let wanted = visit.param(WANTED).map_or(Some(ROWS), |rows| rows.parse().ok());
@@ -146,7 +158,7 @@ async fn records(
 
     let keys = found.rows.iter().filter_map(|row| row.key.as_deref()).collect();
     let page = [&start, &found.cursor];
-    let (names, is_done) = tokio::join!(aliases.of(operator, keys, ALIAS_TIME), async {
+    let (names, is_done) = tokio::join!(aliases_of(visit, keys), async {
         has_all_rows && notes.check(operator, heads, &criteria.filter, page, budget).await
     });
     let gaps = notes.gaps(heads, &criteria.filter, !found.has_more);

@@ -36,7 +36,7 @@ pub(super) async fn deciders<'a>(
         let is_in = |arns: &Value| items(arns).iter().any(|one| one == arn);
         let has_asked =
             approval.get("Requester") == arn || approval.parameter("sessionOf") == Some(arn);
-        let is_requester = has_asked || is_in(&approval.0["Holders"]);
+        let is_requester = has_asked || is_in(&approval.json["Holders"]);
         let is_approver = is_in(&rule["Approvers"]);
         // The Region lists to an approver the requests that they may decide, and their own.
         let may_deny = is_operator

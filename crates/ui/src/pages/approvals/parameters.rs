@@ -9,7 +9,7 @@ use crate::pages::audit::indented;
 use crate::pages::key::listing::listing;
 
 pub(super) fn parameters(approval: &Approval) -> Markup {
-    let all: Vec<_> = approval.0["Parameters"].as_object().into_iter().flatten().collect();
+    let all: Vec<_> = approval.json["Parameters"].as_object().into_iter().flatten().collect();
     html! {
         dl.parameters {
             div { dt { "Operation" } dd { span.mono { (verbatim(approval.get("Operation"))) } } }

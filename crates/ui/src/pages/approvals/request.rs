@@ -7,11 +7,12 @@ use serde_json::Value;
 
 use super::deciders::{Decider, deciders};
 use super::parameters::parameters;
-use super::{Approval, fetch, people, person};
+use super::{Approval, fetch, name_keys, people, person};
 use crate::actor::Actor;
 use crate::html::{AFTER, Link, Page, Section, Shell, Tone, card, facts, items, notice, or_why};
 use crate::html::{select, short_name, text, times, verbatim};
 use crate::pages::key::deletion::recent_users;
+use crate::pages::key::policy::effects;
 use crate::problem::Problem;
 use crate::reply::{Outcome, Reply};
 use crate::visit::Visit;
@@ -55,7 +56,8 @@ async fn load<'a>(visit: &'a Visit, id: &str) -> Result<Case<'a>, Problem> {
         return Err(Problem::invalid("An approval id has 16 hexadecimal digits.")
             .link("Show all requests", Link::to("/approvals")));
     }
-    let Some((approval, rule)) = find(visit.analyst()?, &id.to_lowercase(), visit).await? else {
+    let Some((mut approval, rule)) = find(visit.analyst()?, &id.to_lowercase(), visit).await?
+    else {
         let is_operator = visit.operator().is_ok();
         let unseen = if is_operator { "" } else { " Or it is not yours to see." };
         let unchanged = if visit.is_post() { " Your decision has changed nothing." } else { "" };
@@ -66,6 +68,7 @@ async fn load<'a>(visit: &'a Visit, id: &str) -> Result<Case<'a>, Problem> {
         return Err(Problem::new(StatusCode::NOT_FOUND, "This request is not open", message)
             .link("Show all requests", Link::to("/approvals")));
     };
+    name_keys(visit, std::slice::from_mut(&mut approval)).await;
     Ok(Case { deciders: deciders(visit, &approval, &rule).await?, approval })
 }
 
@@ -127,16 +130,22 @@ async fn send(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Result<S
 async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page {
     let approval = &case.approval;
     let (id, operation) = (approval.get("ApprovalId"), approval.get("Operation"));
-    let usage = match approval.parameter("keyArn").filter(|_| DELETIONS.contains(&operation)) {
-        Some(key) => Some(or_why(recent_users(visit, key).await)),
-        None => None,
+    let consequences = match (approval.parameter("keyArn"), approval.parameter("policy")) {
+        (Some(key), _) if DELETIONS.contains(&operation) => {
+            card("Who used the key lately", "", or_why(recent_users(visit, key).await))
+        }
+        (Some(key), Some(policy)) if operation == "PutKeyPolicy" => {
+            let changes = or_why(effects(visit, key, policy).await);
+            card("Who gains and who loses access", "Compared with the present policy", changes)
+        }
+        _ => Markup::default(),
     };
     let body = html! {
         @if let Some(problem) = problem { (problem) }
         div.approval {
             div.stack {
-                (card("The exact request", "Secrets and other bytes appear only as hashes", parameters(approval)))
-                @if let Some(usage) = usage { (card("Who used the key lately", "", usage)) }
+                (card("The exact request", "Secrets are left out, and bytes appear as hashes", parameters(approval)))
+                (consequences)
             }
             div.stack {
                 (card("Who asks", "", origin(visit, approval)))
@@ -166,14 +175,14 @@ async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page
 
 fn origin(visit: &Visit, approval: &Approval) -> Markup {
     let requester = approval.get("Requester");
-    let others = items(&approval.0["Holders"]).iter().filter(|one| text(one) != requester);
+    let others = items(&approval.json["Holders"]).iter().filter(|one| text(one) != requester);
     let others: Value = others.cloned().collect();
     let mut rows = vec![("Requester", person(visit, requester))];
     if !items(&others).is_empty() {
         let note = html! { p.muted.small { "They could hold the same credential, so they cannot approve." } };
         rows.push(("Also counts as", html! { (people(visit, &others)) (note) }));
     }
-    let exact = times::parse(&approval.0["Expiration"]).map(times::exact).unwrap_or_default();
+    let exact = times::parse(&approval.json["Expiration"]).map(times::exact).unwrap_or_default();
     rows.push(("Expires", html! { (approval.expiry(visit)) div.muted.small { (exact) } }));
     rows.push(("Approval id", html! { span.mono { (approval.get("ApprovalId")) } }));
     facts(rows)

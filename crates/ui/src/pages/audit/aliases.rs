@@ -1,6 +1,7 @@
 //! The present aliases of the keys in a list. Records have only ARNs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -8,7 +9,9 @@ use keyward_commands::Request;
 use keyward_env::{Env, RealEnv};
 use parking_lot::Mutex;
 
+use super::calls::detached;
 use crate::actor::Actor;
+use crate::problem::Problem;
 
 /// Each lookup is a recorded call. Further keys appear with their ids.
 const LOOKUPS_MAX: usize = 16;
@@ -16,15 +19,22 @@ const KEYS_MAX: usize = 2000;
 const LIFETIME: Duration = Duration::from_secs(30);
 
 /// An alias for each ARN.
-pub(super) type Names = BTreeMap<String, String>;
+pub(crate) type Names = BTreeMap<String, String>;
 
 /// Each key's alias, and the time until which it counts as present.
-#[derive(Default)]
-pub(super) struct Aliases(Mutex<BTreeMap<String, (Option<String>, Duration)>>);
+type Known = BTreeMap<String, (Option<String>, Duration)>;
+
+#[derive(Clone, Default)]
+pub(super) struct Aliases(Arc<Mutex<Known>>);
 
 impl Aliases {
     /// Returns the aliases that are known, or arrive within `patience`.
-    pub async fn of(&self, operator: &Actor, keys: BTreeSet<&str>, patience: Duration) -> Names {
+    pub async fn of(
+        &self,
+        operator: &Arc<Actor>,
+        keys: BTreeSet<&str>,
+        patience: Duration,
+    ) -> Names {
         let now = RealEnv.boot_now();
         let missing: Vec<&str> = {
             let mut known = self.0.lock();
@@ -32,7 +42,9 @@ impl Aliases {
             known.retain(|_, (_, until)| now < *until && !is_full);
             keys.iter().copied().filter(|key| !known.contains_key(*key)).take(LOOKUPS_MAX).collect()
         };
-        let lookups: Vec<_> = missing.into_iter().map(|key| self.look_up(operator, key)).collect();
+        let look_up =
+            |key: &str| detached(self.clone().look_up(Arc::clone(operator), key.to_owned()));
+        let lookups: Vec<_> = missing.into_iter().map(look_up).collect();
         RealEnv.timeout(patience, join_all(lookups)).await;
         let known = self.0.lock();
         keys.into_iter()
@@ -40,14 +52,15 @@ impl Aliases {
             .collect()
     }
 
-    async fn look_up(&self, operator: &Actor, key: &str) {
+    async fn look_up(self, operator: Arc<Actor>, key: String) -> Result<(), Problem> {
         let until = RealEnv.boot_now() + LIFETIME;
-        let entry = match operator.call(Request::new("SearchKeys").with("KeyId", key)).await {
+        let entry = match operator.call(Request::new("SearchKeys").with("KeyId", &key)).await {
             Ok(found) => (found["Keys"][0]["Aliases"][0].as_str().map(str::to_owned), until),
             // A deleted key never comes back, and each attempt would be a failure in the list.
             Err(problem) if problem.code() == Some("NotFoundException") => (None, Duration::MAX),
             Err(_) => (None, until),
         };
-        self.0.lock().insert(key.to_owned(), entry);
+        self.0.lock().insert(key, entry);
+        Ok(())
     }
 }

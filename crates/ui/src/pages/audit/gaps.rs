@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use keyward_audit::{Filter, Order, SUMMARY_EVENT};
@@ -12,6 +13,7 @@ use keyward_usage::{Gap, GapKind};
 use maud::{Markup, html};
 use parking_lot::Mutex;
 
+use super::calls::detached;
 use super::search::{Budget, Cursor, Trouble};
 use crate::actor::Actor;
 use crate::html::{Tone, notice, prose};
@@ -62,8 +64,8 @@ impl Notebook {
 impl Check {
     async fn advance(
         &mut self,
-        operator: &Actor,
-        heads: &RegionHeads,
+        operator: &Arc<Actor>,
+        heads: &Arc<RegionHeads>,
         (node, trouble): (NodeId, &mut Trouble),
         filter: &Filter,
     ) {
@@ -83,8 +85,12 @@ impl Check {
             self.unread = remaining.map_or(0..0, |range| range.start..range.end);
         }
         if self.unread.is_empty() {
-            if let Ok(client) = operator.client() {
-                self.gaps.extend(coverage::removed_on(client, heads, node).await);
+            let (operator, heads) = (Arc::clone(operator), Arc::clone(heads));
+            let removed =
+                async move { Ok(coverage::removed_on(operator.client()?, &heads, node).await) };
+            match detached(removed).await {
+                Ok(gap) => self.gaps.extend(gap),
+                Err(problem) => trouble.messages.extend([problem.message().to_owned()]),
             }
             self.is_done = true;
         }
@@ -95,8 +101,8 @@ impl Notes {
     /// Looks for gaps between the start and the end of a page. Returns whether it is done.
     pub async fn check(
         &mut self,
-        operator: &Actor,
-        heads: &RegionHeads,
+        operator: &Arc<Actor>,
+        heads: &Arc<RegionHeads>,
         filter: &Filter,
         [start, end]: [&Cursor; 2],
         budget: &mut Budget,

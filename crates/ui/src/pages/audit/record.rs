@@ -1,7 +1,5 @@
 //! One whole record, as its node keeps it.
 
-use std::time::Duration;
-
 use keyward_audit::Filter;
 use keyward_commands::audit::remote::query_request;
 use keyward_model::NodeId;
@@ -42,7 +40,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Outcome {
     };
     let row = Row::new(node, record);
     let keys = row.key.as_deref().into_iter().collect();
-    let names = visit.console.audit.aliases.of(operator, keys, Duration::from_millis(500)).await;
+    let names = super::aliases_of(visit, keys).await;
     let mut known = vec![("Time", times::exact(row.time)), ("Principal", row.who(None))];
     known.extend(Some(("Resource", row.what(&names))).filter(|(_, it)| !it.0.is_empty()));
     known.extend(

@@ -153,6 +153,8 @@ impl Row {
             _ if self.is_outcome_unknown => badge(Tone::Warning, "Unknown"),
             (None, _) => badge(Tone::Good, "Succeeded"),
             (Some("AccessDenied"), _) => badge(Tone::Bad, "Denied"),
+            (Some("ThrottlingException" | "Throttling"), _) => badge(Tone::Warning, "Throttled"),
+            (Some("ValidationException" | "ValidationError"), _) => badge(Tone::Warning, "Invalid"),
             (Some(code), _) => badge(Tone::Warning, verbatim(code.trim_end_matches("Exception"))),
         }
     }

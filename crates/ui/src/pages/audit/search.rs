@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::{self, Display};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,6 +16,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
 use keyward_proto::v1::QueryAuditTrailResponse;
 
+use super::calls::detached;
 use super::criteria::Criteria;
 use super::row::{Row, is_metadata_read};
 use crate::actor::Actor;
@@ -23,7 +25,7 @@ use crate::problem::Problem;
 /// After this time, a response begins no further calls.
 const WORK_TIME: Duration = Duration::from_millis(400);
 /// The first response of a search does not wait longer for a node.
-const FIRST_RESPONSE_TIME: Duration = Duration::from_millis(700);
+const FIRST_RESPONSE_TIME: Duration = Duration::from_millis(600);
 /// The most records in a node's page while reads are hidden.
 const RECORDS_MAX: usize = 1000;
 const NODES_MAX: usize = 200;
@@ -118,11 +120,13 @@ impl Trouble {
     /// Returns a page of a node's records, and notes what went wrong.
     pub async fn query(
         &mut self,
-        operator: &Actor,
+        operator: &Arc<Actor>,
         node: NodeId,
         filter: Filter,
     ) -> Option<QueryAuditTrailResponse> {
-        let result = ask!(operator, audit.query_audit_trail, query_request(node, filter)).await;
+        let (operator, request) = (Arc::clone(operator), query_request(node, filter));
+        let call = async move { ask!(&operator, audit.query_audit_trail, request).await };
+        let result = detached(call).await;
         let messages = match &result {
             Ok(page) => page.damage.clone(),
             Err(problem) => vec![problem.message().to_owned()],
@@ -171,7 +175,7 @@ impl Trail {
         self.reached = last.map(|time| time.0).or(self.reached);
     }
 
-    async fn read(&mut self, operator: &Actor, criteria: &Criteria, wanted: usize) {
+    async fn read(&mut self, operator: &Arc<Actor>, criteria: &Criteria, wanted: usize) {
         let limit = Some(if criteria.hides_reads { RECORDS_MAX } else { wanted + 1 });
         let sequences = self.unread.map(|end| 0..end);
         let filter = Filter { sequences, limit, ..criteria.filter.clone() };
@@ -213,7 +217,7 @@ pub(super) struct Found {
 }
 
 pub(super) async fn search(
-    operator: &Actor,
+    operator: &Arc<Actor>,
     criteria: &Criteria,
     from: Cursor,
     wanted: usize,

@@ -42,7 +42,7 @@ pub(crate) async fn verification(visit: &Visit) -> Outcome {
             "Each node compares its files with the hashes that it has committed to the Region. That \
              shows changed, inserted and removed records. It trusts the node's process: if you \
              suspect a node, check a copy of its files with "
-            code { "keyward audit verify --directory" } "."
+            code.nowrap { "keyward audit verify --directory" } "."
         }
     };
     Ok(Page::new(Section::Audit, "Verification")
@@ -94,17 +94,17 @@ pub(super) fn summary(visit: &Visit, state: &State) -> Markup {
     let more = html! { a.more href=(ADDRESS) { "Details" } };
     let content = match state {
         State::Running(done) => html! {
-            div.verdict.neutral { (progress(Some(*done), "Verifying the trail…")) (more) }
+            div.trail-state.neutral { (progress(Some(*done), "Verifying the trail…")) (more) }
         },
         State::Failed(problem) => html! {
-            div.verdict.warning role="status" {
+            div.trail-state.warning role="status" {
                 (badge(Tone::Warning, "Not verified")) span { (problem.title()) "." } (more)
             }
         },
         State::Done(report) => {
             let (tone, name, text) = verdict(&report.results);
             html! {
-                div.verdict.(tone.class()) role=(if tone == Tone::Bad { "alert" } else { "status" }) {
+                div.trail-state.(tone.class()) role=(if tone == Tone::Bad { "alert" } else { "status" }) {
                     (badge(tone, name))
                     span {
                         (text) " "

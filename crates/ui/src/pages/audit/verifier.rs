@@ -16,7 +16,6 @@ use keyward_model::NodeId;
 use keyward_usage::Gap;
 use parking_lot::Mutex;
 
-use crate::actor::Actor;
 use crate::problem::Problem;
 use crate::server::Console;
 use crate::visit::Visit;
@@ -131,8 +130,7 @@ impl Run<'_> {
 
 async fn verify(console: &Console, began: i64) -> Result<Report, Problem> {
     let started = RealEnv.wall_now_ms();
-    let (own, operator) = console.credentials.current().await;
-    let operator = Actor::new(operator.or(own).ok_or_else(Problem::needs_operator)?);
+    let operator = super::calls::operator(console).await?;
     let (heads, client) = (&super::heads(&operator).await?, operator.client()?);
     let run = Run { verifier: &console.audit.verifier, client, heads, read: Mutex::default() };
     let nodes: Vec<_> = heads.members.iter().map(|node| run.of_node(*node)).collect();
