@@ -34,18 +34,22 @@ impl ConsoleArgs {
                 Some(address) => Ok(Server::bind(address, Reach::PublishedPort, &connect).await?),
                 None => Server::bind_near(port, Reach::PublishedPort, &connect).await,
             };
-            let label = format!("Web console of {} (the address works once):", region.config.region);
+            let label =
+                format!("Web console of {} (the address works once):", region.config.region);
             match server {
                 Ok(server) => {
                     lines += &format!("{label}\n  {}\n", server.new_address());
-                    let announce = move |address: &str| print_status(&format!("{label}\n  {address}"));
+                    let announce =
+                        move |address: &str| print_status(&format!("{label}\n  {address}"));
                     RealEnv.spawn(server.serve(Box::new(announce)));
                 }
                 Err(failure) => errln!("warning: there is no web console: {failure}"),
             }
         }
         if let Some(address) = self.ui_listen.filter(|address| !address.ip().is_loopback()) {
-            errln!("warning: the web console at {address} has no TLS: the network can take it over");
+            errln!(
+                "warning: the web console at {address} has no TLS: the network can take it over"
+            );
         }
         Ok(if lines.is_empty() { lines } else { lines + "\n" })
     }
