@@ -133,14 +133,7 @@ impl Problem {
 
     /// Returns the whole page for this problem.
     pub fn page(&self, visit: &Visit) -> Page {
-        let body = html! {
-            section.card.problem role="alert" {
-                (self.explanation())
-                @if !visit.is_post() && self.status.is_server_error() {
-                    p { a.button href=(visit.here()) { "Try again" } }
-                }
-            }
-        };
+        let body = html! { section.card.problem role="alert" { (self.explanation()) } };
         Page::new(Section::of_path(&visit.path), self.title).status(self.status).body(body)
     }
 

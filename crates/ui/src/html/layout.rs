@@ -44,6 +44,9 @@ pub(crate) fn document(visit: &Visit, page: &Page) -> Markup {
                     div.stack #done role="status" { (done) }
                 }
                 (page.body)
+                @if !visit.is_post() && page.status.is_server_error() {
+                    p { a.button href=(visit.here()) { "Try again" } }
+                }
                 @if !page.commands.is_empty() {
                     section.commands {
                         h2 { "The same in a terminal" }

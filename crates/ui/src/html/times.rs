@@ -60,3 +60,17 @@ pub(crate) fn relative(ms: i64, now: i64) -> Markup {
         }
     }
 }
+
+/// Shows the hour in which a call was made. Usage is not recorded more exactly.
+pub(crate) fn hour(start: i64, now: i64) -> Markup {
+    let title = format!("In the hour from {}", text(start));
+    html! {
+        time datetime=(rfc3339(start)) title=(title) {
+            @match now.div_euclid(HOUR) - start.div_euclid(HOUR) {
+                ..=0 => "this hour",
+                1 => "last hour",
+                hours => { (period(hours * HOUR)) " ago" },
+            }
+        }
+    }
+}

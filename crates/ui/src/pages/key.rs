@@ -244,7 +244,7 @@ pub(crate) fn last_use(visit: &Visit, row: &Value) -> Markup {
         @match times::parse(&row["LastUsed"]) {
             Some(last) => {
                 @if row["LastUsedIsHour"] == true {
-                    (in_hour(last, visit.now()))
+                    (times::hour(last, visit.now()))
                 } @else {
                     (times::relative(last, visit.now()))
                 }
@@ -252,16 +252,6 @@ pub(crate) fn last_use(visit: &Visit, row: &Value) -> Markup {
             },
             None if is_hidden(row, "kms:GetKeyLastUsage") => span.muted { "Hidden" },
             None => span.muted.nowrap { "None recorded" },
-        }
-    }
-}
-
-/// Shows a time of which only the hour is known.
-pub(crate) fn in_hour(start: i64, now: i64) -> Markup {
-    let hour = format!("In the hour from {}", times::text(start));
-    html! {
-        time datetime=(times::rfc3339(start)) title=(hour) {
-            @if now - start < times::HOUR { "this hour" } @else { "about " (times::period(now - start)) " ago" }
         }
     }
 }

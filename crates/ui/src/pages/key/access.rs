@@ -244,17 +244,3 @@ fn nobody(visit: &Visit, key: &Key, query: &Query<'_>) -> Markup {
         ),
     }
 }
-
-/// Shows the hour in which a call was made. Usage is not recorded more exactly.
-pub(super) fn hour(start: i64, now: i64) -> Markup {
-    let title = format!("In the hour from {}", times::text(start));
-    html! {
-        time datetime=(times::rfc3339(start)) title=(title) {
-            @match now.div_euclid(times::HOUR) - start.div_euclid(times::HOUR) {
-                ..=0 => "this hour",
-                1 => "last hour",
-                hours => { (times::period(hours * times::HOUR)) " ago" },
-            }
-        }
-    }
-}

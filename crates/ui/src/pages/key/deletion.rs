@@ -12,7 +12,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::changes::{self, Change};
-use super::{Key, Tab, details, gaps, grants, in_hour, is_hidden, last_use};
+use super::{Key, Tab, details, gaps, grants, is_hidden, last_use};
 use crate::actor::May;
 use crate::html::{Page, Shell, Tone, card, facts, items, notice, number, plural};
 use crate::html::{principal, table, text, times, verbatim};
@@ -171,7 +171,7 @@ fn caller(visit: &Visit, key: &Key, caller: &Value) -> Vec<Markup> {
         principal(text(&caller["Arn"]), Some(&key.account)),
         html! { (names.join(", ")) },
         html! { (number(count("Calls").saturating_sub(count("Denied")))) },
-        last.map(|hour| in_hour(hour, visit.now())).unwrap_or_default(),
+        last.map(|hour| times::hour(hour, visit.now())).unwrap_or_default(),
     ]
 }
 

@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::hour;
 use crate::html::{Link, Tone, badge, items, number, plural, principal, table};
 use crate::html::{text, times, verbatim};
 use crate::pages::cost::usage::Period;
@@ -277,7 +276,7 @@ impl Table<'_> {
                             @else { (plural(count, "call")) }
                         }
                         @if let Some(start) = times::parse(&calls[last]) {
-                            (hour(start, self.visit.now()))
+                            (times::hour(start, self.visit.now()))
                         }
                     }
                 }

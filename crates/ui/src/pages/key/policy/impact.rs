@@ -140,7 +140,7 @@ fn one(visit: &Visit, key: &Key, change: &Value) -> Markup {
                 @if !used.is_empty() {
                     span.label { "Loses, in use" }
                     div.chips { @for (action, hour) in &used {
-                        span.chip.bad { (action) ", used " (access::hour(*hour, visit.now())) }
+                        span.chip.bad { (action) ", used " (times::hour(*hour, visit.now())) }
                     } }
                 }
                 @for (member, name, tone) in LISTS {
