@@ -11,6 +11,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+import time
 import urllib.parse
 
 from playwright.sync_api import sync_playwright
@@ -142,11 +143,11 @@ class _Parser(html.parser.HTMLParser):
 
 
 class Response(Element):
-    """A response, and the root of its document."""
+    """A response, and the root of its document. `seconds` is how long it took."""
 
-    def __init__(self, path, status, headers, body):
+    def __init__(self, path, status, headers, body, seconds):
         super().__init__("document")
-        self.path, self.status, self.headers, self.body = path, status, headers, body
+        self.path, self.status, self.headers, self.body, self.seconds = path, status, headers, body, seconds
         if headers.get_content_type() == "text/html":
             _Parser(self).feed(body)
 
@@ -177,9 +178,10 @@ class Client:
             defaults |= {"Origin": f"http://{self.host}", "Content-Type": FORM}
         headers = {name: value for name, value in (defaults | (headers or {})).items() if value is not None}
         with contextlib.closing(http.client.HTTPConnection(self.host, timeout=TIMEOUT_SECONDS)) as connection:
+            began = time.monotonic()
             connection.request(method, path, body, headers)
             raw = connection.getresponse()
-            response = Response(path, raw.status, raw.headers, raw.read().decode())
+            response = Response(path, raw.status, raw.headers, raw.read().decode(), time.monotonic() - began)
         if cookie := response.headers["Set-Cookie"]:
             self.cookie = cookie.split(";")[0]
         self.token = next((one["value"] for one in response.all("input") if one["name"] == "csrf"), self.token)
@@ -197,6 +199,16 @@ class Client:
         if query:
             path += ("&" if "?" in path else "?") + urllib.parse.urlencode(query)
         return self._finish(self.request("GET", path), status)
+
+    def get_whole(self, path, status=200, **query):
+        """Like `get`, and appends the parts and rows that the script would fetch because they were slow."""
+        page = self.get(path, status, **query)
+        for first in page.all("div"):
+            part = first
+            while part["data-follow"] and part["data-after"] is None:
+                part = self.get(part["data-follow"], status=None).one(f"#{first['id']}")
+                first.children += part.children
+        return page
 
     def post(self, path, fields=None, status=200):
         """Sends fields with the CSRF token, and follows the redirect."""
@@ -232,7 +244,7 @@ def crawl(client, *paths, each=1):
     """Follows links from these paths, and yields the pages: those of the paths, and `each` of every other view."""
     queue, seen, views = collections.deque(paths), set(paths), collections.Counter(map(view_of, paths))
     while queue:
-        page = client.get(queue.popleft(), status=None)
+        page = client.get_whole(queue.popleft(), status=None)
         yield page
         for link in page.all("a"):
             path = (link["href"] or "").split("#")[0]

@@ -3,6 +3,7 @@
 import json
 import os
 import pathlib
+import re
 import shutil
 import sys
 import tarfile
@@ -23,6 +24,16 @@ if sys.argv[1:]:
     print(kms.decrypt(CiphertextBlob=bytes.fromhex(sys.argv[1]))["Plaintext"].decode())
 else:
     print(kms.encrypt(KeyId=kms.create_key()["KeyMetadata"]["Arn"], Plaintext=b"secret")["CiphertextBlob"].hex())
+"""
+# Signs in as a browser does at a published port, and prints the list of keys.
+BROWSER = """
+import http.client, sys
+def get(target, **headers):
+    connection = http.client.HTTPConnection("192.0.2.2", 4600, timeout=60)
+    connection.request("GET", target, headers={"Host": "localhost:32768", **headers})
+    return connection.getresponse()
+assert get("/keys").status == 403
+print(get("/keys", Cookie=get(sys.argv[1]).headers["Set-Cookie"].split(";")[0]).read().decode())
 """
 
 
@@ -109,6 +120,15 @@ def test_it_runs_on_a_tmpfs_in_a_chosen_region(bundle, check, tmp_path):
         container.wait_healthy(check)
         assert "AWS_DEFAULT_REGION=us-east-1" in container.log.read_text()
         assert call_from(outside, container, call_from(outside, container)) == "secret"
+
+
+def test_its_console_works_through_a_published_port(bundle, check, tmp_path):
+    with linked_namespaces() as (outside, inside), Container(bundle, tmp_path, "tmpfs", namespace=inside) as container:
+        container.wait_healthy(check)
+        call_from(outside, container)
+        [sign_in] = re.findall(r"http://127.0.0.1:4600(/sign-in\S+)", container.log.read_text())
+        page = run("ip", "netns", "exec", outside, sys.executable, "-c", BROWSER, sign_in)
+        assert re.search(r'href="/keys/[0-9a-f-]{36}"', page), page
 
 
 def test_it_says_what_it_needs_and_refuses_a_production_volume(bundle, volume, tmp_path):
