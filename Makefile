@@ -8,7 +8,7 @@ SHELL := /bin/sh
 .PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build package test-package
 .PHONY: test test-binaries test-surface surface test-rust test-crates test-region test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
-.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods chaos fuzz sim clean
+.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console screenshot chaos fuzz sim clean
 
 VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
@@ -182,6 +182,12 @@ bench-s3: build $(BOTO3_VENV)/ready ## Measure what SSE-KMS costs and what Bucke
 
 bench-pods: build $(VENV)/ready ## Measure what 10,000 web identity sessions in a minute cost the leader; fails if one is refused
 	$(PYTHON) benches/pods.py target/release/keyward
+
+bench-console: build $(VENV)/ready ## Measure the web console with 100,000 keys; fails above 1 s for a page, or 100 MB
+	$(PYTHON) benches/console.py target/release/keyward
+
+screenshot: test-binaries $(VENV)/ready ## Rewrite docs/console.png from sample data
+	$(PYTHON) tests/clients/console_sample.py target/debug/keyward
 
 chaos: setup-tests ## Ten minutes of random faults on three machines made of network namespaces
 	KEYWARD_CHAOS_SECONDS=600 cargo test --locked -p keyward --test region random_faults -- --nocapture

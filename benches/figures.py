@@ -118,6 +118,13 @@ BENCHMARKS = [
     region("regions", "Regions", "Three Regions on one machine. The failover moves about 1,000 keys."),
     Benchmark("s3", "S3 with SSE-KMS", "Throughput is compared with no encryption.", ["make", "bench-s3"]),
     region("kubernetes", "Kubernetes plugin", "Decrypt on three nodes, 1,000 calls a second at random times."),
+    Benchmark(
+        "console",
+        "The web console",
+        "One node. The time until the HTML of a first page has arrived: the slowest of three requests, with an "
+        "operator\nand without. Values: measured; compared with a Region that has one key.",
+        ["make", "bench-console"],
+    ),
     region("start", "Start", "The time until `keyward dev up` is ready."),
     region("kills", "Node failures", "Three nodes, of which one stops."),
 ]
