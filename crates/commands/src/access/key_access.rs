@@ -65,7 +65,7 @@ impl KeyAccessArgs {
             columns.extend(["CanUse", "CanManage", "CanRead"]);
         }
         if found["UsageHidden"] != true {
-            columns.extend(["Used", "LastUsed", "Denied"]);
+            columns.extend(["Used", "LastUsedHour", "Denied"]);
         }
         let row = |one: &Value| columns.iter().map(|column| cell(one, column)).collect();
         let rows: Vec<_> = items(&found["Principals"]).iter().map(row).collect();
@@ -86,7 +86,7 @@ fn cell(principal: &Value, column: &str) -> Value {
         "CanManage" => can("manage"),
         "CanRead" => can("read"),
         "Used" => some_of(uses.map(|one| text(&one["Operation"]).to_owned()).collect()),
-        "LastUsed" => uses.map(|one| text(&one["LastHour"])).max().unwrap_or("-").into(),
+        "LastUsedHour" => uses.map(|one| text(&one["LastHour"])).max().unwrap_or("-").into(),
         "Denied" => did.filter_map(|one| one["Denied"].as_u64()).sum::<u64>().into(),
         _ => principal["Arn"].clone(),
     }
@@ -164,7 +164,7 @@ impl PreviewArgs {
             [] => outln!("no change for any enabled principal"),
             changes => {
                 let rows: Vec<_> = changes.iter().flat_map(change_rows).collect();
-                let columns = ["Principal", "Change", "Action", "LastCalled"];
+                let columns = ["Principal", "Change", "Action", "LastCalledHour"];
                 print_list(actions.format, "Changes", &columns, &rows);
             }
         }

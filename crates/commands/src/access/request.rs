@@ -41,4 +41,13 @@ impl Request {
     pub fn into_parts(self) -> (String, BTreeMap<String, String>) {
         (self.action, self.parameters)
     }
+
+    /// Adds the filter `NAME` or `NAME=VALUE` of a search. In the name, `\=` stands for `=`.
+    #[must_use]
+    pub fn tag_filter(self, tag: Option<&str>) -> Self {
+        let Some(tag) = tag else { return self };
+        let end = tag.match_indices('=').map(|(at, _)| at).find(|at| !tag[..*at].ends_with('\\'));
+        self.with("TagKey", &tag[..end.unwrap_or(tag.len())].replace("\\=", "="))
+            .optional("TagValue", end.map(|at| &tag[at + 1..]))
+    }
 }

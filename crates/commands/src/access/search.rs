@@ -24,7 +24,7 @@ A ? marks what you may not see. Calls with --operator-cert if it is set, and oth
 pub struct KeySearchArgs {
     /// Text in an alias, the id or the description, in any case
     text: Option<String>,
-    /// Only keys with this tag
+    /// Only keys with this tag; write a = in its name as \=
     #[arg(long, value_name = "NAME[=VALUE]")]
     tag: Option<String>,
     /// Only keys in this state
@@ -46,11 +46,9 @@ pub struct KeySearchArgs {
 
 impl KeySearchArgs {
     pub(crate) async fn run(&self, connect: &ConnectArgs) -> Result<(), Failure> {
-        let pair = self.tag.as_deref().and_then(|tag| tag.split_once('='));
         let request = Request::new("SearchKeys")
             .optional("Text", self.text.as_ref().filter(|text| !text.is_empty()))
-            .optional("TagKey", pair.map(|(name, _)| name).or(self.tag.as_deref()))
-            .optional("TagValue", pair.map(|(_, value)| value))
+            .tag_filter(self.tag.as_deref())
             .optional("KeyState", self.state.as_ref())
             .optional("UsedSince", self.used_since.map(time_text))
             .optional("UnusedSince", self.unused_since.map(time_text))

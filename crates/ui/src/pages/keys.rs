@@ -72,11 +72,9 @@ impl<'a> Search<'a> {
     }
 
     fn request(&self) -> Request {
-        let pair = self.tag.and_then(|tag| tag.split_once('='));
         Request::new("SearchKeys")
             .optional("Text", self.text)
-            .optional("TagKey", pair.map(|(name, _)| name).or(self.tag))
-            .optional("TagValue", pair.map(|(_, value)| value))
+            .tag_filter(self.tag)
             .optional("KeyState", self.state)
             .optional("UsedSince", self.used_since.as_ref())
             .optional("UnusedSince", self.unused_since.as_ref())
