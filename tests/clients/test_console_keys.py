@@ -1,11 +1,15 @@
 """The console's list of keys, and the pages that create, change and delete a key."""
 
+import contextlib
+import http.client
 import itertools
 import re
 import shlex
+import time
+import urllib.parse
 
 import pytest
-from console_support import MARKUP, Console, as_operator, segment
+from console_support import FORM, MARKUP, Console, as_operator, segment
 from support import OTHER_REGION, REGION, Regions, wait_until
 from test_access_commands import IAM, Person, key_policy, statement
 
@@ -289,3 +293,24 @@ class TestTwoPersonRule:
         approve(page)
         assert web.press(page, "Add alias").title == alias
         assert dev("key describe", alias)["KeyId"] == page.title
+
+
+def test_a_tag_with_an_equals_sign_in_its_name_is_found(web, dev, key, alias):
+    details = web.get(f"/keys/{key}/details")
+    name, value = (one["name"] for one in details.one("form", "Set tag").all("input") if one["type"] == "text")
+    web.press(details, "Set tag", {name: "a=b", value: "c=d"})
+    for tag in [r"a\=b", r"a\=b=c=d"]:
+        assert names(web.get("/keys", tag=tag)) == [alias]
+        assert [one["KeyId"] for one in dev("key search --tag", tag)["Keys"]] == [key]
+
+
+def test_a_browser_that_leaves_gets_no_key_without_its_alias(console, web, dev):
+    fields = web.get("/keys/new").one("form", "Create key").fields() | {"description": "abandoned"}
+    headers = {"Cookie": web.cookie, "Origin": console.origin, "Content-Type": FORM}
+    for number in range(30):
+        with contextlib.closing(http.client.HTTPConnection(console.host)) as connection:
+            body = urllib.parse.urlencode(fields | {"alias": f"left-{number}"})
+            connection.request("POST", "/keys/new", body, headers)
+            # From 1 ms to 0.6 s, so that some leave between the two calls.
+            time.sleep(0.001 * 1.25**number)
+    wait_until(lambda: {len(one["Aliases"]) for one in dev("key search abandoned")["Keys"]} == {1})

@@ -9,7 +9,7 @@
 //!   and `peer.rs` which user of this machine sends it.
 //! * `credentials.rs` keeps the clients, and `actor.rs` calls the Region with one of them.
 //! * `routes.rs` passes a request, as a `visit.rs`, to one of the `pages/`. A page returns a
-//!   `reply.rs` or a `problem.rs`.
+//!   `reply.rs` or a `problem.rs`. `detached.rs` finishes it if the browser leaves.
 //! * `html/` has what all pages are built from, and `assets.rs` serves the styles and the script.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -19,6 +19,7 @@ mod actor;
 mod assets;
 mod command;
 mod credentials;
+mod detached;
 mod guard;
 mod html;
 mod pages;

@@ -18,6 +18,7 @@ use keyward_listener::Listener;
 use tokio::sync::Semaphore;
 
 use crate::credentials::Credentials;
+use crate::detached::detached;
 use crate::guard::{self, Reach};
 use crate::html::layout;
 use crate::problem::Problem;
@@ -198,7 +199,7 @@ impl Connection {
                 let target = head.uri.path_and_query().filter(|_| !is_post);
                 Ok(sign_in(layout::SignIn::Needed, target.map_or("/", |it| it.as_str())))
             }
-            (_, false, Some(session)) => Ok(self.visit(session, path, query, None).await),
+            (_, false, Some(session)) => self.visit(session, path, query, None).await,
             (_, true, Some(session)) => {
                 let form = read_form(head, body, FORM_BYTES_MAX).await?;
                 if !session.accepts(form.get(sessions::TOKEN_FIELD).unwrap_or_default()) {
@@ -210,7 +211,7 @@ impl Connection {
                     sessions.close(&session);
                     return Ok(sign_in(layout::SignIn::SignedOut, "/"));
                 }
-                Ok(self.visit(session, path, query, Some(form)).await)
+                self.visit(session, path, query, Some(form)).await
             }
         }
     }
@@ -221,17 +222,19 @@ impl Connection {
         path: &str,
         query: Fields,
         form: Option<Fields>,
-    ) -> Response<Bytes> {
+    ) -> Result<Response<Bytes>, Problem> {
         let visit = Visit::new(&self.console, session, path, query, form).await;
-        let page = match routes::respond(&visit).await {
+        let (outcome, visit) =
+            detached(async move { Ok((routes::respond(&visit).await, visit)) }).await?;
+        let page = match outcome {
             Ok(Reply::Page(page)) => *page,
             Ok(Reply::Redirect { to, done }) => {
                 visit.session.remember(done);
-                return reply::redirect(&to.to_string());
+                return Ok(reply::redirect(&to.to_string()));
             }
             Err(problem) => problem.page(&visit),
         };
-        reply::html(page.status, layout::document(&visit, &page))
+        Ok(reply::html(page.status, layout::document(&visit, &page)))
     }
 }
 

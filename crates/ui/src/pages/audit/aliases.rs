@@ -9,8 +9,8 @@ use keyward_commands::Request;
 use keyward_env::{Env, RealEnv};
 use parking_lot::Mutex;
 
-use super::calls::detached;
 use crate::actor::Actor;
+use crate::detached::detached;
 use crate::problem::Problem;
 
 /// Each lookup is a recorded call. Further keys appear with their ids.

@@ -13,9 +13,9 @@ use keyward_usage::{Gap, GapKind};
 use maud::{Markup, html};
 use parking_lot::Mutex;
 
-use super::calls::detached;
 use super::search::{Budget, Cursor, Trouble};
 use crate::actor::Actor;
+use crate::detached::detached;
 use crate::html::{Tone, notice, prose};
 
 /// The most searches that can go on at the same time without losing their notes.

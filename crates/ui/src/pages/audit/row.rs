@@ -150,7 +150,11 @@ impl Row {
     pub fn outcome(&self) -> Markup {
         match (self.error.as_deref(), self.summarized) {
             (_, Some(calls)) => badge(Tone::Warning, plural(calls, "counted call")),
-            _ if self.is_outcome_unknown => badge(Tone::Warning, "Unknown"),
+            _ if self.is_outcome_unknown => html! {
+                span title="The caller left, or the deadline passed, before the call had a result." {
+                    (badge(Tone::Warning, "Unknown"))
+                }
+            },
             (None, _) => badge(Tone::Good, "Succeeded"),
             (Some("AccessDenied"), _) => badge(Tone::Bad, "Denied"),
             (Some("ThrottlingException" | "Throttling"), _) => badge(Tone::Warning, "Throttled"),

@@ -16,10 +16,10 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
 use keyward_proto::v1::QueryAuditTrailResponse;
 
-use super::calls::detached;
 use super::criteria::Criteria;
 use super::row::{Row, is_metadata_read};
 use crate::actor::Actor;
+use crate::detached::detached;
 use crate::problem::Problem;
 
 /// After this time, a response begins no further calls.
