@@ -59,12 +59,40 @@ def enabled(page):
     return [button.text for button in page.all(".approval button") if button["disabled"] is None]
 
 
+def test_the_requester_goes_on_with_the_approved_waiting_period(dev, second, key):
+    approval = dev.asks(f"key schedule-deletion {key} --days 7")
+    second("approval approve", approval)
+    with console_of(dev, as_user(dev.env)) as console:
+        own = console.client
+        form = own.get(own.get(f"/approvals/{approval}").one("a", "Go on with the deletion")["href"])
+        assert form.one("#asked").text == "Your request for 7 days: Approved"
+        own.press(form, "Schedule deletion", {"name": key})
+    assert dev("key describe", key)["KeyState"] == "PendingDeletion"
+
+
+def test_the_requester_learns_of_a_denial(dev, second, key):
+    second("approval deny", dev.asks(f"key schedule-deletion {key} --days 30"))
+    with console_of(dev, as_user(dev.env)) as console:
+        own = console.client
+        page = own.press(own.get(f"/keys/{key}/delete"), "Schedule deletion", {"name": key}, status=403)
+    assert "The second person has denied this" in page.text and not page.all("a", "Show the request")
+
+
+def test_the_explanation_of_a_waiting_call_blames_the_rule(dev, second, web, key):
+    approval = dev.asks(f"key schedule-deletion {key}")
+    [record] = dev.records("ScheduleKeyDeletion", key)
+    page = web.get(f"/audit/requests/{record['requestID']}")
+    assert page.one(".notice", "The two-person rule stopped").one("a")["href"] == f"/approvals/{approval}"
+    assert page.one(".verdict").text == "It needs a second person"
+    second("approval deny", approval)
+
+
 def test_a_deletion_shows_its_users_and_is_approved_once(dev, second, web, key):
     dev("key encrypt", key)
     deletion = f"key schedule-deletion {key} --days 9"
     path = f"/approvals/{dev.asks(deletion)}"
     for listing in ["/approvals", "/"]:
-        assert path in [link["href"] for link in web.get(listing).all("a", "ScheduleKeyDeletion")]
+        assert path in [link["href"] for link in web.get_whole(listing).all("a", "ScheduleKeyDeletion")]
     wait_until(lambda: "1 principal used the key" in web.get(path).text)
     page = web.get(path)
     assert parameters(page)["pendingWindowInDays"].text == "9"

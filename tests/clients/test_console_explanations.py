@@ -247,3 +247,9 @@ def test_an_identity_shows_its_policies_and_keys_but_no_secret(web, dev, ada, ke
     assert web.get(page.one("a", "Simulate a call")["href"]).one(".simulator form").fields()["principal"] == ada.arn
     for command in page.commands:
         run(dev, command)
+
+
+def test_a_statement_for_the_account_is_not_said_to_allow_a_denied_call(web, ada, key):
+    page = explained(web, ada.fails(ENCRYPT, key))
+    assert "Statement 1 leaves this call to the caller's IAM policies" in page.text
+    assert not page.all(".row.marked.good")

@@ -24,6 +24,23 @@ struct Details {
     /// The name of the Region's error.
     code: Option<String>,
     link: Option<(&'static str, Link)>,
+    waits_for_approval: bool,
+}
+
+/// Why the two-person rule has refused a call.
+#[derive(Clone, Copy)]
+pub(crate) enum Unapproved<'a> {
+    /// With the id of the request.
+    Pending(&'a str),
+    Denied,
+}
+
+impl<'a> Unapproved<'a> {
+    /// Reads the message of a denial.
+    pub fn of(message: &'a str) -> Option<Self> {
+        let denied = id_after(message, " has denied approval id ").map(|_| Self::Denied);
+        denied.or(id_after(message, "it needs a second person: approval id ").map(Self::Pending))
+    }
 }
 
 /// Returns the id that follows the last `label` in a message.
@@ -69,6 +86,16 @@ impl Problem {
             "Operators cannot use or manage keys, and the console has no other certificate.";
         Self::new(StatusCode::FORBIDDEN, "This is for key administrators", message)
             .next("Start it with one: `keyward ui --cert FILE --key FILE`")
+    }
+
+    fn needs_approval(id: &str) -> Self {
+        let message = format!("This step has not taken effect. Its approval id is {id}.");
+        let mut problem =
+            Self::new(StatusCode::FORBIDDEN, "A second person must approve this", message);
+        problem.details.waits_for_approval = true;
+        problem
+            .next("Give the id to an approver. Once the request is approved, repeat this step.")
+            .link("Show the request", Link::to("/approvals").then(id))
     }
 
     pub fn expired(arn: Option<&str>, ended_ms: i64) -> Self {
@@ -125,12 +152,6 @@ impl Problem {
         self.details.code.as_deref()
     }
 
-    /// Returns the request that a second person has to approve, if that is why the call failed.
-    pub fn approval_id(&self) -> Option<&str> {
-        self.code().filter(|code| code.starts_with("AccessDenied"))?;
-        id_after(self.message(), "approval id ")
-    }
-
     /// Returns the whole page for this problem.
     pub fn page(&self, visit: &Visit) -> Page {
         let body = html! { section.card.problem role="alert" { (self.explanation()) } };
@@ -138,7 +159,7 @@ impl Problem {
     }
 
     pub fn explanation(&self) -> Markup {
-        let Details { message, next, code, link } = &*self.details;
+        let Details { message, next, code, link, .. } = &*self.details;
         html! {
             p.message { (message) @if let Some(code) = code { " " span.muted { "(" (code) ")" } } }
             @if let Some(next) = next { p { strong { "What to do: " } (prose(next)) } }
@@ -151,7 +172,7 @@ impl Problem {
 impl Render for Problem {
     fn render(&self) -> Markup {
         let tone = match self.status {
-            _ if self.approval_id().is_some() => Tone::Warning,
+            _ if self.details.waits_for_approval => Tone::Warning,
             StatusCode::FORBIDDEN if self.code().is_none() => Tone::Neutral,
             _ => Tone::Bad,
         };
@@ -194,10 +215,13 @@ impl From<CallError> for Problem {
         if is_of_old_node {
             return problem.next("Upgrade all nodes to the version of this console.");
         }
-        if let Some(id) = problem.approval_id().map(str::to_owned) {
-            return Self { title: "A second person must approve this", ..problem }
-                .next("Nothing has changed yet. Once the request is approved, repeat this step.")
-                .link("Show the request", Link::to("/approvals").then(&id));
+        match Unapproved::of(&error.message).filter(|_| status == S::FORBIDDEN) {
+            Some(Unapproved::Pending(id)) => return Self::needs_approval(id),
+            Some(Unapproved::Denied) => {
+                return Self { title: "The second person has denied this", ..problem }
+                    .next("To ask again, repeat this step.");
+            }
+            None => {}
         }
         if let Some(id) = id_after(&error.message, "request id ").filter(|_| status == S::FORBIDDEN)
         {

@@ -60,6 +60,14 @@ impl Approval {
         Link::to("/approvals").then(self.get("ApprovalId"))
     }
 
+    /// Returns the waiting period, if the user asks here for what the console's form would send.
+    fn own_deletion(&self, user: &Actor) -> Option<&str> {
+        let is_own = self.get("Operation") == "ScheduleKeyDeletion"
+            && self.get("Requester") == user.arn()
+            && self.parameter("keyId").is_some_and(|id| !id.starts_with("arn:"));
+        self.parameter("pendingWindowInDays").filter(|_| is_own)
+    }
+
     fn badge(&self) -> Markup {
         match self.get("Status") {
             "Pending" => badge(Tone::Warning, "Waiting"),
@@ -89,6 +97,22 @@ struct Listing {
     rule: Value,
     approvals: Vec<Approval>,
     marker: Option<String>,
+}
+
+/// If the user has asked to delete this key: returns the waiting period, and the request's state.
+pub(crate) async fn asked_deletion(visit: &Visit, key_arn: &str) -> Option<(String, Markup)> {
+    let user = visit.user().ok()?;
+    let all = fetch(user, None, CALLS_PER_PAGE).await.ok()?.approvals;
+    let of_key = all.iter().filter(|one| one.parameter("keyArn") == Some(key_arn));
+    let (approval, days) = of_key
+        .filter_map(|one| Some((one, one.own_deletion(user)?)))
+        .max_by_key(|(one, _)| (one.get("Status") == "Approved", one.is_pending()))?;
+    let state = html! {
+        p #asked {
+            a href=(approval.link()) { "Your request" } " for " (days) " days: " (approval.badge())
+        }
+    };
+    Some((days.to_owned(), state))
 }
 
 async fn fetch(actor: &Actor, marker: Option<&str>, calls: usize) -> Result<Listing, Problem> {

@@ -17,12 +17,13 @@ use super::audit::aliases_of;
 use super::identities::iam::Reader;
 use super::simulator::question::Question;
 use crate::html::{Link, Page, Section, Shell, Tone, account_of, badge, card, facts, items};
-use crate::html::{key_name, or_why, principal, prose, short_name, text, times, verbatim};
-use crate::problem::Problem;
+use crate::html::{key_name, notice, or_why, principal, prose, short_name, text, times, verbatim};
+use crate::problem::{Problem, Unapproved};
 use crate::reply::{Outcome, Reply};
 use crate::visit::Visit;
 
 const PASTED_BYTES_MAX: usize = 8000;
+const NEEDS_APPROVAL: &str = "The call also needs the approval of a second person.";
 
 fn is_request_id(word: &str) -> bool {
     let lengths: Vec<_> = word.split('-').map(str::len).collect();
@@ -125,6 +126,7 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
     let (policies, aliases) =
         tokio::join!(decision.cards(visit, &reader), aliases(visit, resources));
     let why = html! {
+        @if let Some(state) = unapproved(&call) { (two_person_rule(state)) }
         @if recorded.is_empty() { p { (verbatim(text(&call["Message"]))) } }
         (reasons(&recorded, text(&call["Remedy"])))
     };
@@ -132,7 +134,7 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
         div.explanation {
             div.stack {
                 (card("Why", "As recorded at the time", why))
-                (policies)
+                @if unapproved(&call).is_none() { (policies) }
             }
             div.stack {
                 @if let Some((question, now)) = question.as_ref().zip(now.as_ref()) {
@@ -158,6 +160,24 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
         .iter()
         .fold(page, |page, it| page.command(it.command(&reader, reader.arn())))
         .into())
+}
+
+fn unapproved(call: &Value) -> Option<Unapproved<'_>> {
+    Unapproved::of(text(&call["Message"])).filter(|_| call["Outcome"] == "AccessDeniedException")
+}
+
+fn two_person_rule(state: Unapproved<'_>) -> Markup {
+    let content = html! {
+        strong { "The two-person rule stopped this call. " }
+        @match state {
+            Unapproved::Pending(id) => {
+                "Nobody had approved it yet. "
+                a href=(Link::to("/approvals").then(id)) { "Show the request" }
+            },
+            Unapproved::Denied => "The second person had denied it.",
+        }
+    };
+    notice(Tone::Warning, content)
 }
 
 /// The findings of a call that was allowed on two keys do not say which key's policy they mean.
@@ -203,6 +223,9 @@ fn same_call_now(question: &Question<'_>, now: &Result<Value, Problem>, call: &V
         let (is_allowed, findings) = (now["Allowed"] == true, findings_of(now));
         let was_denied = call["Outcome"] == "AccessDeniedException";
         let (tone, heading) = match (is_allowed, was_denied) {
+            (true, _) if findings.first() == Some(&NEEDS_APPROVAL) => {
+                (Tone::Warning, "It needs a second person")
+            }
             (true, true) => (Tone::Good, "A simulation allows it now"),
             (true, false) => (Tone::Good, "The policies still allow it"),
             (false, true) => (Tone::Bad, "It would still be denied"),

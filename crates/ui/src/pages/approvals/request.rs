@@ -218,12 +218,17 @@ fn decision(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Markup {
             }
         }
     };
+    let own_deletion = visit.user().ok().and_then(|user| approval.own_deletion(user));
+    let own_deletion = own_deletion.and(approval.parameter("keyId"));
     let form = visit.form(&approval.link().optional(AFTER, visit.param(AFTER)), fields);
     html! {
         @match approval.get("Status") {
             "Denied" => p { (by) " has denied this request. To ask again, the requester repeats the call twice: the first attempt gets this answer." },
             "Approved" => {
                 p { (by) " has approved this request. Nothing changes until the requester repeats the call with the same parameters." }
+                @if let Some(key) = own_deletion {
+                    p { a.button.primary href=(Link::key(key).then("delete")) { "Go on with the deletion" } }
+                }
                 @if !able.is_empty() { (form) }
             },
             _ => {

@@ -52,6 +52,8 @@ pub(crate) struct Located<'a> {
     pub part: Part,
     /// For a near miss, what the statement requires or covers.
     pub reason: &'a str,
+    /// Whether it names only the caller's account, whose IAM policies then decide.
+    pub is_for_account: bool,
 }
 
 /// Returns the findings of an explanation or a simulation, without the error's message.
@@ -105,8 +107,11 @@ impl<'a> Reference<'a> {
             _ if rest.starts_with(" explicitly denies ") => (Part::Denies, ""),
             _ => (Part::Misses, rest.strip_prefix(" does not apply: ")?),
         };
+        let after_action = rest.strip_prefix(" allows ").and_then(|it| it.split_once(' '));
+        let is_for_account =
+            after_action.is_some_and(|(_, end)| end.starts_with("for the caller's account"));
         let has_effect = (statement["Effect"] == "Deny") == (part == Part::Denies);
-        has_effect.then_some(Located { number: self.number, part, reason })
+        has_effect.then_some(Located { number: self.number, part, reason, is_for_account })
     }
 
     /// Returns whether the label could end at two places, because a Sid imitates its end. Only the

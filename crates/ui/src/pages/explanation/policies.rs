@@ -185,6 +185,9 @@ impl<'a> Decision<'a> {
         let mut marks = Vec::new();
         for it in &now {
             let (tone, says) = match it.part {
+                Part::Allows if it.is_for_account => {
+                    (Tone::Neutral, "leaves this call to the caller's IAM policies")
+                }
                 Part::Allows => (Tone::Good, "allows this call"),
                 Part::Denies => (Tone::Bad, "denies this call"),
                 Part::Misses if closest == Some(it) => (Tone::Warning, "comes closest, but "),

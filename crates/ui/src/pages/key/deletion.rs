@@ -16,6 +16,7 @@ use super::{Key, Tab, details, gaps, grants, is_hidden, last_use};
 use crate::actor::May;
 use crate::html::{Page, Shell, Tone, card, facts, items, notice, number, plural};
 use crate::html::{principal, table, text, times, verbatim};
+use crate::pages::approvals::asked_deletion;
 use crate::pages::cost::usage::check_permission;
 use crate::problem::Problem;
 use crate::reply::{Outcome, Reply};
@@ -65,7 +66,12 @@ async fn page(visit: &Visit, key: &Key, problem: Option<&Problem>) -> Page {
     let since = recent(visit);
     let (callers, grantees, regions) =
         tokio::join!(callers(visit, key, &since), grantees(visit, key), regions(visit, key));
-    let default_days = PENDING_WINDOW_DAYS_DEFAULT.to_string();
+    let asked = match key.may(ACTION) {
+        May::WithApproval => asked_deletion(visit, &key.arn).await,
+        May::Yes | May::No(_) => None,
+    };
+    let (default_days, asked) =
+        asked.unwrap_or_else(|| (PENDING_WINDOW_DAYS_DEFAULT.to_string(), Markup::default()));
     let days = if visit.is_post() { visit.field("days").trim() } else { &default_days };
     let access = html! { a href=(key.tab(Tab::Access)) { "Who can use it" } };
     let body = html! {
@@ -77,7 +83,7 @@ async fn page(visit: &Visit, key: &Key, problem: Option<&Problem>) -> Page {
             }
             div.stack {
                 @if key.state() == Some(KeyState::Enabled) { (disable_first(visit, key)) }
-                (card("Schedule the deletion", "", form(visit, key, days)))
+                (card("Schedule the deletion", "", html! { (asked) (form(visit, key, days)) }))
             }
         }
     };
