@@ -314,3 +314,9 @@ def test_the_same_text_is_saved_after_an_approval(web, dev, people):
     finally:
         second("approval approve", dev.asks("approval off"))
         dev("approval off")
+
+
+def test_a_pasted_byte_order_mark_is_dropped(web, dev, people):
+    key, text = Key(dev), key_policy(allow(people[0], "kms:Encrypt"))
+    web.press(web.press(web.get(key.editor), REVIEW, typed("\ufeff" + text)), SAVE)
+    assert key.stored() == json.loads(text)

@@ -112,7 +112,7 @@ fn preview_command(key: &Key) -> Shell {
 }
 
 pub(crate) async fn submit(visit: &Visit, name: &str) -> Outcome {
-    let text = with_plain_breaks(visit.field(POLICY));
+    let text = with_plain_breaks(visit.field(POLICY).trim_start_matches('\u{feff}'));
     let outcome = async { review_or_save(visit, &Key::load(visit, name).await?, &text).await };
     Ok(outcome.await.unwrap_or_else(|problem| form::after_failure(visit, &text, &problem).into()))
 }

@@ -120,6 +120,9 @@ impl Form<'_> {
         html! {
             @if self.findings.all.is_empty() && self.draft.stored.is_ok() {
                 (notice(Tone::Good, "Lint finds no mistake in the saved text."))
+                p.muted.small {
+                    code { "keyward policy lint" } " also checks the key's grants, and who can administer it."
+                }
             }
             (self.findings.list())
             p.muted {
