@@ -121,6 +121,10 @@ def test_a_bookmark_gets_a_new_address_that_only_the_terminal_shows(own_console)
     assert browser.get(path_of(address)).path == "/keys?search=a"
 
 
+def test_the_page_for_signing_in_links_to_no_other_site(console):
+    assert {one["href"] for one in Client(console.host).get("//elsewhere.example/", status=403).all("a")} == {"/"}
+
+
 def test_requests_for_addresses_cannot_flood_the_terminal(own_console):
     began = time.monotonic()
     statuses = [Client(own_console.host).request("POST", "/sign-in", "").status for _ in range(30)]

@@ -182,6 +182,15 @@ def test_a_second_person_approves_a_deletion(chromium, sample, dev):
     assert deletion["userIdentity"]["arn"] == f"{IAM}:user/maria"
 
 
+def test_a_link_from_another_site_needs_no_new_address(chromium, console):
+    with chromium.tab(console) as tab:
+        tab.page.set_content(f'<a href="{console.origin}/approvals">A link in a ticket</a>')
+        with tab.expecting(403):
+            link(tab.page, "A link in a ticket").click()
+            link(tab.page, "Continue").click()
+        expect(tab.page.locator("h1")).to_have_text("Approvals")
+
+
 def test_create_find_and_disable_a_key_with_the_keyboard_alone(chromium, console, sample):
     focused = """() => {
         const element = document.activeElement, style = getComputedStyle(element);

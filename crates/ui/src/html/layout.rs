@@ -3,6 +3,7 @@
 use maud::{DOCTYPE, Markup, html};
 
 use super::{Link, Page, Section, short_name, verbatim};
+use crate::guard::is_own_path;
 use crate::problem::Problem;
 use crate::routes::{SIGN_IN, SIGN_OUT};
 use crate::visit::Visit;
@@ -138,6 +139,10 @@ pub(crate) fn sign_in(state: SignIn, target: &str) -> Markup {
     };
     let content = html! {
         p { (text) }
+        // A browser sends no cookie when another site has linked to the page.
+        @if matches!(state, SignIn::Needed) && is_own_path(target) {
+            p { "Already signed in, and following a link? " a href=(target) { "Continue" } }
+        }
         p.muted {
             "Addresses appear where " code { "keyward ui" } " or " code { "keyward dev up" }
             " runs. For a container, look at its log."
