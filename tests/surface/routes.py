@@ -1,4 +1,4 @@
-"""The HTTP routes of a node, its actions of IAM and STS, and the operations of the S3 server, from their tables."""
+"""The HTTP routes of a node and of the console, the actions of IAM and STS, and the S3 server's operations."""
 
 import pathlib
 import re
@@ -12,6 +12,9 @@ def entries(root: pathlib.Path) -> Iterator[str]:
     for file in ["node/src/observe.rs", "node/src/health.rs"]:
         for path, method in find(file, r'\.route\(\s*"(.*?)",\s*(\w+)'):
             yield f"keyward {method.upper()} {path}"
+    for method, segments in find("ui/src/routes.rs", r"\((GET|POST), \[(.*?)\]\) =>"):
+        names = [literal or "*" for literal, _ in re.findall(r'"(.*?)"|(\w+)', segments)]
+        yield f"keyward ui {method} /{'/'.join(names)}"
     for name, required, optional in find("api/src/actions.rs", r'action\("(.*?)",[^"]*"([^"]*)",\s*"([^"]*)"'):
         yield f"keyward {name} needs [{' '.join(required.split())}]"
         yield from (f"keyward {name} {parameter}" for parameter in re.findall(r"\w+", f"{required} {optional}"))

@@ -19,6 +19,7 @@ NOT_RUN = {
     "keyward-s3": "it prints a log",
     "keyward server": "it prints a log",
     "keyward kubernetes-plugin": "it prints a log",
+    "keyward ui": "it does not end; test_console_guards.py reads its address",
     "keyward completions": "it prints a script",
     "keyward manual": "it prints no fields",
     "keyward drill vault-of-files": "it is hidden, and only a drill calls it",
@@ -153,6 +154,7 @@ def cryptography(k: Shell, key: str) -> None:
 def identities(k: Shell, key: str) -> None:
     k.write("allow", policy(Action="*", Resource="*"))
     k.write("trust", policy(Action="sts:AssumeRole", Principal={"AWS": "*"}))
+    k.write("anybody", policy(Action="kms:*", Resource="*", Principal={"AWS": f"{USER}/ada"}))
     k.script("""
         policy create p allow --description text
         policy update p allow
@@ -176,6 +178,10 @@ def identities(k: Shell, key: str) -> None:
         policy show inline user/ada
         policy simulate user/ada decrypt --key-id {key}
         key who-can {key} decrypt
+        key access {key}
+        key search
+        principal search
+        policy preview {key} anybody
         user tag ada c=d
         user untag ada c
         role tag r c=d
