@@ -141,7 +141,7 @@ def fill(regions: Any, keys: int, principals: int, records: int) -> int:
 
 def growing(page: Any, name: str | None = None) -> Any:
     """Returns the part of a page that the script would replace at once, or None."""
-    parts = [one for one in page.all("div") if one["data-follow"] and one["data-after"] is None]
+    parts = [one for one in page.all("div") if one["data-follow"] and one["data-after"] in (None, "0")]
     return next((one for one in parts if name in (None, one["id"])), None)
 
 
