@@ -122,7 +122,8 @@ BENCHMARKS = [
         "console",
         "The web console",
         "One node. The time until the HTML of a first page has arrived: the slowest of three requests, with an "
-        "operator\nand without. Values: measured; compared with a Region that has one key.",
+        "operator\nand without. Values: measured; compared with a Region that has one key; for a page that goes "
+        "on loading,\nthe time until the third request's page is complete.",
         ["make", "bench-console"],
     ),
     region("start", "Start", "The time until `keyward dev up` is ready."),
