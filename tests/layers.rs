@@ -160,8 +160,9 @@ const SERVICE_MODULES: &[&[&str]] = &[
     &["host", "access"],
     &["searches", "quota", "certificates", "issuers", "key_stores"],
     &["usage", "trails", "identities"],
-    &["analysis", "links"],
+    &["links"],
     &["keys", "cluster"],
+    &["analysis"],
     // These only compose the parts, and are one unit: `Kms` holds the pipeline's counters.
     &["kms", "pipeline", "peer", "housekeeping", "multiplex", "readiness", "formats", "lib"],
 ];
