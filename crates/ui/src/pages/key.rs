@@ -230,7 +230,7 @@ pub(crate) fn state_badge(state: &str) -> Markup {
 
 /// Shows a tag, or a pair of an encryption context.
 pub(crate) fn pair(name: &str, value: &str) -> Markup {
-    html! { span.pair { (verbatim(name)) @if !value.is_empty() { "=" (verbatim(value)) } } }
+    html! { span.pair { (verbatim(name)) @if !value.is_empty() { "=" wbr; (verbatim(value)) } } }
 }
 
 /// Returns whether `SearchKeys` has left out what this permission would show.
