@@ -36,8 +36,10 @@ use crate::reply::Outcome;
 use crate::visit::Visit;
 
 const ROWS: usize = 50;
-/// How long a response waits for aliases.
+/// How long the list waits for aliases.
 const ALIAS_TIME: Duration = Duration::from_millis(150);
+/// Other pages wait longer: an approver must recognize the key, also over a slow link.
+const OTHER_PAGES_ALIAS_TIME: Duration = Duration::from_secs(3);
 
 /// The parameters of a search that goes on: its cursor, the rows that it lacks, and its notes.
 const FROM: &str = "_from";
@@ -55,7 +57,9 @@ pub(crate) struct Memory {
 /// Returns aliases of these keys, as far as they are at hand. Only an operator may see every key.
 pub(crate) async fn aliases_of(visit: &Visit, keys: BTreeSet<&str>) -> aliases::Names {
     match (visit.operator(), calls::operator(&visit.console).await) {
-        (Ok(_), Ok(operator)) => visit.console.audit.aliases.of(&operator, keys, ALIAS_TIME).await,
+        (Ok(_), Ok(operator)) => {
+            visit.console.audit.aliases.of(&operator, keys, OTHER_PAGES_ALIAS_TIME).await
+        }
         _ => aliases::Names::new(),
     }
 }
@@ -158,7 +162,8 @@ async fn records(
 
     let keys = found.rows.iter().filter_map(|row| row.key.as_deref()).collect();
     let page = [&start, &found.cursor];
-    let (names, is_done) = tokio::join!(aliases_of(visit, keys), async {
+    let names = visit.console.audit.aliases.of(operator, keys, ALIAS_TIME);
+    let (names, is_done) = tokio::join!(names, async {
         has_all_rows && notes.check(operator, heads, &criteria.filter, page, budget).await
     });
     let gaps = notes.gaps(heads, &criteria.filter, !found.has_more);
