@@ -1,7 +1,6 @@
 """The console's overview, quotas and cost, against a Region of three nodes that is linked to another one."""
 
 import shlex
-import time
 
 import boto3
 import botocore.config
@@ -96,7 +95,7 @@ def test_the_chart_has_the_figures_of_the_command(console, dev):
         counted = [int(value) for row in page.rows for name, value in row.items() if name != "Time"]
         assert sum(counted) == total["Calls"] > KEYS + CALLS
     link = part(console, "/", "calls").one("a", "See why")["href"]
-    wait_until(lambda: "DescribeKey" in console.client.get(link).one("main").text)
+    wait_until(lambda: "DescribeKey" in console.client.get_whole(link).one("main").text)
 
 
 def test_the_checks_are_those_of_diagnose_and_come_later(console, dev):
@@ -191,6 +190,17 @@ def test_the_pages_fit_a_phone_and_the_script_completes_them(console, chromium):
         page.get_by_role("link", name="alias/busy").wait_for()
 
 
+def test_the_page_does_not_wait_for_nodes_that_hang(console, regions):
+    try:
+        for node in [1, 2, 3]:
+            regions.fault("pause", f"{REGION}/{node}")
+        page = console.client.get("/")
+    finally:
+        regions.fault("heal")
+    assert all("Asking the Region" in page.one(name).text for name in ["#region", "#calls"])
+    picture_with(console, "Healthy")
+
+
 def test_faults_are_named_with_what_to_do(console, regions):
     try:
         regions.fault("down", OTHER_REGION)
@@ -203,9 +213,6 @@ def test_faults_are_named_with_what_to_do(console, regions):
         regions.fault("down", f"{REGION}/2")
         page = picture_with(console, "The Region serves no calls")
         assert "only 1 of 3 voters respond" in page.text and "keyward cluster recover" in page.text
-        start = time.monotonic()
-        console.client.get("/")
-        assert time.monotonic() - start < 8, "the page has waited for the timeout of a call"
         with Console(regions.binary, as_user(regions.env[REGION])) as of_user:
             wait_until(lambda: "need a Region that serves" in part(of_user, "/", "region").text)
 
