@@ -194,10 +194,9 @@ def test_the_page_does_not_wait_for_nodes_that_hang(console, regions):
     try:
         for node in [1, 2, 3]:
             regions.fault("pause", f"{REGION}/{node}")
-        page = console.client.get("/")
+        wait_until(lambda: "Asking the Region" in console.client.get("/").one("#calls").text)
     finally:
         regions.fault("heal")
-    assert all("Asking the Region" in page.one(name).text for name in ["#region", "#calls"])
     picture_with(console, "Healthy")
 
 

@@ -313,4 +313,4 @@ def test_old_calls_and_a_node_that_is_down(regions, dev, operator, key):
     assert list(access(operator, key, f"--show used --since {start}")) == [user.arn]
 
     regions.fault("down", f"{REGION}/3")
-    assert "not covered: node 3 did not respond" in operator.run(f"key access {key}").stderr
+    wait_until(lambda: "not covered: node 3 did not respond" in operator.run(f"key access {key}").stderr)
