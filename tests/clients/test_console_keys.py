@@ -259,6 +259,27 @@ def test_a_user_with_few_permissions_gets_reasons_and_leaves_no_denial(regions, 
     assert sum("AccessDenied" in line for line in trail.splitlines()) == 1
 
 
+def test_a_tag_with_an_equals_sign_in_its_name_is_found(web, dev, key, alias):
+    details = web.get(f"/keys/{key}/details")
+    name, value = (one["name"] for one in details.one("form", "Set tag").all("input") if one["type"] == "text")
+    web.press(details, "Set tag", {name: "a=b", value: "c=d"})
+    for tag in [r"a\=b", r"a\=b=c=d"]:
+        assert names(web.get("/keys", tag=tag)) == [alias]
+        assert [one["KeyId"] for one in dev("key search --tag", tag)["Keys"]] == [key]
+
+
+def test_a_browser_that_leaves_gets_no_key_without_its_alias(console, web, dev):
+    fields = web.get("/keys/new").one("form", "Create key").fields() | {"description": "abandoned"}
+    headers = {"Cookie": web.cookie, "Origin": console.origin, "Content-Type": FORM}
+    for number in range(30):
+        with contextlib.closing(http.client.HTTPConnection(console.host)) as connection:
+            body = urllib.parse.urlencode(fields | {"alias": f"left-{number}"})
+            connection.request("POST", "/keys/new", body, headers)
+            # From 1 ms to 0.6 s, so that some leave between the two calls.
+            time.sleep(0.001 * 1.25**number)
+    wait_until(lambda: {len(one["Aliases"]) for one in dev("key search abandoned")["Keys"]} == {1})
+
+
 def test_a_confirmation_comes_before_disabling(chromium, console, dev, key):
     with chromium.tab(console, width=400) as tab:
         page = tab.go(f"/keys/{key}/details")
@@ -293,24 +314,3 @@ class TestTwoPersonRule:
         approve(page)
         assert web.press(page, "Add alias").title == alias
         assert dev("key describe", alias)["KeyId"] == page.title
-
-
-def test_a_tag_with_an_equals_sign_in_its_name_is_found(web, dev, key, alias):
-    details = web.get(f"/keys/{key}/details")
-    name, value = (one["name"] for one in details.one("form", "Set tag").all("input") if one["type"] == "text")
-    web.press(details, "Set tag", {name: "a=b", value: "c=d"})
-    for tag in [r"a\=b", r"a\=b=c=d"]:
-        assert names(web.get("/keys", tag=tag)) == [alias]
-        assert [one["KeyId"] for one in dev("key search --tag", tag)["Keys"]] == [key]
-
-
-def test_a_browser_that_leaves_gets_no_key_without_its_alias(console, web, dev):
-    fields = web.get("/keys/new").one("form", "Create key").fields() | {"description": "abandoned"}
-    headers = {"Cookie": web.cookie, "Origin": console.origin, "Content-Type": FORM}
-    for number in range(30):
-        with contextlib.closing(http.client.HTTPConnection(console.host)) as connection:
-            body = urllib.parse.urlencode(fields | {"alias": f"left-{number}"})
-            connection.request("POST", "/keys/new", body, headers)
-            # From 1 ms to 0.6 s, so that some leave between the two calls.
-            time.sleep(0.001 * 1.25**number)
-    wait_until(lambda: {len(one["Aliases"]) for one in dev("key search abandoned")["Keys"]} == {1})

@@ -252,6 +252,12 @@ def test_a_user_alone_and_an_operator_alone_get_their_part(regions, busy, people
         assert json.loads(text_of(console.client.get(busy.editor))) == busy.stored()
 
 
+def test_a_pasted_byte_order_mark_is_dropped(web, dev, people):
+    key, text = Key(dev), key_policy(allow(people[0], "kms:Encrypt"))
+    web.press(web.press(web.get(key.editor), REVIEW, typed("\ufeff" + text)), SAVE)
+    assert key.stored() == json.loads(text)
+
+
 def test_the_editor_in_a_browser_keeps_a_draft(chromium, console, dev, people):
     key, text = Key(dev), key_policy(allow(people[0], "kms:Encrypt"))
     with chromium.tab(console, width=400) as tab:
@@ -314,9 +320,3 @@ def test_the_same_text_is_saved_after_an_approval(web, dev, people):
     finally:
         second("approval approve", dev.asks("approval off"))
         dev("approval off")
-
-
-def test_a_pasted_byte_order_mark_is_dropped(web, dev, people):
-    key, text = Key(dev), key_policy(allow(people[0], "kms:Encrypt"))
-    web.press(web.press(web.get(key.editor), REVIEW, typed("\ufeff" + text)), SAVE)
-    assert key.stored() == json.loads(text)

@@ -17,12 +17,19 @@ from parity.access import DEV, OTHER_ACCOUNT, Caller, allow, deny, iam_tags, key
 from parity.client import error_name, key_id, tags
 from parity.protocols import KmsError
 from parity.table import Evidence
-from support import ACCOUNT, OTHER_REGION, REGION, TIMEOUT_SECONDS, wait_until
+from support import ACCOUNT, OTHER_REGION, REGION, TIMEOUT_SECONDS, Regions, wait_until
 
 IAM = f"arn:aws:iam::{ACCOUNT}"
 READ_KEYS = ["kms:DescribeKey", "kms:ListAliases", "kms:ListResourceTags", "kms:GetKeyLastUsage"]
 PREVIEW = "keyward:WhoCan keyward:SimulateRequest"
 LIST_KEYS = allow(["kms:ListKeys", *READ_KEYS])
+
+
+@pytest.fixture(scope="module")
+def regions(binary):
+    """These tests count principals, and switch the two-person rule on."""
+    with Regions(binary) as regions:
+        yield regions
 
 
 @pytest.fixture(scope="module")
