@@ -11,7 +11,7 @@
 //! * `host`: the node, the HSM and the audit trail, which all parts use.
 //! * `access`: authentication and authorization.
 //! * The parts, each with its own state: `searches`, `quota`, `usage`, `trails`, `certificates`,
-//!   `issuers`, `key_stores`, `identities`, `analysis`, `links`, `keys`, `cluster`.
+//!   `issuers`, `key_stores`, `identities`, `links`, `keys`, `cluster`, `analysis`.
 //! * [`Kms`] composes the parts. `pipeline` serves calls with them, `peer` the requests of other
 //!   nodes, and `housekeeping` does their periodic work. `multiplex` serves streams of calls,
 //!   and `readiness` health checks.
