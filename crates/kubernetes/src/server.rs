@@ -150,7 +150,7 @@ impl Calls {
 
 async fn serve_connection(stream: UnixStream, calls: Calls, mut stopping: watch::Receiver<()>) {
     let stream = crate::resets::logged(stream);
-    let connection = keyward_listener::http::http2()
+    let connection = keyward_listener::http::http2(keyward_listener::InPlace::NEVER)
         .max_concurrent_streams(STREAMS_MAX)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .serve_connection(TokioIo::new(stream), service_fn(move |request| calls.respond(request)));

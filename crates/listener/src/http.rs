@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-use hyper::rt::Executor;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::TokioTimer;
 use hyper_util::server::conn::auto;
-use keyward_env::{Env, RealEnv};
+
+use crate::{InPlace, rarely};
 
 /// The most bytes of a request's headers.
 pub const HEADER_BYTES_MAX: u32 = 16 * 1024;
@@ -55,14 +55,14 @@ pub fn http1() -> http1::Builder {
 
 /// Returns the settings for a protocol that has only HTTP/2.
 #[must_use]
-pub fn http2() -> http2::Builder<TaskExecutor> {
-    configure!(http2, http2::Builder::new(TaskExecutor)).clone()
+pub fn http2(requests: InPlace) -> http2::Builder<InPlace> {
+    configure!(http2, http2::Builder::new(requests)).clone()
 }
 
 /// Returns the settings for both versions. The first bytes of a connection show its version.
 #[must_use]
-pub fn http1_or_2() -> auto::Builder<TaskExecutor> {
-    let mut builder = auto::Builder::new(TaskExecutor);
+pub fn http1_or_2(requests: InPlace) -> auto::Builder<InPlace> {
+    let mut builder = auto::Builder::new(requests);
     configure!(http1, builder.http1());
     configure!(http2, builder.http2());
     builder
@@ -86,7 +86,7 @@ where
         let mut connection = pin!(connection);
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
-            () = finish => {
+            () = rarely(finish) => {
                 shut_down(connection.as_mut());
                 connection.await
             }
@@ -95,15 +95,5 @@ where
         let error: Box<dyn Error + Send + Sync> = error.into();
         tracing::debug!(%address, error = keyward_model::describe(&*error), "a connection broke");
         false
-    }
-}
-
-/// Runs the tasks of hyper.
-#[derive(Clone)]
-pub struct TaskExecutor;
-
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for TaskExecutor {
-    fn execute(&self, task: F) {
-        RealEnv.spawn(task);
     }
 }

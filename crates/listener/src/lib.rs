@@ -1,12 +1,14 @@
 //! The listener of every protocol. It binds an address, runs each connection on a task of its own,
 //! and stops gracefully. `http.rs` has the settings of HTTP/1.1 and HTTP/2, and `spelling.rs` the
-//! spelling of header names.
+//! spelling of header names. `in_place.rs` decides which requests of HTTP/2 get a task.
 //!
 //! **Invariant:** this crate sees connections, and no requests. TLS and the limits of clients
 //! belong to its users.
 
 pub mod http;
+mod in_place;
 pub mod spelling;
+mod wakes;
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,6 +19,9 @@ use futures_util::FutureExt;
 use keyward_env::{Env, LogLimit, RealEnv};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+
+pub use in_place::InPlace;
+pub use wakes::rarely;
 
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The most connections that are accepted after the stop.
@@ -144,8 +149,9 @@ mod tests {
                     hyper::Response::builder().body("late".to_owned())
                 }
             });
-            let http =
-                http::http1_or_2().serve_connection(TokioIo::new(socket), service).into_owned();
+            let http = http::http1_or_2(InPlace::NEVER)
+                .serve_connection(TokioIo::new(socket), service)
+                .into_owned();
             Some(async move {
                 assert!(
                     http::serve(http, peer.ip(), stop.wait(), |it| it.graceful_shutdown()).await

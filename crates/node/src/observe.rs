@@ -249,8 +249,9 @@ pub async fn serve_routes(listener: Listener, router: Router) {
     let connections = listener.accept(std::future::pending(), |socket, peer, mut stop| {
         let router = router.clone();
         let service = service_fn(move |request| router.clone().oneshot(request));
-        let served =
-            http::http1_or_2().serve_connection(TokioIo::new(socket), service).into_owned();
+        let served = http::http1_or_2(keyward_listener::InPlace::NEVER)
+            .serve_connection(TokioIo::new(socket), service)
+            .into_owned();
         Some(async move {
             http::serve(served, peer.ip(), stop.wait(), |it| it.graceful_shutdown()).await;
         })

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use http::header::CONNECTION;
@@ -13,7 +14,7 @@ use keyward_connection::{Connection, PendingHandshake, Terminator, TlsMode};
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_listener::http::{NEXT_REQUEST_TIMEOUT, http1_or_2, serve};
 use keyward_listener::spelling::Spelling;
-use keyward_listener::{BindError, Listener, StopSignal};
+use keyward_listener::{BindError, InPlace, Listener, StopSignal};
 use keyward_model::Region;
 use keyward_service::{Kms, Pipeline};
 
@@ -97,8 +98,9 @@ async fn serve_connection(
     spelling: Arc<Spelling>,
     mut stop: StopSignal,
 ) {
+    let requests = InPlace::default();
     // As AWS spells all other headers. This includes hyper's own responses to malformed requests.
-    let http = http1_or_2().title_case_headers(true);
+    let http = http1_or_2(requests.clone()).title_case_headers(true);
     let http = match connection.alpn_protocol() {
         Some(b"h2") => http.http2_only(),
         _ if tls => http.http1_only(),
@@ -146,8 +148,11 @@ async fn serve_connection(
         })
     };
     let served = http.serve_connection(TokioIo::new(connection), service).into_owned();
+    let served = pin!(async {
+        serve(served, address, closing.wait(&mut stop), |it| it.graceful_shutdown()).await;
+    });
     tokio::select! {
-        _ = serve(served, address, closing.wait(&mut stop), |it| it.graceful_shutdown()) => {}
+        () = requests.drive(served) => {}
         () = evicted(unidentified, &client) => {}
     }
 }

@@ -2,18 +2,19 @@
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use keyward_api::{Access, Rpc};
 use keyward_env::{Env, LogLimit, RealEnv};
-use keyward_listener::StopSignal;
+use keyward_listener::{InPlace, StopSignal, rarely};
 use keyward_model::limits::REJECTED_CALLS_PER_CONNECTION_MAX;
 use keyward_model::{ErrorCode, KmsError};
 use keyward_raft::Node;
@@ -171,10 +172,12 @@ pub(crate) async fn serve(connection: Connection, services: Arc<Services>, stop:
             .is_passed_through()
             .then(|| Arc::clone(&services.key_service.kms)),
     });
-    let mut http = keyward_listener::http::http2();
+    let is_node = matches!(context.peer.identity, PeerIdentity::Node(_));
+    let requests = if is_node { InPlace::NEVER } else { InPlace::default() };
+    let mut http = keyward_listener::http::http2(requests.clone());
     // gRPC does not use the Date header.
     http.max_concurrent_streams(STREAMS_PER_CONNECTION).auto_date_header(false);
-    let (node, _in_progress) = if matches!(context.peer.identity, PeerIdentity::Node(_)) {
+    let (node, _in_progress) = if is_node {
         http.initial_stream_window_size(NODE_WINDOW_BYTES)
             .initial_connection_window_size(NODE_WINDOW_BYTES);
         (Some(Arc::clone(services.key_service.kms.node())), None)
@@ -191,9 +194,12 @@ pub(crate) async fn serve(connection: Connection, services: Arc<Services>, stop:
             () = wait_for_stop(stop, began, node) => {}
         }
     };
+    let served =
+        keyward_listener::http::serve(served, address, finish, |it| it.graceful_shutdown());
+    let served = pin!(served.map(drop));
     tokio::select! {
-        _ = keyward_listener::http::serve(served, address, finish, |it| it.graceful_shutdown()) => {}
-        () = context.close.notified() => {}
+        () = requests.drive(served) => {}
+        () = rarely(context.close.notified()) => {}
     }
 }
 
