@@ -25,12 +25,7 @@ pub struct ChainHash(pub [u8; 32]);
 
 impl ChainHash {
     pub(crate) fn digits(&self) -> [u8; HASH_DIGITS] {
-        let mut digits = [0; HASH_DIGITS];
-        for (pair, byte) in digits.chunks_exact_mut(2).zip(self.0) {
-            pair[0] = b"0123456789abcdef"[usize::from(byte >> 4)];
-            pair[1] = b"0123456789abcdef"[usize::from(byte & 15)];
-        }
-        digits
+        keyward_model::hex_digits(&self.0)
     }
 
     fn parse(digits: &[u8]) -> Result<Self, hex::FromHexError> {

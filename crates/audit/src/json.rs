@@ -216,14 +216,9 @@ pub(crate) fn hex_u32(number: u32) -> [u8; 8] {
 
 /// Writes a UUID in quotes.
 pub(crate) fn uuid(out: &mut Vec<u8>, bytes: &[u8; 16]) {
-    let mut text = *b"\"00000000-0000-0000-0000-000000000000\"";
-    // The position of each pair of digits.
-    const AT: [usize; 16] = [1, 3, 5, 7, 10, 12, 15, 17, 20, 22, 25, 27, 29, 31, 33, 35];
-    for (at, byte) in AT.into_iter().zip(bytes) {
-        text[at] = HEX[usize::from(byte >> 4)];
-        text[at + 1] = HEX[usize::from(byte & 15)];
-    }
-    out.extend_from_slice(&text);
+    out.push(b'"');
+    out.extend_from_slice(&keyward_model::uuid_digits(bytes));
+    out.push(b'"');
 }
 
 /// Returns a time in UTC, in whole seconds, and its milliseconds. Times before the year 0 or after

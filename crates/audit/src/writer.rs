@@ -362,7 +362,7 @@ impl SegmentWriter {
 /// Returns the last record of `lines`, which begin at `start`. Without lines, that is the record
 /// before `start`.
 fn last_record(start: RingCursor, lines: &[u8]) -> ChainHead {
-    let count = lines.iter().filter(|byte| **byte == b'\n').count() as u64;
+    let count = memchr::memchr_iter(b'\n', lines).count() as u64;
     let last = lines.rsplit(|byte| *byte == b'\n').nth(1);
     ChainHead {
         sequence: start.sequence + count - 1,

@@ -8,6 +8,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::digits::{UUID_CHARS, hex_digits, parse_hex, parse_uuid, uuid_digits};
+
 /// The only AWS partition that Keyward supports.
 pub const PARTITION: &str = "aws";
 
@@ -48,31 +50,16 @@ impl KeyId {
     }
 }
 
-/// Writes `bytes` as hexadecimal digits to `buffer`, which must be twice as long. Every KMS call
-/// formats several ids, so the caller has the buffer on its stack and allocates nothing.
-fn hex_digits<'a>(bytes: &[u8], buffer: &'a mut [u8]) -> &'a str {
-    let encoded = hex::encode_to_slice(bytes, buffer).is_ok();
-    assert!(encoded, "the buffer has the wrong length");
-    std::str::from_utf8(buffer).unwrap_or_default()
-}
-
-/// The offset of each byte's digits in a UUID (RFC 9562, section 4).
-const UUID_DIGIT_OFFSETS: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
-const UUID_CHARS: usize = 36;
-
 impl KeyId {
     /// Returns the id as ASCII text.
     fn text(&self) -> [u8; UUID_CHARS] {
-        let mut buffer = [b'-'; UUID_CHARS];
-        if self.multi_region {
-            buffer[..4].copy_from_slice(b"mrk-");
-            hex_digits(&self.bytes, &mut buffer[4..]);
-        } else {
-            for (at, byte) in UUID_DIGIT_OFFSETS.into_iter().zip(&self.bytes) {
-                hex_digits(std::slice::from_ref(byte), &mut buffer[at..at + 2]);
-            }
+        if !self.multi_region {
+            return uuid_digits(&self.bytes);
         }
-        buffer
+        let mut text = [0; UUID_CHARS];
+        text[..4].copy_from_slice(b"mrk-");
+        text[4..].copy_from_slice(&hex_digits::<16, 32>(&self.bytes));
+        text
     }
 }
 
@@ -109,15 +96,6 @@ impl fmt::Display for ParseIdError {
 
 impl std::error::Error for ParseIdError {}
 
-/// Returns the value of a lower-case hexadecimal digit.
-fn lower_hex(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
-    }
-}
-
 impl FromStr for KeyId {
     type Err = ParseIdError;
 
@@ -126,21 +104,12 @@ impl FromStr for KeyId {
             what: "key id",
             form: "a lower-case UUID, or mrk- and 32 hexadecimal digits",
         };
-        let text = text.as_bytes();
-        if text.len() != UUID_CHARS {
-            return Err(ERR);
-        }
-        let mut bytes = [0; 16];
-        let multi_region = text.starts_with(b"mrk-");
-        let mut well_formed = multi_region || [8, 13, 18, 23].iter().all(|at| text[*at] == b'-');
-        for (index, byte) in bytes.iter_mut().enumerate() {
-            let at = if multi_region { 4 + 2 * index } else { UUID_DIGIT_OFFSETS[index] };
-            match (lower_hex(text[at]), lower_hex(text[at + 1])) {
-                (Some(high), Some(low)) => *byte = high << 4 | low,
-                _ => well_formed = false,
-            }
-        }
-        if well_formed { Ok(Self { multi_region, bytes }) } else { Err(ERR) }
+        let (multi_region, bytes) = match <&[u8; UUID_CHARS]>::try_from(text.as_bytes()) {
+            Ok([b'm', b'r', b'k', b'-', digits @ ..]) => (true, parse_hex(digits)),
+            Ok(uuid) => (false, parse_uuid(uuid)),
+            Err(_) => return Err(ERR),
+        };
+        Ok(Self { multi_region, bytes: bytes.ok_or(ERR)? })
     }
 }
 
@@ -164,7 +133,7 @@ impl KeyMaterialId {
 
 impl fmt::Display for KeyMaterialId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(hex_digits(&self.0, &mut [0; 64]))
+        f.write_str(ascii(&hex_digits::<32, 64>(&self.0)))
     }
 }
 
@@ -213,6 +182,12 @@ impl AccountId {
     /// The account of services and built-in policies, which belong to nobody.
     pub const NONE: Self = Self(0);
 
+    /// Reads 12 digits. They cannot overflow, so the steps need no checks.
+    fn from_digits(digits: &[u8]) -> Self {
+        let add = |sum: u64, digit: &u8| sum.wrapping_mul(10).wrapping_add(u64::from(digit & 15));
+        Self(digits[..12].iter().fold(0, add))
+    }
+
     /// Returns the id as a number.
     #[must_use]
     pub const fn number(self) -> u64 {
@@ -257,7 +232,7 @@ impl FromStr for AccountId {
         if text.len() != 12 || !text.bytes().all(|b| b.is_ascii_digit()) {
             return Err(ERR);
         }
-        text.parse().map(Self).map_err(|_| ERR)
+        Ok(Self::from_digits(text.as_bytes()))
     }
 }
 
@@ -426,7 +401,7 @@ impl PrincipalArn {
     #[must_use]
     pub fn account(&self) -> AccountId {
         // The format was checked when the value was created, so the account has a fixed position.
-        self.0["arn:aws:iam::".len()..][..12].parse().unwrap_or(AccountId(0))
+        AccountId::from_digits(&self.0.as_bytes()["arn:aws:iam::".len()..])
     }
 }
 

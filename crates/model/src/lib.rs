@@ -9,6 +9,7 @@
 //! * `key_type.rs` and `key_state.rs`: key specs, usages and algorithms; key states.
 //! * `key_store.rs`: the ids, types and connection states of custom key stores.
 //! * `error.rs`: AWS's error names, and Keyward's messages.
+//! * `digits.rs`: bytes as hexadecimal digits.
 //! * `causes.rs`: the text of an error and its causes.
 //! * `limits.rs`: the limits and defaults of calls and of stored objects.
 //! * `schema.rs`: declares what later schemas have added to stored records.
@@ -17,6 +18,7 @@
 
 mod access;
 mod causes;
+mod digits;
 mod error;
 mod ids;
 mod key_state;
@@ -29,6 +31,7 @@ mod text;
 
 pub use access::{PeerAction, PeerRole};
 pub use causes::{describe, with_causes};
+pub use digits::{hex_digits, uuid_digits};
 pub use error::{ErrorCode, KmsError, Throttle};
 pub use ids::{
     AccountId, AliasName, DomainKeyId, EntityKind, KeyArn, KeyId, KeyMaterialId, NodeId, PARTITION,

@@ -192,9 +192,7 @@ fn insert_request_id(metadata: &mut MetadataMap, request_id: [u8; 16]) {
 /// Returns the header that carries the request id.
 pub(crate) fn request_id_header(request_id: [u8; 16]) -> (HeaderName, HeaderValue) {
     const NAME: HeaderName = HeaderName::from_static(REQUEST_ID);
-    let mut digits = [0; 32];
-    let encoded = hex::encode_to_slice(request_id, &mut digits);
-    let id = encoded.ok().and_then(|()| HeaderValue::from_bytes(&digits).ok());
+    let id = HeaderValue::from_bytes(&keyward_model::hex_digits::<16, 32>(&request_id)).ok();
     let mut id = id.unwrap_or_else(|| unreachable!("digits are a valid header value"));
     // Each id occurs once, so it must not take room in HPACK's table.
     id.set_sensitive(true);

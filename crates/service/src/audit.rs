@@ -44,16 +44,7 @@ impl Trace {
 /// Returns a request id in the format of the audit trail: a UUID.
 #[must_use]
 pub fn uuid(id: [u8; 16]) -> String {
-    let mut text = String::with_capacity(36);
-    for (at, byte) in id.into_iter().enumerate() {
-        if matches!(at, 4 | 6 | 8 | 10) {
-            text.push('-');
-        }
-        for digit in [byte >> 4, byte & 0xf] {
-            text.push(char::from(b"0123456789abcdef"[usize::from(digit)]));
-        }
-    }
-    text
+    String::from_utf8(keyward_model::uuid_digits(&id).into()).unwrap_or_default()
 }
 
 /// The audit trail of one node.
