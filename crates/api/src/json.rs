@@ -151,6 +151,11 @@ impl<'a> JsonObject<'a> {
     /// Returns the value of a member that is a blob.
     pub(crate) fn blob(&self, name: &str) -> Result<Vec<u8>, KmsError> {
         self.parse(name, "a base64 string", |json| {
+            // Most clients escape nothing in base64, and then it needs no copy.
+            let unquoted = json.strip_prefix('"')?.strip_suffix('"')?;
+            if !unquoted.contains('\\') {
+                return BASE64.decode(unquoted).ok();
+            }
             // The blob may be secret.
             let base64 = Zeroizing::new(serde_json::from_str::<String>(json).ok()?);
             BASE64.decode(base64.as_bytes()).ok()

@@ -518,7 +518,7 @@ pub(crate) fn is_post_to_root(head: &Parts) -> bool {
 }
 
 pub(crate) fn user_agent(head: &Parts) -> Option<&str> {
-    head.headers.get(USER_AGENT)?.to_str().ok()
+    keyward_sigv4::visible(head.headers.get(USER_AGENT)?)
 }
 
 pub(crate) fn throttled(problem: &str) -> KmsError {

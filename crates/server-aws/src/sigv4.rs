@@ -11,7 +11,7 @@ use keyward_api::AwsService;
 use keyward_model::{ErrorCode, KmsError, Region, Text, Timestamp};
 use keyward_sigv4::{
     Authorization, Credential, ParseError, SigningKey, TERMINATOR, basic_date, canonical_request,
-    find_parameters, sha256_digits, string_to_sign,
+    find_parameters, sha256_digits, string_to_sign, visible,
 };
 
 use crate::proxied::looks_proxied;
@@ -60,8 +60,7 @@ impl Service {
     /// Returns the service in the credential scope of a request. Without one, a form is taken as a
     /// request to STS, and anything else as a request to KMS.
     pub(crate) fn of(headers: &HeaderMap) -> Self {
-        let text =
-            |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let text = |name| headers.get(name).and_then(visible).unwrap_or_default();
         let parameters = text(AUTHORIZATION).trim().split_once(' ').unwrap_or_default().1;
         let [credential] = find_parameters(parameters, ["Credential"]);
         let name = credential.and_then(|value| value.split('/').nth(3));
@@ -172,10 +171,8 @@ impl<'a> SignedRequest<'a> {
                 "The provided 'x-amz-content-sha256' header does not match what was computed.";
             return Err(mismatch(message));
         }
-        let mut signature = [0; 32];
-        let is_valid = hex::decode_to_slice(self.authorization.signature, &mut signature).is_ok()
-            && key.verify(&self.string_to_sign(&body_hash), &signature);
-        if is_valid {
+        let is_valid = |signature| key.verify(&self.string_to_sign(&body_hash), &signature);
+        if self.authorization.signature_bytes().is_some_and(is_valid) {
             return Ok(());
         }
         Err(self.wrong_signature())

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use hex_simd::{AsOut, AsciiCase};
 use http::header::HOST;
 use http::request::Parts;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ring::digest;
 
 use crate::ALGORITHM;
+use crate::text::split;
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
@@ -56,7 +58,7 @@ pub fn canonical_request(
         request.extend_from_slice(line.as_bytes());
         request.push(b'\n');
     }
-    for name in signed_headers.split(';') {
+    for name in split(signed_headers, b';') {
         request.extend_from_slice(name.as_bytes());
         request.push(b':');
         add_values(head, &mut request, name);
@@ -89,6 +91,11 @@ fn add_values(head: &Parts, request: &mut Vec<u8>, name: &str) {
         if number > 0 {
             request.push(b',');
         }
+        // A header can have no other white space.
+        if memchr::memchr2(b' ', b'\t', value.as_bytes()).is_none() {
+            request.extend_from_slice(value.as_bytes());
+            continue;
+        }
         // A run of spaces and tabs counts as one space. Those at the ends do not count.
         let words = value.as_bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         for (number, word) in words.enumerate() {
@@ -103,7 +110,7 @@ fn add_values(head: &Parts, request: &mut Vec<u8>, name: &str) {
 /// Returns the SHA-256 hash in hexadecimal digits.
 pub fn sha256_digits(data: &[u8]) -> [u8; 64] {
     let mut digits = [0; 64];
-    // This cannot fail, because the size is right.
-    let _ = hex::encode_to_slice(digest::digest(&digest::SHA256, data), &mut digits);
+    let hash = digest::digest(&digest::SHA256, data);
+    let _ = hex_simd::encode(hash.as_ref(), digits.as_mut_slice().as_out(), AsciiCase::Lower);
     digits
 }

@@ -1,5 +1,7 @@
 //! The formats of dates. All times are in seconds since the Unix epoch.
 
+use std::cell::Cell;
+
 use time::format_description::StaticFormatDescription;
 use time::macros::format_description;
 use time::{OffsetDateTime, PlainDateTime};
@@ -23,7 +25,15 @@ pub fn http_date(seconds: i64) -> String {
 }
 
 pub(crate) fn parse_basic_date(text: &str) -> Option<i64> {
-    parse(text, BASIC_DATE)
+    thread_local! {
+        /// Most requests have the same second as the one before.
+        static LAST: Cell<([u8; 16], Option<i64>)> = const { Cell::new(([0; 16], None)) };
+    }
+    let Ok(bytes) = <[u8; 16]>::try_from(text.as_bytes()) else { return parse(text, BASIC_DATE) };
+    if LAST.get().0 != bytes {
+        LAST.set((bytes, parse(text, BASIC_DATE)));
+    }
+    LAST.get().1
 }
 
 /// Reads the time in an HTTP header.

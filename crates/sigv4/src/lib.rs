@@ -10,6 +10,7 @@ mod canonical;
 mod date;
 mod key;
 mod parse;
+mod text;
 
 use http::HeaderName;
 use http::header::{AUTHORIZATION, InvalidHeaderValue};
@@ -22,6 +23,7 @@ pub use canonical::{
 pub use date::{basic_date, http_date, parse_http_date};
 pub use key::SigningKey;
 pub use parse::{Authorization, Credential, ParseError, find_parameters};
+pub use text::visible;
 
 /// The last part of a credential scope.
 pub const TERMINATOR: &str = "aws4_request";

@@ -2,10 +2,12 @@
 
 use std::borrow::Cow;
 
+use hex_simd::AsOut;
 use http::header::{AUTHORIZATION, DATE, HOST};
 use http::{HeaderMap, HeaderName};
 
 use crate::date::{basic_date, parse_basic_date, parse_http_date};
+use crate::text::{split, split_once, visible};
 use crate::{ALGORITHM, Query, X_AMZ_DATE};
 
 /// The most signed headers.
@@ -69,8 +71,8 @@ impl<'a> Authorization<'a> {
     /// Reads the `Authorization` header and the date.
     pub fn from_headers(headers: &'a HeaderMap) -> Result<Self, ParseError> {
         let header = headers.get(AUTHORIZATION).ok_or(ParseError::Missing)?;
-        let text = header.to_str().unwrap_or_default().trim();
-        let (algorithm, parameters) = text.split_once(' ').unwrap_or((text, ""));
+        let text = visible(header).unwrap_or_default().trim_ascii();
+        let (algorithm, parameters) = split_once(text, b' ').unwrap_or((text, ""));
         if algorithm != ALGORITHM {
             return Err(ParseError::Algorithm);
         }
@@ -112,15 +114,15 @@ impl<'a> Authorization<'a> {
                 (basic_date(seconds).into(), seconds)
             }
         };
-        if signed_headers.split(';').count() > SIGNED_HEADERS_MAX {
-            return Err(ParseError::TooManyHeaders);
+        let (mut names, mut count, mut is_repeated) = ([""; SIGNED_HEADERS_MAX], 0, false);
+        for name in split(signed_headers, b';') {
+            *names.get_mut(count).ok_or(ParseError::TooManyHeaders)? = name;
+            is_repeated |= names[..count].iter().any(|earlier| earlier.eq_ignore_ascii_case(name));
+            count += 1;
         }
         // The canonical request would contain a copy of the header for each repetition.
-        let mut names = signed_headers.split(';');
-        while let Some(name) = names.next() {
-            if names.clone().any(|later| later.eq_ignore_ascii_case(name)) {
-                return Err(ParseError::RepeatedHeader);
-            }
+        if is_repeated {
+            return Err(ParseError::RepeatedHeader);
         }
         let this = Self { credential, signed_headers, signature, date, seconds };
         if this.signs(&HOST) { Ok(this) } else { Err(ParseError::UnsignedHost) }
@@ -128,14 +130,21 @@ impl<'a> Authorization<'a> {
 
     /// Returns whether the signature covers a header.
     pub fn signs(&self, name: &HeaderName) -> bool {
-        self.signed_headers.split(';').any(|signed| name == signed)
+        split(self.signed_headers, b';').any(|signed| name == signed)
+    }
+
+    /// Returns the bytes of the signature, if it has 64 hexadecimal digits.
+    pub fn signature_bytes(&self) -> Option<[u8; 32]> {
+        let (digits, mut bytes) = (<&[u8; 64]>::try_from(self.signature.as_bytes()).ok()?, [0; 32]);
+        hex_simd::decode(digits, bytes.as_mut_slice().as_out()).ok()?;
+        Some(bytes)
     }
 
     /// Splits the credential into its parts.
     pub fn credential(&self) -> Result<Credential<'a>, ParseError> {
         let (access_key_id, scope) =
-            self.credential.split_once('/').ok_or(ParseError::Credential)?;
-        let mut parts = scope.split('/');
+            split_once(self.credential, b'/').ok_or(ParseError::Credential)?;
+        let mut parts = split(scope, b'/');
         let [Some(day), Some(region), Some(service), Some(terminator), None] =
             std::array::from_fn(|_| parts.next())
         else {
@@ -152,7 +161,7 @@ pub fn find_parameters<'a, const N: usize>(
     names: [&str; N],
 ) -> [Option<&'a str>; N] {
     let mut values = [None; N];
-    for (name, value) in text.split(',').filter_map(|pair| pair.trim_ascii().split_once('=')) {
+    for (name, value) in split(text, b',').filter_map(|pair| split_once(pair.trim_ascii(), b'=')) {
         if let Some(at) = names.iter().position(|wanted| *wanted == name) {
             values[at].get_or_insert(value);
         }
