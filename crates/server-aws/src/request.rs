@@ -75,6 +75,22 @@ struct Signer {
     limits: Arc<IdentityLimits>,
 }
 
+impl Signer {
+    /// Counts a request with a valid signature against the limits of the access key.
+    fn admit(
+        &self,
+        service: Service,
+        other_region: Option<Region>,
+    ) -> Result<VerifiedRequest, KmsError> {
+        let in_progress = self
+            .limits
+            .reserve(Resource::Requests, 1)
+            .ok_or_else(|| throttled("too many requests with this access key are in progress"))?;
+        let caller = Arc::clone(&self.caller);
+        Ok(VerifiedRequest { is_verified: true, service, caller, other_region, in_progress })
+    }
+}
+
 /// A request whose signature is valid, or that only `other_region` can verify.
 struct VerifiedRequest {
     /// False if this Region has no key to verify the signature with. Such a request is forwarded.
@@ -290,7 +306,7 @@ impl Client {
             let message = "a request must be 'POST /' without a query";
             return Err(KmsError::new(ErrorCode::UnknownOperationException, message));
         }
-        let Services { kms, region, limits, .. } = &*self.services;
+        let Services { kms, region, .. } = &*self.services;
         let signed = SignedRequest::parse(head)?;
         let other_region = match (signed.region(), &self.forwarded_by) {
             (Some(name), None) if name != region.as_str() => {
@@ -301,6 +317,28 @@ impl Client {
         };
         let service =
             signed.check(other_region.as_ref().unwrap_or(region), kms.node().wall_now())?;
+        let known = self.signer.load_full().filter(|signer| {
+            let (id, token) = (signed.access_key_id, signed.session_token());
+            signed.has_scope_of(&signer.signing_key)
+                && kms.identities.has_same_secret(&signer.caller, id, token)
+        });
+        let Some(signer) = known else {
+            return Box::pin(self.verify_by_access_key(&signed, body, service, other_region)).await;
+        };
+        body.receive(&self.limits).await?;
+        signed.verify(&signer.signing_key, &body.bytes)?;
+        signer.admit(service, other_region)
+    }
+
+    /// The rest of [`Self::verify`], if the access key must be looked up and opened.
+    async fn verify_by_access_key(
+        &self,
+        signed: &SignedRequest<'_>,
+        body: &mut RequestBody,
+        service: Service,
+        other_region: Option<Region>,
+    ) -> Result<VerifiedRequest, KmsError> {
+        let Services { kms, limits, .. } = &*self.services;
         let access_key = kms
             .identities
             .find_access_key(signed.access_key_id, signed.session_token())
@@ -353,12 +391,7 @@ impl Client {
                 signer
             }
         };
-        let in_progress = signer
-            .limits
-            .reserve(Resource::Requests, 1)
-            .ok_or_else(|| throttled("too many requests with this access key are in progress"))?;
-        let caller = Arc::clone(&signer.caller);
-        Ok(VerifiedRequest { is_verified: true, service, caller, other_region, in_progress })
+        signer.admit(service, other_region)
     }
 
     /// Calls an operation of the key service.

@@ -9,7 +9,7 @@ use keyward_api::{ActionRequest, Request};
 use keyward_audit::{Actor, TokenSubject};
 use keyward_authority::Issuer;
 use keyward_model::{AccountId, EntityKind, KeyId, PrincipalArn, SERVICE_ARN_PREFIX, Timestamp};
-use keyward_state::{AccessKey, Session, SessionKind, State, WebIdentity};
+use keyward_state::{AccessKey, SealedToken, Session, SessionKind, State, WebIdentity};
 
 use super::authorize::Decisions;
 use crate::audit::Trace;
@@ -37,6 +37,8 @@ pub struct Caller {
     pub(crate) actor: Actor,
     /// When this node last recorded a use of the access key, in seconds of Region time.
     pub(crate) use_recorded: AtomicI64,
+    /// The sealed secret of a stored access key. It tells the key from a later one with its id.
+    pub(crate) sealed_secret: Option<SealedToken>,
 }
 
 /// Returns the account that pays for a principal's work. For a session, that is the account that
@@ -77,6 +79,7 @@ impl Caller {
             plan: PlanSlot::default(),
             actor,
             use_recorded: AtomicI64::new(0),
+            sealed_secret: None,
         }
     }
 
@@ -102,12 +105,14 @@ impl Caller {
             plan: PlanSlot::default(),
             actor,
             use_recorded: AtomicI64::new(0),
+            sealed_secret: None,
         }
     }
 
     /// Like [`Self::of_access_key`]. Audit records also describe the key's session.
     pub(crate) fn of_stored_key(key: &AccessKey) -> Self {
-        let caller = Self::of_access_key(key.principal.clone(), &key.id);
+        let sealed_secret = Some(key.secret.clone());
+        let caller = Self { sealed_secret, ..Self::of_access_key(key.principal.clone(), &key.id) };
         let Some(session) = &key.session else { return caller };
         let service = match &session.kind {
             SessionKind::Forwarded { service, .. } => {
@@ -140,6 +145,7 @@ impl Caller {
             actor: self.actor.clone(),
             plan: PlanSlot::default(),
             use_recorded: AtomicI64::new(0),
+            sealed_secret: None,
             ..*self
         }
     }

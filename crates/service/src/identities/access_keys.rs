@@ -207,6 +207,23 @@ impl<E: Env> Identities<E> {
         }
     }
 
+    /// Returns whether [`Self::find_access_key`] would return the same secret as when it returned
+    /// `caller`. Then a signing key from that secret is still valid, and the secret need not be open.
+    #[must_use]
+    pub fn has_same_secret(&self, caller: &Caller, id: &str, token: Option<&[u8]>) -> bool {
+        let is_same = |key: &AccessKey| {
+            caller.sealed_secret.as_ref() == Some(&key.secret)
+                && key.signing_scopes.is_none()
+                && has_token(key, token)
+        };
+        caller.serial == id.as_bytes()
+            && self
+                .host
+                .node
+                .admit_now()
+                .is_ok_and(|state| active_key(&state, id).is_some_and(is_same))
+    }
+
     async fn open_access_key(
         &self,
         state: &State,

@@ -42,13 +42,18 @@ async fn an_access_key_works_until_it_is_disabled_or_deleted() {
         || Call::new(Arc::clone(&key.caller), CreateKeyRequest::default().into(), TIMEOUT);
     pipeline.handle(create_key()).await.unwrap();
 
+    let is_same = |id: &str, token| kms.identities.has_same_secret(&key.caller, id, token);
+    assert!(is_same(&id, None) && !is_same(&id, Some(b"a token")));
+    let namesake = keyward_service::Caller::of_access_key(key.caller.principal.clone(), &id);
+    assert!(!kms.identities.has_same_secret(&namesake, &id, None));
+
     // A call whose signature was verified just before the access key was disabled is rejected too.
     kms.operate("SetAccessKeyStatus", &operator, TIMEOUT, |call| {
         kms.identities.set_access_key_status(call, id.clone(), "Inactive")
     })
     .await
     .unwrap();
-    assert!(find(&id).await.is_none());
+    assert!(find(&id).await.is_none() && !is_same(&id, None));
     let rejected = pipeline.handle(create_key()).await.unwrap_err();
     assert_eq!(rejected.code, ErrorCode::UnrecognizedClientException);
     kms.operate("SetAccessKeyStatus", &operator, TIMEOUT, |call| {
@@ -69,6 +74,7 @@ async fn an_access_key_works_until_it_is_disabled_or_deleted() {
         .await
         .unwrap();
     assert!(find(&second).await.is_some() && find(&id).await.is_some());
+    assert!(!is_same(&second, None));
     let (listed, marker) = kms
         .operate("ListAccessKeys", &operator, TIMEOUT, |call| {
             kms.identities.list_access_keys(call, Some(USER), None)
