@@ -14,10 +14,10 @@ mod control;
 mod costly;
 #[path = "figures/echo.rs"]
 mod echo;
+#[path = "../tests/support/embedded_node.rs"]
+mod embedded_node;
 #[path = "figures/failover.rs"]
 mod failover;
-#[path = "../tests/support/fixed_roots.rs"]
-mod fixed_roots;
 #[path = "figures/https.rs"]
 mod https;
 #[path = "figures/key_stores.rs"]
@@ -44,6 +44,8 @@ mod report;
 mod roots;
 #[path = "figures/scale.rs"]
 mod scale;
+#[path = "../tests/support/sdk.rs"]
+mod sdk;
 #[path = "figures/servers.rs"]
 mod servers;
 #[path = "figures/signatures.rs"]

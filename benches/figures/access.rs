@@ -18,7 +18,7 @@ use crate::support::{Region, code, create_key, resident_mb};
 const ACCOUNT: &str = "arn:aws:iam::111122223333:root";
 const PRINCIPAL: &str = "arn:aws:iam::111122223333:user/dev";
 const ROUNDS: usize = 24;
-const WINDOW: Duration = Duration::from_millis(750);
+const WINDOW: Duration = Duration::from_millis(250);
 /// The highest ratio of the CPU times of Encrypt with and without policies and a grant.
 const CPU_RATIO_MAX: f64 = 1.1;
 const GRANTS_PER_KEY: usize = 50_000;

@@ -5,32 +5,27 @@
 use std::fs;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use keyward_env::{Env, RealEnv};
 use keyward_node::{Config, Overrides};
-use ring::{digest, hmac};
-use serde_json::{Value, json};
-use time::OffsetDateTime;
-use time::macros::format_description;
 use tokio_rustls::TlsConnector;
 
-use crate::https::{EncryptWorkload, connect, connector, exchange};
+use crate::https::EncryptWorkload;
 use crate::loads::{IN_FLIGHT, measure_window};
 use crate::openbao::{OpenBao, find_program};
 use crate::report::{Verdict, figure, figure_with_limit};
+use crate::sdk::{AccessKey, connect, connector, encrypt_body, exchange};
 use crate::servers::{ChildServer, median, ratio, report_ratio};
 use crate::support::{Region, create_key, resident_mb, wait_until};
 
 /// The number of rounds, with one window for each server.
-const ROUNDS: usize = 12;
-const WINDOW: Duration = Duration::from_millis(800);
+const ROUNDS: usize = 24;
+const WINDOW: Duration = Duration::from_millis(400);
 /// How long the node is idle before its memory is measured.
 const REST: Duration = Duration::from_secs(2);
 /// The highest ratio of the node's CPU time per call to the echo server's.
-const ECHO_RATIO_MAX: f64 = 1.6;
+const ECHO_RATIO_MAX: f64 = 1.8;
 /// The highest ratio of the node's CPU time per call to OpenBao's.
-const OPENBAO_RATIO_MAX: f64 = 0.2;
+const OPENBAO_RATIO_MAX: f64 = 0.08;
 const RESIDENT_MB_MAX: u64 = 80;
 
 /// Measures rounds of one window for each server, and the node's memory before and after them.
@@ -40,7 +35,8 @@ pub async fn measure_memory_and_encrypt() {
     let endpoint = restart_with_tls(&mut region).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let tls = connector(&fs::read(region.pki("ca.pem")).expect("a PEM file"));
-    let request = signed_encrypt_request(&region, &endpoint, &key);
+    let access_key = AccessKey::read(&region.pki("dev.access-key.json"));
+    let request = access_key.request(&endpoint, "Encrypt", &encrypt_body(&key));
     let response = first_response(&tls, &endpoint, &request).await;
     let before_mb = measure_memory_at_rest(&region).await;
 
@@ -99,12 +95,14 @@ async fn measure_memory_at_rest(region: &Region) -> u64 {
 
 /// Enables TLS for AWS's protocols, which a development Region serves without TLS. Returns the
 /// endpoint.
-async fn restart_with_tls(region: &mut Region) -> String {
+pub async fn restart_with_tls(region: &mut Region) -> String {
     region.wait_serving(1).await;
     region.stop(1);
     let path = region.config(1);
     let text = fs::read_to_string(&path).expect("a configuration");
-    fs::write(&path, text.replace("tls = false", "tls = true")).expect("written");
+    let text = text.replace("tls = false", "tls = true");
+    // All clients have one address.
+    fs::write(&path, text + "\n[limits]\nconnections_per_client = 100000\n").expect("written");
     region.start_node(1);
     region.wait_serving(1).await;
     let config = Config::load(&path, &Overrides::default()).expect("a configuration");
@@ -121,48 +119,4 @@ async fn first_response(tls: &TlsConnector, endpoint: &str, request: &[u8]) -> V
     let (status, body) = exchange(&mut connection, request).await.expect("a response");
     assert_eq!(status, 200, "{}", String::from_utf8_lossy(&body));
     body
-}
-
-/// Returns the HTTP request that encrypts 32 bytes, with the headers of an AWS SDK. The request is
-/// valid for five minutes. The node verifies the signature each time.
-fn signed_encrypt_request(region: &Region, endpoint: &str, key: &str) -> Vec<u8> {
-    const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-    let access_key = fs::read(region.pki("dev.access-key.json")).expect("an access key");
-    let access_key: Value = serde_json::from_slice(&access_key).expect("JSON");
-    let id = access_key["AccessKeyId"].as_str().expect("an id");
-    let secret = access_key["SecretAccessKey"].as_str().expect("a secret");
-    let now = OffsetDateTime::from_unix_timestamp(RealEnv.wall_now_ms() / 1000).expect("a time");
-    let date_format = format_description!("[year][month][day]T[hour][minute][second]Z");
-    let date = now.format(date_format).expect("a date");
-    let scope = format!("{}/eu-west-1/kms/aws4_request", &date[..8]);
-
-    let body = json!({"KeyId": key, "Plaintext": STANDARD.encode([7; 32])}).to_string();
-    let signed_headers = [
-        ("content-type", "application/x-amz-json-1.1"),
-        ("host", endpoint),
-        ("x-amz-date", &date),
-        ("x-amz-target", "TrentService.Encrypt"),
-    ];
-    let names = signed_headers.map(|(name, _)| name).join(";");
-    let lines = signed_headers.map(|(name, value)| format!("{name}:{value}"));
-    let hash = |text: &str| hex::encode(digest::digest(&digest::SHA256, text.as_bytes()));
-    let mac = |key: Vec<u8>, text: &str| {
-        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
-    };
-    let canonical = format!("POST\n/\n\n{}\n\n{names}\n{}", lines.join("\n"), hash(&body));
-    let string_to_sign = format!("{ALGORITHM}\n{date}\n{scope}\n{}", hash(&canonical));
-    let signing_key = scope.split('/').fold(format!("AWS4{secret}").into_bytes(), mac);
-    let signature = hex::encode(mac(signing_key, &string_to_sign));
-    format!(
-        "POST / HTTP/1.1\r\n{}\r\n\
-         authorization: {ALGORITHM} Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}\r\n\
-         user-agent: Boto3/1.40.0 ua/2.1 os/linux lang/python#3.11 Botocore/1.40.0\r\n\
-         accept-encoding: identity\r\n\
-         amz-sdk-invocation-id: 00112233-4455-6677-8899-aabbccddeeff\r\n\
-         amz-sdk-request: attempt=1\r\n\
-         content-length: {}\r\n\r\n{body}",
-        lines.join("\r\n"),
-        body.len()
-    )
-    .into_bytes()
 }

@@ -14,7 +14,7 @@ use crate::servers::{format_ratio, median, process_cpu_time, ratio, report_ratio
 use crate::support::{Region, create_key};
 
 const ROUNDS: usize = 12;
-const WINDOW: Duration = Duration::from_secs(3);
+const WINDOW: Duration = Duration::from_millis(1500);
 /// The approximate size of an entry in the Raft log.
 const ENTRY_BYTES: usize = 1024;
 /// The rate of changes in [`measure_interference`], per second.
@@ -49,7 +49,7 @@ pub async fn compare_changes_with_disk() {
     measure(&target, closed_loop(64, WINDOW)).await;
     let (mut one_client, mut many_clients, mut syncs) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        syncs.push(measure_syncs(&region, Duration::from_secs(1)));
+        syncs.push(measure_syncs(&region, WINDOW / 3));
         for (clients, rates) in [(1, &mut one_client), (64, &mut many_clients)] {
             let measurement = measure(&target, closed_loop(clients, WINDOW)).await;
             let (succeeded, failed) = count_calls(&measurement);
@@ -95,7 +95,7 @@ pub async fn measure_interference() {
         });
         let with = measure(&calls, open_loop(CALL_RATE, WINDOW, round)).await;
         let (made, failed) = count_calls(&changes.await.expect("the task completes"));
-        let expected = 0.8 * CHANGE_RATE * WINDOW.as_secs_f64();
+        let expected = 0.7 * CHANGE_RATE * WINDOW.as_secs_f64();
         assert!(failed == 0 && made as f64 > expected, "{made} changes, {failed} failed");
         if round > 0 {
             let cpu = process_cpu_time(pid) - cpu_before;

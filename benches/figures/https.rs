@@ -1,5 +1,5 @@
-//! A minimal client for HTTP/1.1 over TLS. It sends prepared requests, so it leaves most of the
-//! machine to the server.
+//! A load over HTTP/1.1 with TLS. It sends a prepared request, so it leaves most of the machine to the
+//! server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,62 +9,13 @@ use keyward_env::{Env, RealEnv};
 use keyward_load::{Job, Operation, Workload};
 use parking_lot::Mutex;
 use rand_chacha::ChaCha8Rng;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::sdk::{connect, exchange};
+
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Returns a connector that trusts a certificate authority.
-pub fn connector(authority_pem: &[u8]) -> TlsConnector {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(authority_pem).expect("PEM")).expect("a root");
-    let config =
-        rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-    TlsConnector::from(Arc::new(config))
-}
-
-/// Connects to a server on this machine.
-pub async fn connect(tls: &TlsConnector, endpoint: &str) -> std::io::Result<TlsStream<TcpStream>> {
-    let stream = TcpStream::connect(endpoint).await?;
-    stream.set_nodelay(true)?;
-    tls.connect(ServerName::try_from("127.0.0.1").expect("an address"), stream).await
-}
-
-/// Sends a request on a connection that stays open. Returns the status and the body of the
-/// response.
-pub async fn exchange(
-    connection: &mut TlsStream<TcpStream>,
-    request: &[u8],
-) -> std::io::Result<(u16, Vec<u8>)> {
-    connection.write_all(request).await?;
-    connection.flush().await?;
-    let mut bytes = Vec::with_capacity(1024);
-    let head = loop {
-        if let Some(end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") {
-            break end + 4;
-        }
-        if connection.read_buf(&mut bytes).await? == 0 {
-            return Err(std::io::ErrorKind::UnexpectedEof.into());
-        }
-    };
-    let text = String::from_utf8_lossy(&bytes[..head]).to_ascii_lowercase();
-    let invalid = || std::io::Error::other("the response is not HTTP/1.1");
-    let status =
-        text.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(invalid)?;
-    let length =
-        text.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
-    let length: usize = length.unwrap_or(0);
-    while bytes.len() < head + length {
-        if connection.read_buf(&mut bytes).await? == 0 {
-            return Err(std::io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    Ok((status, bytes.split_off(head)))
-}
 
 /// A load that sends the same request to each endpoint in turn, and reuses its connections.
 pub struct EncryptWorkload {

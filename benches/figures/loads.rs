@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_env::{Env, RealEnv};
 use keyward_load::{
     ClientConnection, Measurement, Mix, Pace, Plan, Schedule, Sizes, Spacing, StopSignal, Target,
     Workload, percentile, prepare, run,
 };
 
-use crate::servers::process_cpu_time;
+use crate::servers::{AFTERMATH, ThreadTimes};
 use crate::support::Region;
 
 /// The number of calls in flight in a closed loop.
@@ -108,10 +109,10 @@ async fn measure_window_with(
     pids: &[u32],
     duration: Duration,
 ) -> (f64, f64, f64) {
-    let cpu_time = || pids.iter().map(|pid| process_cpu_time(*pid)).sum::<Duration>();
-    let before = cpu_time();
+    let before: Vec<_> = pids.iter().map(|pid| ThreadTimes::of(*pid)).collect();
     let measurement = measure(target, closed_loop(in_flight, duration)).await;
-    let used = cpu_time() - before;
+    RealEnv.sleep(AFTERMATH).await;
+    let used: Duration = before.iter().map(ThreadTimes::until_now).sum();
     let (succeeded, failed) = count_calls(&measurement);
     assert_eq!(failed, 0, "calls did not succeed");
     let p99 = percentile(&measurement, 0.99).expect("successful calls");

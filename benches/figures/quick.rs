@@ -1,6 +1,6 @@
 //! The cost of calls compared with an echo server: the server's CPU time per call with 64 calls in
 //! flight, and the latency of a single Encrypt. Both servers have the same TLS, payloads and
-//! clients. Everything is on in the node: audit trail, two quotas, leases and permissions. Prints
+//! clients. Everything is on in the node: audit trail, two quotas, leases, permissions and metrics. Prints
 //! one line for each figure, with its limit.
 
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::support::{Region, create_key};
 
 const PRINCIPAL: &str = "arn:aws:iam::111122223333:user/dev";
 /// The number of rounds, with one window for each kind of call.
-const ROUNDS: usize = 64;
+const ROUNDS: usize = 32;
 /// Windows are short, so that other load on the machine affects all of them equally.
-const WINDOW: Duration = Duration::from_millis(130);
+const WINDOW: Duration = Duration::from_millis(200);
 /// The number of single calls in a round.
 const SINGLE_CALLS: usize = 150;
 
@@ -70,12 +70,12 @@ pub async fn measure_ratios() -> bool {
     ];
     // The index of a window, the index of its baseline, and the highest ratio.
     let limits = [
-        (2, 0, Some(1.5)),
-        (3, 0, Some(1.5)),
-        (4, 0, Some(1.5)),
+        (2, 0, Some(1.15)),
+        (3, 0, Some(1.15)),
+        (4, 0, Some(1.15)),
         (5, 1, Some(1.6)),
-        (6, 0, Some(1.1)),
-        (7, 0, Some(0.4)),
+        (6, 0, Some(1.0)),
+        (7, 0, Some(0.3)),
         (8, 0, None),
     ];
     let mut costs = vec![Vec::new(); windows.len()];
@@ -98,6 +98,8 @@ pub async fn measure_ratios() -> bool {
         "server CPU time per call, {IN_FLIGHT} in flight, compared with an echo of the same size; median and 96 % interval of {ROUNDS} pairs"
     );
     figure("CPU time of the echo", &format!("{:.1} µs", median(costs[0].clone())));
+    figure("CPU time of Encrypt", &format!("{:.1} µs", median(costs[2].clone())));
+    figure("CPU time of Encrypt on one stream", &format!("{:.1} µs", median(costs[7].clone())));
     let mut all_hold = true;
     for (at, baseline, limit) in limits {
         all_hold &= report_ratio(windows[at].0, ratio(&costs[at], &costs[baseline]), limit);

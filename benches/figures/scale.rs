@@ -19,7 +19,7 @@ use crate::support::{Region, create_key, encrypt, resident_mb, wait_until};
 /// The number of clients that create keys concurrently.
 const CREATORS: usize = 128;
 const ROUNDS: usize = 12;
-const WINDOW: Duration = Duration::from_secs(2);
+const WINDOW: Duration = Duration::from_millis(750);
 /// The highest ratio of the 99th percentiles with many keys and with one.
 const P99_RATIO_MAX: f64 = 3.0;
 

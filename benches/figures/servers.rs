@@ -12,38 +12,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyward_audit::{RealFiles, Trail, TrailConfig};
 use keyward_client::{CallError, Client, DataPlane};
-use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles};
 use keyward_env::{AsyncRuntime, Env, RealEnv};
-use keyward_hsm::{
-    ArenaConfig, CACHE_ENTRIES_DEFAULT, EnvClock, FileRoot, Hsm, HsmConfig, RootProvider,
-    RootWatchConfig,
-};
 use keyward_proto::v1;
 use keyward_proto::v1::EncryptResponse;
 use keyward_proto::v1::stream_request::Call;
-use keyward_raft::{Node, NodeConfig, RocksStore};
-use keyward_server_grpc::{GrpcServer, GrpcTransport, ServerConfig};
-use keyward_service::{Audit, Kms};
-use keyward_state::{Table, Timers};
 use prost::Message;
 
-use crate::echo;
-use crate::fixed_roots::FixedRootStore;
 use crate::report::{Verdict, figure, figure_with_limit};
 use crate::support::{Region, encrypt, wait_until};
+use crate::{echo, embedded_node};
 
 /// The number of calls in flight.
 pub const IN_FLIGHT: usize = 64;
 /// The number of connections that share these calls.
 const CONNECTIONS: usize = 8;
 /// The number of windows for each server.
-pub const WINDOWS: usize = 12;
-const WINDOW: Duration = Duration::from_secs(3);
+pub const WINDOWS: usize = 32;
+const WINDOW: Duration = Duration::from_millis(250);
+/// A node writes and syncs the audit records of a window this long after its end, at most.
+pub const AFTERMATH: Duration = Duration::from_millis(60);
 const WARM_UP: Duration = Duration::from_secs(1);
 /// The number of single calls whose median latency is measured.
-const SINGLE_CALLS: usize = 1000;
+const SINGLE_CALLS: usize = 400;
 /// The node numbers of benchmark servers begin after this one. A server's number determines its
 /// port.
 const NODE_OFFSET: u16 = 10;
@@ -94,12 +85,7 @@ impl ServerProcess {
     /// Runs the server on the node's directory until the process is killed.
     pub async fn serve(self) {
         drop(rustls::crypto::ring::default_provider().install_default());
-        let read = |name: &str| std::fs::read(self.dir.join(name)).expect("a PEM file");
-        let tls = TlsFiles {
-            certificate: read("node.pem"),
-            private_key: PrivateKeyPem::new(read("node.key")),
-            authority: read("../pki/ca.pem"),
-        };
+        let tls = embedded_node::tls_files(&self.dir);
         if self.kind == ServerKind::Echo {
             let response = std::fs::read(self.dir.join(RESPONSE_FILE)).expect("a response");
             let response = EncryptResponse::decode(response.as_slice()).expect("a response");
@@ -109,42 +95,8 @@ impl ServerProcess {
             let response = std::fs::read(self.dir.join(RESPONSE_FILE)).expect("a response");
             return echo::serve_aws(&self.listen, &tls, response.into()).await;
         }
-        let region: keyward_model::Region = "eu-west-1".parse().expect("a Region name");
-        let server = GrpcServer::bind(ServerConfig {
-            listen: self.listen.parse().expect("an address"),
-            region: region.clone(),
-            timers: Timers::DEFAULT,
-            tls: tls.clone(),
-            spool: std::env::temp_dir(),
-        })
-        .await
-        .expect("a server");
-        let path = self.dir.join("root.key");
-        let root = FileRoot::open(&path, RealEnv.entropy(), true).expect("a root");
-        let id = root.identity().clone();
-        let config = HsmConfig {
-            cache_max_entries: CACHE_ENTRIES_DEFAULT,
-            arena: ArenaConfig { allow_unlocked: true, ..ArenaConfig::default() },
-        };
-        let hsm = Hsm::new(Arc::new(root), RealEnv.entropy(), &config).expect("an HSM");
-        RealEnv.spawn(hsm.watch_roots(EnvClock::shared(RealEnv), RootWatchConfig::default()));
-        let data = self.dir.join("data");
-        let log = RocksStore::open(&data.join("log"), &Table::LOG).expect("a log");
-        let state = RocksStore::open(&data.join("state"), &Table::STATE).expect("a state");
-        let node = NodeConfig::new(1, self.listen.clone(), Timers::DEFAULT);
-        let transport = Arc::new(GrpcTransport::new(Terminator::new(&tls).expect("TLS")));
-        let node = Node::start(node, RealEnv, Arc::new(log), Arc::new(state), transport)
-            .await
-            .expect("a node");
-        let trail = (self.kind == ServerKind::WithAudit).then(|| {
-            let config = TrailConfig::new(data.join("audit"), 1, region.clone());
-            Trail::open(&RealEnv, Arc::new(RealFiles), config).expect("an audit trail").0
-        });
-        let audit = Audit::new(trail, region, *b"recorded");
-        let kms =
-            Kms::new(node, hsm, Arc::new(FixedRootStore { root: id, adding: None }), audit, true);
-        kms.start();
-        server.serve(kms, Box::pin(std::future::pending())).await.expect("the server runs");
+        embedded_node::serve(&self.dir, &self.listen, None, self.kind == ServerKind::WithAudit)
+            .await;
     }
 }
 
@@ -275,6 +227,7 @@ impl BenchServer {
             all += f64::from(succeeded + throttled);
             all_throttled += f64::from(throttled);
         }
+        RealEnv.sleep(AFTERMATH).await;
         (before.until_now().as_secs_f64() * 1e6 / all, all_throttled / all)
     }
 
@@ -298,13 +251,13 @@ impl BenchServer {
 
 /// The CPU time of each thread of a process, in nanoseconds. The CPU time of the process itself
 /// counts clock ticks, which is too coarse for a short window.
-struct ThreadTimes {
+pub struct ThreadTimes {
     pid: u32,
     nanoseconds: BTreeMap<OsString, u64>,
 }
 
 impl ThreadTimes {
-    fn of(pid: u32) -> Self {
+    pub fn of(pid: u32) -> Self {
         let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("/proc");
         // The first field is the CPU time (Documentation/scheduler/sched-stats.rst). A thread may
         // end while its file is read.
@@ -316,7 +269,7 @@ impl ThreadTimes {
     }
 
     /// Returns the CPU time since `self` was measured, of the threads that exist now.
-    fn until_now(&self) -> Duration {
+    pub fn until_now(&self) -> Duration {
         let now = Self::of(self.pid).nanoseconds;
         let since = |(thread, time): (&OsString, &u64)| {
             time - self.nanoseconds.get(thread).copied().unwrap_or(0)

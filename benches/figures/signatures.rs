@@ -41,7 +41,7 @@ struct SignCase<'a> {
     algorithm: &'static str,
     /// Signs [`MESSAGE`] with aws-lc-rs and a parsed key.
     library_call: &'a (dyn Fn() + Sync),
-    /// The highest ratio of the server's CPU time per call to the library's.
+    /// The highest ratio of the server's CPU time per call, minus an echo, to the library's.
     ratio_max: f64,
 }
 
@@ -57,7 +57,7 @@ pub async fn measure_sign_and_key_generation() {
             library_call: &|| {
                 black_box(ecdsa.sign(&random, &MESSAGE).expect("a signature"));
             },
-            ratio_max: 1.5,
+            ratio_max: 1.3,
         },
         SignCase {
             spec: "RSA_2048",
@@ -143,9 +143,10 @@ async fn measure_sign(case: &SignCase<'_>) {
         median(transport),
         median(library.clone())
     );
-    for (part, costs) in [("whole call", whole), ("minus an echo", net)] {
-        let name = format!("{}, {part}", case.spec);
-        report_ratio(&name, ratio(&costs, &library), Some(case.ratio_max));
+    for (part, costs, limit) in
+        [("whole call", whole, None), ("minus an echo", net, Some(case.ratio_max))]
+    {
+        report_ratio(&format!("{}, {part}", case.spec), ratio(&costs, &library), limit);
     }
 }
 

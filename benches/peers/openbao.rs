@@ -18,7 +18,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::https::{CALL_TIMEOUT, EncryptWorkload, connect, connector, exchange};
+use crate::https::{CALL_TIMEOUT, EncryptWorkload};
+use crate::sdk::{connect, connector, exchange};
 use crate::support::wait_until;
 
 /// The timeout of requests during the setup. The first node needs more than five seconds to elect

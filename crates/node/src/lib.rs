@@ -63,7 +63,7 @@ pub use config::{
 pub use config::{KeyStoresSection, PROXY_TIMEOUT_MS_MAX};
 pub use development::{CALLER_CERTIFICATE_DAYS, CallerFiles, Development};
 pub use keyward_service::FIXED_ACCESS_KEY;
-pub use observe::start_log;
+pub use observe::{start_log, start_metrics};
 pub use readdress::{ReaddressArgs, readdress};
 pub use recover::{RecoverArgs, recover};
 pub use recover_operator::{RecoverOperatorArgs, recover_operator};
