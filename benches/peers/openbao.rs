@@ -92,8 +92,12 @@ impl OpenBao {
             bao.unseal(node).await;
         }
         let body = json!({"type": "transit"});
-        let mounted = bao.request(0, "POST", "sys/mounts/transit", &body).await;
-        assert!(mounted.is_ok_and(|(status, _)| status < 300), "the transit engine is not mounted");
+        // An unsealed node is a standby until it has won its election.
+        wait_until("the transit engine is mounted", Duration::from_secs(30), async || {
+            let mounted = bao.request(0, "POST", "sys/mounts/transit", &body).await;
+            mounted.is_ok_and(|(status, _)| status < 300)
+        })
+        .await;
         bao.create_key(0, KEY).await.expect("a key");
         for node in 0..nodes {
             wait_until("the node encrypts", Duration::from_secs(30), async || {
