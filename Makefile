@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build package test-package
-.PHONY: test test-binaries test-surface surface test-rust test-crates test-region test-loom test-sim
+.PHONY: test test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
 .PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console screenshot chaos fuzz sim clean
 
@@ -89,6 +89,9 @@ test-crates: setup-tests ## Test each crate by itself
 
 test-region: setup-tests ## Test Regions of real processes, with real faults
 	cargo test --locked -p keyward --no-fail-fast -- --test-threads 4
+
+costs: setup-tests ## Count the instructions and allocations of each kind of call, and rewrite tests/costs/expected.tsv
+	KEYWARD_NEW_COSTS=1 cargo test --locked -p keyward --test costs -- --nocapture
 
 test-loom: setup
 	cargo test --locked --workspace --test loom

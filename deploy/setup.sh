@@ -71,6 +71,8 @@ if [ "${1:-build}" = test ]; then
     # The configurations in deploy/.
     need haproxy test -x /usr/sbin/haproxy
     need prometheus command -v promtool
+    # Counts the instructions of calls.
+    need valgrind command -v valgrind
     # .ci/run copies the sources.
     need rsync command -v rsync
     # Opens the report of a drill.
