@@ -8,6 +8,8 @@ mod access;
 mod aws;
 #[path = "figures/budget.rs"]
 mod budget;
+#[path = "figures/churn.rs"]
+mod churn;
 #[path = "figures/control.rs"]
 mod control;
 #[path = "figures/costly.rs"]
@@ -18,6 +20,8 @@ mod echo;
 mod embedded_node;
 #[path = "figures/failover.rs"]
 mod failover;
+#[path = "figures/growth.rs"]
+mod growth;
 #[path = "figures/https.rs"]
 mod https;
 #[path = "figures/key_stores.rs"]
@@ -94,6 +98,9 @@ async fn main() {
     }
     if is_selected("keys") {
         scale::measure_many_keys(option("--keys", 100_000)).await;
+    }
+    if is_selected("churn") {
+        churn::measure_memory_after_changes(option("--changes", 1_000_000)).await;
     }
     if is_selected("budget") {
         budget::measure_full_account().await;

@@ -16,20 +16,21 @@ use crate::report::figure;
 use crate::servers::{format_ratio, median, ratio, report_ratio_interval};
 use crate::support::{Region, create_key, encrypt, resident_mb, wait_until};
 
-/// The number of clients that create keys concurrently.
+/// The number of keys that are created concurrently.
 const CREATORS: usize = 128;
 const ROUNDS: usize = 12;
 const WINDOW: Duration = Duration::from_millis(750);
 /// The highest ratio of the 99th percentiles with many keys and with one.
 const P99_RATIO_MAX: f64 = 3.0;
 
-/// Creates keys with many concurrent clients. Returns their ids.
+/// Creates keys concurrently. Returns their ids.
 pub async fn create_keys(region: &Region, count: usize) -> Vec<String> {
     let remaining = Arc::new(AtomicUsize::new(count));
     let created = Arc::new(Mutex::new(Vec::with_capacity(count)));
+    let client = region.client(&[]);
     let creators: Vec<_> = (0..CREATORS)
         .map(|_| {
-            let client = region.client(&[]);
+            let client = Arc::clone(&client);
             let (remaining, created) = (Arc::clone(&remaining), Arc::clone(&created));
             <RealEnv as Env>::Runtime::spawn(async move {
                 let take = |n: usize| n.checked_sub(1);
@@ -49,14 +50,17 @@ pub async fn create_keys(region: &Region, count: usize) -> Vec<String> {
 /// Measures one node with `count` keys. An account can have a million keys at most.
 pub async fn measure_many_keys(count: usize) {
     let mut region = Region::start(1);
-    region.wait_serving(1).await;
-    region.run_ok(&["quota", "budget", "set", "--each-account", "--limit", "1100MiB"]);
+    let aws_endpoint = crate::aws::restart_with_tls(&mut region).await;
+    region.run_ok(&["quota", "budget", "set", "--each-account", "--limit", "2GiB"]);
     let empty_mb = resident_mb(region.pid(1));
     let began = RealEnv.boot_now();
     let keys = create_keys(&region, count).await;
     let seconds = (RealEnv.boot_now() - began).as_secs_f64();
     println!("one node with {count} keys");
-    figure(&format!("CreateKey, {CREATORS} clients"), &format!("{:.0}/s", count as f64 / seconds));
+    figure(
+        &format!("CreateKey, {CREATORS} in flight"),
+        &format!("{:.0}/s", count as f64 / seconds),
+    );
 
     for signal in ["kill -9", "SIGTERM"] {
         match signal {
@@ -73,12 +77,14 @@ pub async fn measure_many_keys(count: usize) {
     let bytes_per_key = (idle_mb.saturating_sub(empty_mb) << 20) as f64 / count as f64;
     figure("memory after a restart", &format!("{idle_mb} MB, {bytes_per_key:.0} bytes a key"));
 
+    crate::growth::compare_with_a_tenth(&region, &aws_endpoint, &keys).await;
+
     // Compare calls with one key and calls with all keys, in turn.
     let first_key = keys[0].clone();
     let one_key = load_target(&region, &[1], vec![first_key.clone()], "encrypt").await;
     let all_keys = load_target(&region, &[1], keys, "encrypt").await;
     let pids = [region.pid(1)];
-    measure(&all_keys, closed_loop(64, Duration::from_secs(10))).await;
+    measure(&all_keys, closed_loop(64, WINDOW)).await;
     let (mut cpu_one, mut cpu_all) = (Vec::new(), Vec::new());
     let (mut p99_one, mut p99_all) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS * 2 {
@@ -100,7 +106,6 @@ pub async fn measure_many_keys(count: usize) {
     );
     figure("CPU time, compared with one key", &format_ratio(cpu_ratio));
     report_ratio_interval("p99, compared with one key", p99_ratio, P99_RATIO_MAX);
-    figure("memory under load", &format!("{} MB", resident_mb(region.pid(1))));
     measure_joins(&mut region, &first_key).await;
 }
 

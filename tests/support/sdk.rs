@@ -13,6 +13,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// An access key for KMS in eu-west-1.
+#[derive(Clone)]
 pub struct AccessKey {
     pub id: String,
     pub secret: String,
