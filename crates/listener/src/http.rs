@@ -10,6 +10,7 @@ use hyper::server::conn::{http1, http2};
 use hyper_util::rt::TokioTimer;
 use hyper_util::server::conn::auto;
 
+use crate::idle_timer::IdleTimer;
 use crate::{InPlace, rarely};
 
 /// The most bytes of a request's headers.
@@ -59,11 +60,11 @@ pub fn http2(requests: InPlace) -> http2::Builder<InPlace> {
     configure!(http2, http2::Builder::new(requests)).clone()
 }
 
-/// Returns the settings for both versions. The first bytes of a connection show its version.
+/// Returns the settings for one connection, whose first bytes show its version.
 #[must_use]
 pub fn http1_or_2(requests: InPlace) -> auto::Builder<InPlace> {
     let mut builder = auto::Builder::new(requests);
-    configure!(http1, builder.http1());
+    configure!(http1, builder.http1()).timer(IdleTimer::default());
     configure!(http2, builder.http2());
     builder
 }

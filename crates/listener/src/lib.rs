@@ -6,6 +6,7 @@
 //! belong to its users.
 
 pub mod http;
+mod idle_timer;
 mod in_place;
 pub mod spelling;
 mod wakes;

@@ -1,6 +1,9 @@
 //! Receives the body of a request, within limits on size, memory and time.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use http_body_util::BodyExt;
@@ -62,7 +65,12 @@ impl RequestBody {
             throttled("too many large requests from this address are in progress")
         })?);
         if let Some(body) = incoming {
-            let received = RealEnv.timeout(BODY_TIMEOUT, read(body, size)).await;
+            let mut read = pin!(read(body, size));
+            // A body that has arrived with its headers needs no timer.
+            let received = match poll_fn(|context| Poll::Ready(read.as_mut().poll(context))).await {
+                Poll::Ready(received) => Some(received),
+                Poll::Pending => Box::pin(RealEnv.timeout(BODY_TIMEOUT, read)).await,
+            };
             self.bytes = received.ok_or_else(|| request_timeout(BODY_TIMEOUT))??;
         }
         Ok(())
