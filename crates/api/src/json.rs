@@ -4,6 +4,7 @@
 //! `build.rs` implements [`FromJson`] and [`ToJson`] for the messages. The messages do not
 //! implement serde's public traits: other crates could then write secrets to logs by mistake.
 
+use std::borrow::{Borrow, Cow};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
@@ -45,7 +46,7 @@ pub fn decode_json(operation: Operation, body: &[u8]) -> Result<Request, KmsErro
     let object: JsonObject<'_> = serde_json::from_slice(body)
         .map_err(|error| malformed(format!("the request is not valid JSON: {error}")))?;
     let too_deep = object.0.iter().find(|(_, value)| depth(value.get()) > DEPTH_MAX);
-    if let Some((name, _)) = too_deep {
+    if let Some((Name(name), _)) = too_deep {
         return Err(malformed(format!(
             "the value of '{name:.64}' must have at most {DEPTH_MAX} levels of lists and objects"
         )));
@@ -104,32 +105,48 @@ pub(crate) trait FromJson: Sized {
 }
 
 /// A JSON object whose values are not parsed yet.
-pub(crate) type JsonObject<'a> = Members<&'a RawValue>;
+pub(crate) type JsonObject<'a> = Members<Name<'a>, &'a RawValue>;
+
+/// The name of a member. It is copied only if it has escapes.
+#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(transparent)]
+pub(crate) struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl Borrow<str> for Name<'_> {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
 
 /// The members of a JSON object. An object that has a member twice is rejected. (serde accepts it
 /// for a `BTreeMap`, and drops the first value.)
-pub(crate) struct Members<V>(BTreeMap<String, V>);
+pub(crate) struct Members<K, V>(BTreeMap<K, V>);
 
-impl<'de, V: Deserialize<'de>> Deserialize<'de> for Members<V> {
+impl<'de, K: Deserialize<'de> + Ord + Borrow<str>, V: Deserialize<'de>> Deserialize<'de>
+    for Members<K, V>
+{
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(MembersVisitor(PhantomData))
     }
 }
 
-struct MembersVisitor<V>(PhantomData<V>);
+struct MembersVisitor<K, V>(PhantomData<(K, V)>);
 
-impl<'de, V: Deserialize<'de>> Visitor<'de> for MembersVisitor<V> {
-    type Value = Members<V>;
+impl<'de, K: Deserialize<'de> + Ord + Borrow<str>, V: Deserialize<'de>> Visitor<'de>
+    for MembersVisitor<K, V>
+{
+    type Value = Members<K, V>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Members<V>, A::Error> {
-        let mut members = BTreeMap::new();
-        while let Some((name, value)) = access.next_entry::<String, V>()? {
-            if members.contains_key(&name) {
-                return Err(A::Error::custom(format_args!("duplicate member '{name:.64}'")));
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Members<K, V>, A::Error> {
+        let mut members = BTreeMap::<K, V>::new();
+        while let Some((name, value)) = access.next_entry::<K, V>()? {
+            let text: &str = name.borrow();
+            if members.contains_key::<str>(text) {
+                return Err(A::Error::custom(format_args!("duplicate member '{text:.64}'")));
             }
             members.insert(name, value);
         }
@@ -171,7 +188,7 @@ impl<'a> JsonObject<'a> {
     /// Returns the value of a member that is an object with strings.
     pub(crate) fn strings(&self, name: &str) -> Result<BTreeMap<String, String>, KmsError> {
         self.parse(name, "an object that has only strings, and no member twice", |json| {
-            serde_json::from_str::<Members<String>>(json).ok().map(|members| members.0)
+            serde_json::from_str::<Members<String, String>>(json).ok().map(|members| members.0)
         })
     }
 

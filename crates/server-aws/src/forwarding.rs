@@ -66,7 +66,7 @@ impl ForwardedHandler for Services {
             let client = Client::new(self, source, limits).forwarded_by(from);
             let result =
                 client.call(&head, RequestBody::forwarded(body), trace, &mut request_id).await;
-            ForwardedResponse { request_id, result }
+            ForwardedResponse { request_id, result: result.map(|(_, body)| body) }
         })
     }
 }

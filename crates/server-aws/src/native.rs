@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body_util::Full;
 use keyward_api::actions::Action;
 use keyward_api::{ActionResponse, ErrorDetail, Operation, Request, decode_json, encode_json};
@@ -23,7 +23,8 @@ use crate::sigv4::Service;
 
 /// Returns whether a request asks for the messages of gRPC.
 pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
-    headers.get(ENCODING_HEADER).is_some_and(|encoding| encoding == "grpc")
+    static NAME: HeaderName = HeaderName::from_static(ENCODING_HEADER);
+    headers.get(&NAME).is_some_and(|encoding| encoding == "grpc")
 }
 
 /// Decodes a request to KMS, in the encoding that its headers name.
@@ -79,7 +80,8 @@ pub(crate) fn response(
 ) -> Response<Full<Bytes>> {
     let detail = result.as_ref().err().map(|error| ErrorDetail::from(error).encode_to_vec());
     let is_json = detail.is_none() && protocol != Protocol::Json;
-    let mut response = protocol.response(result, request_id, kms.node().wall_now());
+    let mut response =
+        protocol.response(HeaderMap::new(), result, request_id, kms.node().wall_now());
     if let Some(detail) = detail {
         *response.body_mut() = detail.into();
     }

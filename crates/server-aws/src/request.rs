@@ -14,16 +14,16 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, USER_AGENT};
 use http::request::Parts;
-use http::{HeaderMap, Method, Request, Response};
+use http::{HeaderMap, HeaderName, Method, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use keyward_audit::{ConnectionInfo, Value};
 use keyward_connection::{ConnectionLimits, IdentityLimits, Proxies, Reservation, Resource};
-use keyward_env::{Env, RealEnv};
+use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_model::limits::CALL_TIMEOUT_DEFAULT;
-use keyward_model::{ErrorCode, KmsError, Region};
+use keyward_model::{ErrorCode, KmsError, Region, uuid_digits};
 use keyward_service::{
-    Call, Caller, EventSource, Kms, Pipeline, RejectedRequest, SecretBody, SigningKey, Trace, uuid,
+    Call, Caller, EventSource, Kms, Pipeline, RejectedRequest, SecretBody, SigningKey, Trace,
 };
 use tokio::sync::Notify;
 
@@ -38,6 +38,8 @@ use crate::response::Protocol;
 use crate::retries::{invocation_id, mention_earlier_attempts};
 use crate::sigv4::{Service, SignedRequest};
 use crate::web_identity;
+
+static NEEDS: HeaderName = HeaderName::from_static(keyward_service::NEEDS_HEADER);
 
 /// The services behind the server.
 pub(crate) struct Services {
@@ -211,30 +213,31 @@ impl Client {
                 false => error,
             }
         });
-        let protocol = Protocol::of(Service::of(&head.headers));
-        let (result, request_id) = (result.map(Bytes::from_owner), uuid(request_id));
+        let service = result.as_ref().map_or_else(|_| Service::of(&head.headers), |(of, _)| *of);
+        let (protocol, request_id) = (Protocol::of(service), uuid_digits(&request_id));
+        let request_id = str::from_utf8(&request_id).unwrap_or_default();
+        let result = result.map(|(_, body)| Bytes::from_owner(body));
         // Only a caller whose call was allowed learns what this Region needs.
-        let tells_needs =
-            head.headers.contains_key(keyward_service::NEEDS_HEADER) && result.is_ok();
+        let tells_needs = head.headers.contains_key(&NEEDS) && result.is_ok();
         let mut response = match native::is_asked(&head.headers) {
-            true => native::response(&self.services, protocol, result, &request_id),
-            false => protocol.response(result, &request_id, kms.node().wall_now()),
+            true => native::response(&self.services, protocol, result, request_id),
+            false => protocol.response(head.headers, result, request_id, kms.node().wall_now()),
         };
         if tells_needs && let Some(Ok(needs)) = kms.cluster.needs_header().map(|it| it.parse()) {
-            response.headers_mut().insert(keyward_service::NEEDS_HEADER, needs);
+            response.headers_mut().insert(&NEEDS, needs);
         }
         response
     }
 
-    /// Verifies a request, and returns the body of its response. If another Region serves the
-    /// request, `request_id` becomes the id in that Region's audit trail.
+    /// Verifies a request, and returns its service and the body of its response. If another Region
+    /// serves the request, `request_id` becomes the id in that Region's audit trail.
     pub(crate) async fn call(
         &self,
         head: &Parts,
         mut body: RequestBody,
         trace: Trace,
         request_id: &mut [u8; 16],
-    ) -> Result<SecretBody, KmsError> {
+    ) -> Result<(Service, SecretBody), KmsError> {
         let _in_progress = self
             .limits
             .reserve(Resource::Requests, 1)
@@ -247,7 +250,8 @@ impl Client {
             match Box::pin(web_identity::receive(&mut body, limits)).await {
                 Ok(_memory) if web_identity::is_called_by(&body.bytes) => {
                     drop(verified);
-                    return Box::pin(self.exchange_token(&head.headers, &body.bytes, &trace)).await;
+                    let session = Box::pin(self.exchange_token(&head.headers, &body.bytes, &trace));
+                    return Ok((Service::Sts, session.await?));
                 }
                 Err(error) if !head.headers.contains_key(AUTHORIZATION) => verified = Err(error),
                 _ => {}
@@ -283,15 +287,16 @@ impl Client {
                 ) => self.limits.record_rejection(RealEnv.boot_now()),
                 Err(_) => {}
             }
-            return response.result;
+            return Ok((request.service, response.result?));
         }
-        match request.service {
+        let response = match request.service {
             Service::Kms => self.call_kms(&head.headers, &request, &body.bytes, trace).await,
             Service::Sts | Service::Iam => {
                 Box::pin(self.call_action(event(), &head.headers, &request, &body.bytes, &trace))
                     .await
             }
-        }
+        };
+        Ok((request.service, response?))
     }
 
     /// Verifies the signature of a request. A request for another Region is verified here too, so
@@ -515,27 +520,30 @@ impl Client {
     /// Records a request that does not reach the key service, and returns its error. If too many
     /// requests of the client's address were rejected lately, the request is only counted, and the
     /// client gets another error.
-    async fn reject(
-        &self,
+    fn reject<'a>(
+        &'a self,
         event: Event,
-        caller: Option<&Caller>,
-        trace: &Trace,
+        caller: Option<&'a Caller>,
+        trace: &'a Trace,
         error: KmsError,
-    ) -> KmsError {
-        let (kms, request) = (&self.services.kms, event.rejected(caller, trace));
-        // Not the client's fault: the node is overloaded, or cannot serve now.
-        if error.code.is_retryable() {
-            return kms.count_rejection(&request, error);
-        }
-        if self.limits.is_blocked() {
-            kms.count_failed_authentication(caller, trace, &error);
-            let error = throttled("too many requests from this address were rejected");
-            return kms.count_rejection(&request, error);
-        }
-        self.limits.record_rejection(RealEnv.boot_now());
-        let claimed = event.claimed_access_key.as_deref().map(|id| ("accessKeyId", Value::Str(id)));
-        let request = RejectedRequest { parameters: claimed.as_slice(), ..request };
-        Box::pin(kms.record_rejection(request, error)).await
+    ) -> BoxFuture<'a, KmsError> {
+        Box::pin(async move {
+            let (kms, request) = (&self.services.kms, event.rejected(caller, trace));
+            // Not the client's fault: the node is overloaded, or cannot serve now.
+            if error.code.is_retryable() {
+                return kms.count_rejection(&request, error);
+            }
+            if self.limits.is_blocked() {
+                kms.count_failed_authentication(caller, trace, &error);
+                let error = throttled("too many requests from this address were rejected");
+                return kms.count_rejection(&request, error);
+            }
+            self.limits.record_rejection(RealEnv.boot_now());
+            let claimed =
+                event.claimed_access_key.as_deref().map(|id| ("accessKeyId", Value::Str(id)));
+            let request = RejectedRequest { parameters: claimed.as_slice(), ..request };
+            kms.record_rejection(request, error).await
+        })
     }
 }
 

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, DATE};
-use http::{HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
 use keyward_api::{AwsError, AwsService, aws_error};
 use keyward_model::{KmsError, Timestamp};
@@ -37,8 +37,11 @@ impl Protocol {
     }
 
     /// Returns a response with the body or the error. Clients correct their clocks by `date`.
+    ///
+    /// `headers` only gives its memory. hyper uses it again for the next request.
     pub(crate) fn response(
         self,
+        mut headers: HeaderMap,
         result: Result<Bytes, KmsError>,
         request_id: &str,
         date: Timestamp,
@@ -56,7 +59,7 @@ impl Protocol {
         };
         let mut response = Response::new(Full::new(body));
         *response.status_mut() = status;
-        let headers = response.headers_mut();
+        headers.clear();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         if let Ok(request_id) = HeaderValue::from_str(request_id) {
             headers.insert(X_AMZN_REQUEST_ID, request_id);
@@ -64,6 +67,7 @@ impl Protocol {
         if let Some(date) = date_header(date) {
             headers.insert(DATE, date);
         }
+        *response.headers_mut() = headers;
         response
     }
 
@@ -119,7 +123,7 @@ mod tests {
     use crate::sigv4::X_AMZ_TARGET;
 
     async fn error_body(protocol: Protocol, error: KmsError) -> (StatusCode, String) {
-        let response = protocol.response(Err(error), "id", Timestamp(0));
+        let response = protocol.response(HeaderMap::new(), Err(error), "id", Timestamp(0));
         assert_eq!(response.headers()["x-amzn-requestid"], "id");
         assert_eq!(response.headers()["date"], "Thu, 01 Jan 1970 00:00:00 GMT");
         let status = response.status();

@@ -115,17 +115,17 @@ async fn serve_connection(
     let client = Client::new(services, address, limits).one_of(connection.terminating_proxies());
     let client = Arc::new(client);
     let service = {
-        let (client, closing) = (Arc::clone(&client), Arc::clone(&closing));
+        let shared = Arc::new((Arc::clone(&client), Arc::clone(&closing), origin, spelling));
         service_fn(move |request: Request<Incoming>| {
-            let (client, origin) = (Arc::clone(&client), Arc::clone(&origin));
-            let closing = Arc::clone(&closing);
-            let spelling = (request.version() < Version::HTTP_2).then(|| Arc::clone(&spelling));
+            let shared = Arc::clone(&shared);
             async move {
+                let (client, closing, origin, spelling) = &*shared;
+                let spelling = (request.version() < Version::HTTP_2).then_some(spelling);
                 let (kms, check) = (&*closing.kms, HealthCheck::of(&request));
                 let is_head = request.method() == Method::HEAD;
                 let mut response = match check {
                     Some(check) => Box::pin(check.respond(kms, is_head)).await,
-                    None => client.serve(&origin, request).await,
+                    None => client.serve(origin, request).await,
                 };
                 closing.note_response();
                 // A balancer that passes TLS through chooses a node only for a new connection.

@@ -171,7 +171,11 @@ impl Future for CallFuture {
             if let Err(error) = &result {
                 this.connection.record_error(this.rpc, error.code);
             }
-            return Poll::Ready(response(result, this.request_id));
+            return Poll::Ready(response(
+                std::mem::take(&mut this.headers),
+                result,
+                this.request_id,
+            ));
         }
     }
 }
@@ -210,10 +214,15 @@ fn encode(message: &KmsResponse) -> Bytes {
     frame.freeze()
 }
 
-fn response(result: Result<KmsResponse, KmsError>, request_id: [u8; 16]) -> Response<ResponseBody> {
+/// Returns a response. `headers` only gives its memory.
+fn response(
+    mut headers: HeaderMap,
+    result: Result<KmsResponse, KmsError>,
+    request_id: [u8; 16],
+) -> Response<ResponseBody> {
     let (mut headers, body) = match result {
         Ok(message) => {
-            let mut headers = HeaderMap::with_capacity(4);
+            headers.clear();
             headers.insert(CONTENT_TYPE, GRPC);
             (headers, ResponseBody::Message(encode(&message)))
         }
