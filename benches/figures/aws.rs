@@ -21,7 +21,7 @@ use crate::support::{Region, create_key, resident_mb, wait_until};
 const ROUNDS: usize = 24;
 const WINDOW: Duration = Duration::from_millis(400);
 /// How long the node is idle before its memory is measured.
-const REST: Duration = Duration::from_secs(2);
+const REST: Duration = Duration::from_secs(7);
 /// The highest ratio of the node's CPU time per call to the echo server's.
 const ECHO_RATIO_MAX: f64 = 1.8;
 /// The highest ratio of the node's CPU time per call to OpenBao's.

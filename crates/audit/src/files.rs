@@ -101,6 +101,10 @@ pub trait MappedFile: Send + Sync {
     /// Prepares a range, so that writing to it soon afterwards does not wait for a disk. May itself
     /// block on a disk.
     fn prepare(&self, range: Range<usize>);
+
+    /// Takes the pages out of the memory of this process, until their next use. The file keeps their
+    /// contents.
+    fn release(&self) {}
 }
 
 /// The real file system.
@@ -146,9 +150,7 @@ impl Files for RealFiles {
         let file = RealFile(options.open(path)?);
         file.allocate(bytes as u64)?;
         file.truncate(bytes as u64)?;
-        let mapped = Mapped::new(&file.0)?;
-        mapped.prepare(0..bytes);
-        Ok(Arc::new(mapped))
+        Ok(Arc::new(Mapped::new(&file.0)?))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {

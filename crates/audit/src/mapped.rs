@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 
-use memmap2::{Advice, MmapRaw};
+use memmap2::{Advice, MmapRaw, UncheckedAdvice};
 
 use crate::files::MappedFile;
 
@@ -47,5 +47,33 @@ impl MappedFile for Mapped {
     /// advance. Kernels before 5.14 do not support it, and there a write takes the fault.
     fn prepare(&self, range: Range<usize>) {
         let _ = self.0.advise_range(Advice::PopulateWrite, range.start, range.len());
+    }
+
+    fn release(&self) {
+        // SAFETY: the mapping is shared, so the next access finds the same bytes in the file.
+        let _ = unsafe { self.0.unchecked_advise(UncheckedAdvice::DontNeed) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Files, RealFiles};
+
+    #[test]
+    fn released_memory_keeps_its_contents() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ring");
+        let resident_kib = || {
+            let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+            let own = maps.split_once(path.to_str().unwrap()).unwrap().1;
+            own.split_once("Rss:").unwrap().1.split_whitespace().next().unwrap().to_owned()
+        };
+        let (memory, mut read) = (RealFiles.map(&path, 1 << 20).unwrap(), vec![0; 1 << 20]);
+        memory.write(0, &vec![7; 1 << 20]);
+        assert_eq!(resident_kib(), "1024");
+        memory.release();
+        assert_eq!(resident_kib(), "0");
+        memory.read(0, &mut read);
+        assert!(read.iter().all(|byte| *byte == 7) && std::fs::read(&path).unwrap() == read);
     }
 }

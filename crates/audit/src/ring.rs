@@ -13,6 +13,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::chain::ChainHash;
 use crate::config::TrailConfig;
@@ -24,8 +25,8 @@ use crate::segment;
 
 /// Maximum size of the ring in bytes. This is half a second of records at 50,000 calls a second.
 pub(crate) const BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// Number of bytes after the newest record whose pages are prepared for writing.
-const PREPARED_BYTES: u64 = 256 * 1024;
+/// The fewest bytes after the newest record whose pages are prepared for writing.
+const PREPARED_BYTES_MIN: u64 = 256 * 1024;
 
 /// Name of the ring's file. The file exists from the opening of the trail until it is closed
 /// properly.
@@ -52,6 +53,10 @@ pub(crate) struct RingCursor {
 pub(crate) struct Ring {
     memory: Arc<dyn MappedFile>,
     size: u64,
+    /// The position at the last preparation.
+    prepared_at: AtomicU64,
+    /// The position at the last release of the memory.
+    released_at: AtomicU64,
 }
 
 /// Converts a file offset or length to a memory index.
@@ -72,7 +77,9 @@ impl Ring {
         })?;
         // After a power failure, the file shows that the trail was not closed.
         files.sync_dir(&config.dir).map_err(AuditError::file("sync", config.dir.clone()))?;
-        Ok(Self { memory, size })
+        let ring = Self { memory, size, prepared_at: 0.into(), released_at: 0.into() };
+        ring.prepare(0);
+        Ok(ring)
     }
 
     /// Returns the capacity in bytes.
@@ -102,10 +109,19 @@ impl Ring {
         self.memory.read(0, rest);
     }
 
+    /// Leaves the used pages to the operating system, if there are new ones before `position`.
+    pub(crate) fn release(&self, position: u64) {
+        if self.released_at.swap(position, Ordering::Relaxed) != position {
+            self.memory.release();
+        }
+    }
+
     /// Prepares the bytes that begin at `position`, so that writing them does not wait for a disk.
+    /// These are twice as many as were written since the last call.
     pub(crate) fn prepare(&self, position: u64) {
+        let recent = position.saturating_sub(self.prepared_at.swap(position, Ordering::Relaxed));
         let (at, left) = self.locate(position);
-        let bytes = to_usize(PREPARED_BYTES.min(self.size));
+        let bytes = to_usize(PREPARED_BYTES_MIN.max(2 * recent).min(self.size));
         self.memory.prepare(at..at + bytes.min(left));
         self.memory.prepare(0..bytes.saturating_sub(left));
     }
@@ -255,7 +271,7 @@ mod tests {
     fn ring_contents(lines: &[Vec<u8>]) -> Vec<u8> {
         let files = FaultyFiles::new();
         let memory = files.map(Path::new("/ring"), 700).expect("a file");
-        let ring = Ring { memory, size: 700 };
+        let ring = Ring { memory, size: 700, prepared_at: 0.into(), released_at: 0.into() };
         let mut position = 0;
         for line in lines {
             ring.write(position, line);

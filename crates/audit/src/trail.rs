@@ -560,9 +560,12 @@ impl TrailInner {
         self.sync();
     }
 
-    /// Prepares the ring's next bytes for writing.
-    fn prepare(&self) {
+    /// Prepares the ring's next bytes for writing. An idle trail keeps only those in memory.
+    fn prepare(&self, is_idle: bool) {
         let head = self.queue.lock().head;
+        if is_idle {
+            self.ring.release(head.position);
+        }
         self.ring.prepare(head.position);
     }
 
@@ -698,7 +701,7 @@ async fn run_maintenance<E: Env>(env: E, inner: Arc<TrailInner>) {
                     mark.sync();
                 }
             }
-            inner.prepare();
+            inner.prepare(!needs_sync);
             inner.writer.lock().take_rolled()
         });
         if rolled.await {
