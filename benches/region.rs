@@ -10,6 +10,8 @@ mod aws;
 mod budget;
 #[path = "figures/churn.rs"]
 mod churn;
+#[path = "figures/client.rs"]
+mod client;
 #[path = "figures/control.rs"]
 mod control;
 #[path = "figures/costly.rs"]
@@ -20,6 +22,8 @@ mod echo;
 mod embedded_node;
 #[path = "figures/failover.rs"]
 mod failover;
+#[path = "figures/floor.rs"]
+mod floor;
 #[path = "figures/growth.rs"]
 mod growth;
 #[path = "figures/https.rs"]
@@ -120,6 +124,9 @@ async fn main() {
     }
     if is_selected("aws") {
         aws::measure_memory_and_encrypt().await;
+    }
+    if is_selected("client") {
+        client::compare_client_with_node().await;
     }
     if is_selected("signatures") {
         signatures::measure_sign_and_key_generation().await;

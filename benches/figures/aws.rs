@@ -14,12 +14,12 @@ use crate::loads::{IN_FLIGHT, measure_window};
 use crate::openbao::{OpenBao, find_program};
 use crate::report::{Verdict, figure, figure_with_limit};
 use crate::sdk::{AccessKey, connect, connector, encrypt_body, exchange};
-use crate::servers::{ChildServer, median, ratio, report_ratio};
+use crate::servers::{ChildServer, ServerKind, median, ratio, report_ratio};
 use crate::support::{Region, create_key, resident_mb, wait_until};
 
 /// The number of rounds, with one window for each server.
 const ROUNDS: usize = 24;
-const WINDOW: Duration = Duration::from_millis(400);
+const WINDOW: Duration = Duration::from_millis(300);
 /// How long the node is idle before its memory is measured.
 const REST: Duration = Duration::from_secs(7);
 /// The highest ratio of the node's CPU time per call to the echo server's.
@@ -40,8 +40,12 @@ pub async fn measure_memory_and_encrypt() {
     let response = first_response(&tls, &endpoint, &request).await;
     let before_mb = measure_memory_at_rest(&region).await;
 
-    let (echo, echo_endpoint) = ChildServer::spawn_aws_echo(&region, &response);
+    let (echo, echo_endpoint) =
+        ChildServer::spawn_aws_echo(&region, ServerKind::AwsEcho, &response);
     first_response(&tls, &echo_endpoint, &request).await;
+    let (floor, floor_endpoint) =
+        ChildServer::spawn_aws_echo(&region, ServerKind::AwsFloor, &response);
+    first_response(&tls, &floor_endpoint, &request).await;
     let bao = match program {
         Some(program) => Some(OpenBao::start(program, region.port_base + 40, 1).await),
         None => {
@@ -53,6 +57,7 @@ pub async fn measure_memory_and_encrypt() {
     let mut servers = vec![
         (workload(endpoint), vec![region.pid(1)]),
         (workload(echo_endpoint), vec![echo.pid()]),
+        (workload(floor_endpoint), vec![floor.pid()]),
     ];
     servers.extend(bao.as_ref().map(|bao| (bao.encrypt_workload(), bao.pids())));
     let mut costs = vec![Vec::new(); servers.len()];
@@ -71,10 +76,23 @@ pub async fn measure_memory_and_encrypt() {
         "server CPU time of Encrypt with TLS and SigV4, {IN_FLIGHT} in flight; median and 96 % interval of {ROUNDS} pairs"
     );
     figure("CPU time of Encrypt", &format!("{:.1} µs", median(costs[0].clone())));
-    let baselines = [("an axum echo", ECHO_RATIO_MAX), ("OpenBao", OPENBAO_RATIO_MAX)];
+    let baselines = [
+        ("an axum echo", Some(ECHO_RATIO_MAX)),
+        ("the floor", None),
+        ("OpenBao", Some(OPENBAO_RATIO_MAX)),
+    ];
     for ((name, limit), baseline) in baselines.into_iter().zip(&costs[1..]) {
         println!("{name} takes {:.1} µs", median(baseline.clone()));
-        report_ratio(&format!("compared with {name}"), ratio(&costs[0], baseline), Some(limit));
+        report_ratio(&format!("compared with {name}"), ratio(&costs[0], baseline), limit);
+    }
+    for (name, baseline) in [("an axum echo", costs.get(1)), ("OpenBao", costs.get(3))] {
+        if let Some(baseline) = baseline {
+            report_ratio(
+                &format!("the floor, compared with {name}"),
+                ratio(&costs[2], baseline),
+                None,
+            );
+        }
     }
     drop(servers);
     let after_mb = measure_memory_at_rest(&region).await;

@@ -11,10 +11,13 @@ use axum::body::Bytes;
 use axum::routing::post;
 use axum::serve::Listener;
 use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
 use http::{HeaderName, HeaderValue};
 use keyward_connection::{Connection, PeerInfo, Terminator, TlsFiles, TlsMode};
 use keyward_env::{Env, RealEnv};
-use keyward_proto::v1::{EncryptRequest, EncryptResponse};
+use keyward_proto::v1::data_plane_server::{DataPlane, DataPlaneServer};
+use keyward_proto::v1::stream_response::Outcome;
+use keyward_proto::v1::{EncryptRequest, EncryptResponse, StreamRequest, StreamResponse};
 use keyward_raft::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
@@ -23,7 +26,7 @@ use tonic::body::Body;
 use tonic::server::{Grpc, NamedService, UnaryService};
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 use tower::Service;
 
 /// Returns the connections to an address, once their handshakes are done.
@@ -40,18 +43,20 @@ async fn accept(listen: &str, tls: &TlsFiles, mode: TlsMode) -> mpsc::Receiver<C
     incoming
 }
 
-/// Returns `response` to every Encrypt call. Runs until the process ends.
-pub async fn serve(listen: &str, tls: &TlsFiles, response: EncryptResponse) {
+/// Does `work` and returns `response` for every Encrypt call. Runs until the process ends.
+pub async fn serve(listen: &str, tls: &TlsFiles, response: EncryptResponse, work: fn()) {
     let incoming = accept(listen, tls, TlsMode::Mutual).await;
-    let server = Server::builder().add_service(Echo(response));
+    let echo = Echo(response, work);
+    let server =
+        Server::builder().add_service(echo.clone()).add_service(DataPlaneServer::new(echo));
     let incoming =
         ReceiverStream::new(incoming).map(|one| Ok::<_, Infallible>(EchoConnection(one)));
     server.serve_with_incoming(incoming).await.expect("the server runs");
 }
 
-/// Reads the body of every `POST /`, and returns `response` with the same headers as a node. Runs
-/// until the process ends.
-pub async fn serve_aws(listen: &str, tls: &TlsFiles, response: Bytes) {
+/// Passes the body of every `POST /` to `work`, and returns `response` with the same headers as a
+/// node. Runs until the process ends.
+pub async fn serve_aws(listen: &str, tls: &TlsFiles, response: Bytes, work: fn(&[u8])) {
     let incoming = accept(listen, tls, TlsMode::ServerOnly).await;
     // hyper adds the date and the length.
     let headers = [
@@ -59,7 +64,11 @@ pub async fn serve_aws(listen: &str, tls: &TlsFiles, response: Bytes) {
         ("x-amzn-requestid", "00112233-4455-6677-8899-aabbccddeeff"),
     ]
     .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
-    let router = Router::new().route("/", post(|_: Bytes| async move { (headers, response) }));
+    let respond = move |body: Bytes| async move {
+        work(&body);
+        (headers, response)
+    };
+    let router = Router::new().route("/", post(respond));
     axum::serve(EchoListener(incoming), router).await.expect("the server runs");
 }
 
@@ -123,7 +132,7 @@ impl AsyncWrite for EchoConnection {
 
 /// A gRPC service with one method, like the code that tonic generates.
 #[derive(Clone)]
-struct Echo(EncryptResponse);
+struct Echo(EncryptResponse, fn());
 
 impl NamedService for Echo {
     const NAME: &'static str = "keyward.v1.KeyService";
@@ -152,6 +161,25 @@ impl UnaryService<EncryptRequest> for Echo {
     type Future = std::future::Ready<Result<Response<EncryptResponse>, Status>>;
 
     fn call(&mut self, _: Request<EncryptRequest>) -> Self::Future {
+        self.1();
         std::future::ready(Ok(Response::new(self.0.clone())))
+    }
+}
+
+#[tonic::async_trait]
+impl DataPlane for Echo {
+    type StreamStream = BoxStream<'static, Result<StreamResponse, Status>>;
+
+    async fn stream(
+        &self,
+        calls: Request<Streaming<StreamRequest>>,
+    ) -> Result<Response<Self::StreamStream>, Status> {
+        let Self(response, work) = self.clone();
+        let respond = move |call: StreamRequest| {
+            work();
+            let outcome = Some(Outcome::Encrypt(response.clone()));
+            StreamResponse { id: call.id, request_id: vec![7; 16], outcome }
+        };
+        Ok(Response::new(calls.into_inner().map(move |call| call.map(&respond)).boxed()))
     }
 }

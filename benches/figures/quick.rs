@@ -15,7 +15,7 @@ use crate::support::{Region, create_key};
 
 const PRINCIPAL: &str = "arn:aws:iam::111122223333:user/dev";
 /// The number of rounds, with one window for each kind of call.
-const ROUNDS: usize = 32;
+const ROUNDS: usize = 24;
 /// Windows are short, so that other load on the machine affects all of them equally.
 const WINDOW: Duration = Duration::from_millis(200);
 /// The number of single calls in a round.
@@ -50,6 +50,7 @@ pub async fn measure_ratios() -> bool {
     let node = BenchServer::start(&region, ServerKind::WithAudit, 1, &key).await;
     let echo = BenchServer::start_echo(&region, 2, &response).await;
     let large_echo = BenchServer::start_echo(&region, 3, &large_response).await;
+    let floor = BenchServer::start_floor(&region, ServerKind::Floor, 5, &response).await;
     region.start_node(1);
     region.wait_serving(1).await;
     region.run_ok(&["quota", "set", "--principal", PRINCIPAL, "--limit", "30/s"]);
@@ -66,7 +67,9 @@ pub async fn measure_ratios() -> bool {
         ("Encrypt, 4 KiB", &node, BenchCall::Encrypt(large)),
         ("throttled Encrypt", &throttling, BenchCall::Encrypt(small.clone())),
         ("Encrypt on one stream", &node, BenchCall::StreamedEncrypt(1, small.clone())),
-        ("Encrypt on eight streams", &node, BenchCall::StreamedEncrypt(8, small)),
+        ("Encrypt on eight streams", &node, BenchCall::StreamedEncrypt(8, small.clone())),
+        ("the floor of Encrypt", &floor, BenchCall::Encrypt(small.clone())),
+        ("the floor on one stream", &floor, BenchCall::StreamedEncrypt(1, small)),
     ];
     // The index of a window, the index of its baseline, and the highest ratio.
     let limits = [
@@ -77,6 +80,8 @@ pub async fn measure_ratios() -> bool {
         (6, 0, Some(1.0)),
         (7, 0, Some(0.3)),
         (8, 0, None),
+        (9, 0, None),
+        (10, 0, None),
     ];
     let mut costs = vec![Vec::new(); windows.len()];
     let (mut node_latency, mut echo_latency) = (Vec::new(), Vec::new());

@@ -21,7 +21,7 @@ use prost::Message;
 
 use crate::report::{Verdict, figure, figure_with_limit};
 use crate::support::{Region, encrypt, wait_until};
-use crate::{echo, embedded_node};
+use crate::{echo, embedded_node, floor};
 
 /// The number of calls in flight.
 pub const IN_FLIGHT: usize = 64;
@@ -50,14 +50,23 @@ pub enum ServerKind {
     Echo,
     /// An echo server for AWS's protocol: the same TLS and axum, with a prepared response.
     AwsEcho,
+    /// [`Self::Echo`] with the unavoidable work of an Encrypt (`floor.rs`).
+    Floor,
+    /// The same with only that of its audit record.
+    RecordFloor,
+    /// [`Self::AwsEcho`] with the unavoidable work of a signed Encrypt.
+    AwsFloor,
 }
 
 /// The kinds as arguments of the server's process.
-const KIND_ARGUMENTS: [(&str, ServerKind); 4] = [
+const KIND_ARGUMENTS: [(&str, ServerKind); 7] = [
     ("with-audit", ServerKind::WithAudit),
     ("without-audit", ServerKind::WithoutAudit),
     ("echo", ServerKind::Echo),
     ("aws-echo", ServerKind::AwsEcho),
+    ("floor", ServerKind::Floor),
+    ("record-floor", ServerKind::RecordFloor),
+    ("aws-floor", ServerKind::AwsFloor),
 ];
 /// The argument that starts this program as a server.
 const SERVE_ARGUMENT: &str = "--serve";
@@ -85,18 +94,32 @@ impl ServerProcess {
     /// Runs the server on the node's directory until the process is killed.
     pub async fn serve(self) {
         drop(rustls::crypto::ring::default_provider().install_default());
-        let tls = embedded_node::tls_files(&self.dir);
-        if self.kind == ServerKind::Echo {
-            let response = std::fs::read(self.dir.join(RESPONSE_FILE)).expect("a response");
-            let response = EncryptResponse::decode(response.as_slice()).expect("a response");
-            return echo::serve(&self.listen, &tls, response).await;
+        let (Self { dir, listen, kind }, tls) = (&self, embedded_node::tls_files(&self.dir));
+        let response = || std::fs::read(dir.join(RESPONSE_FILE)).expect("a response");
+        let grpc = |work: fn()| {
+            let response = EncryptResponse::decode(response().as_slice()).expect("a response");
+            echo::serve(listen, &tls, response, work)
+        };
+        let aws = |work: fn(&[u8])| echo::serve_aws(listen, &tls, response().into(), work);
+        if matches!(kind, ServerKind::Floor | ServerKind::RecordFloor | ServerKind::AwsFloor) {
+            floor::write_records_to(dir);
         }
-        if self.kind == ServerKind::AwsEcho {
-            let response = std::fs::read(self.dir.join(RESPONSE_FILE)).expect("a response");
-            return echo::serve_aws(&self.listen, &tls, response.into()).await;
+        match kind {
+            ServerKind::WithAudit | ServerKind::WithoutAudit => {
+                embedded_node::serve(dir, listen, None, *kind == ServerKind::WithAudit).await;
+            }
+            ServerKind::Echo => grpc(|| {}).await,
+            ServerKind::Floor => grpc(floor::encrypt).await,
+            ServerKind::RecordFloor => grpc(floor::record).await,
+            ServerKind::AwsEcho => aws(|_| {}).await,
+            ServerKind::AwsFloor => {
+                aws(|body| {
+                    floor::check_signature(body);
+                    floor::encrypt();
+                })
+                .await
+            }
         }
-        embedded_node::serve(&self.dir, &self.listen, None, self.kind == ServerKind::WithAudit)
-            .await;
     }
 }
 
@@ -119,10 +142,10 @@ impl ChildServer {
 
     /// Starts an echo server for AWS's protocol that always returns `response`. Returns the server
     /// and its endpoint.
-    pub fn spawn_aws_echo(region: &Region, response: &[u8]) -> (Self, String) {
-        let (dir, endpoint) = (region.node_dir(1), region.endpoint(NODE_OFFSET + 1));
+    pub fn spawn_aws_echo(region: &Region, kind: ServerKind, response: &[u8]) -> (Self, String) {
+        let (dir, endpoint) = (region.node_dir(1), region.endpoint(NODE_OFFSET + kind as u16));
         std::fs::write(dir.join(RESPONSE_FILE), response).expect("written");
-        (Self::spawn(&dir, &endpoint, ServerKind::AwsEcho), endpoint)
+        (Self::spawn(&dir, &endpoint, kind), endpoint)
     }
 
     pub fn pid(&self) -> u32 {
@@ -180,9 +203,19 @@ impl BenchServer {
 
     /// Starts an echo server that always returns `response`.
     pub async fn start_echo(region: &Region, number: u16, response: &EncryptResponse) -> Self {
+        Self::start_floor(region, ServerKind::Echo, number, response).await
+    }
+
+    /// Like [`Self::start_echo`], for an echo server of this kind.
+    pub async fn start_floor(
+        region: &Region,
+        kind: ServerKind,
+        number: u16,
+        response: &EncryptResponse,
+    ) -> Self {
         std::fs::write(region.node_dir(1).join(RESPONSE_FILE), response.encode_to_vec())
             .expect("written");
-        Self::start(region, ServerKind::Echo, number, "").await
+        Self::start(region, kind, number, "").await
     }
 
     fn default_call(&self) -> BenchCall {
