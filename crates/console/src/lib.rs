@@ -29,4 +29,4 @@ pub use failure::{Exit, Failure};
 pub use new_file::NewFile;
 pub use old_fields::OldFields;
 pub use progress::{progress, with_spinner};
-pub use session::SessionArgs;
+pub use session::{SessionArgs, has_option};

@@ -135,7 +135,8 @@ impl ConnectArgs {
 }
 
 /// Returns whether the command line has an option. The parser does not tell it from its variable.
-pub(crate) fn has_option(option: &str) -> bool {
+#[must_use]
+pub fn has_option(option: &str) -> bool {
     std::env::args_os().any(|one| one.to_string_lossy().split('=').next() == Some(option))
 }
 

@@ -11,8 +11,17 @@
 //! # Files
 //! * `arrivals.rs` schedules the calls, `mix.rs` chooses their operations, and `run.rs` makes them.
 //! * `stats.rs` counts them. `report.rs` and `page.rs` write the results.
+//! * `target.rs` has the inputs of the calls, and checks their replies. `keys.rs` has their keys.
+//! * `call.rs` describes a call in any protocol. `connection.rs` passes it to `grpc.rs` or `aws/`.
+//! * `compare/` puts two saved reports side by side.
 
 mod arrivals;
+pub mod aws;
+mod call;
+pub mod compare;
+mod connection;
+mod grpc;
+mod keys;
 mod mix;
 mod page;
 pub mod plot;
@@ -25,6 +34,9 @@ mod target;
 mod watch;
 
 pub use arrivals::{Arrivals, Schedule, Spacing, Stage, parse_duration, parse_duration_up_to};
+pub use call::{Attempts, Call, KeyInfo, Reply};
+pub use connection::{ClientConnection, Protocol};
+pub use keys::{Key, Keys};
 pub use mix::{Mix, Operation, Sizes};
 pub use page::html_page;
 pub use quota_check::{QuotaCheck, QuotaVerdict, check_quotas};
@@ -35,7 +47,7 @@ pub use report::{
 pub use run::{IN_FLIGHT_MAX, Measurement, Pace, Plan, StopSignal, Workload, run};
 pub use search::{Goal, Probe, Search};
 pub use stats::{Counts, IntervalStats, LatencyHistogram, OperationStats, StatsByOperation};
-pub use target::{ClientConnection, Job, PrepareProgress, Target, create_key, prepare};
+pub use target::{Job, PrepareProgress, Target, prepare};
 pub use watch::{Observation, observe, watch};
 
 /// Why a plan is invalid, with a valid example.

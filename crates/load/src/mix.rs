@@ -1,5 +1,6 @@
 //! The operations and plaintext sizes of a load, by weight.
 
+use keyward_model::KeyUsage;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use serde::Serialize;
@@ -55,6 +56,14 @@ operations! {
     UpdateKeyDescription = "update-key-description", "UpdateKeyDescription";
     /// Creates keys. Each call adds an entry to the Raft log.
     CreateKey = "create-key", "CreateKey";
+    /// Signs messages of the load's sizes.
+    Sign = "sign", "Sign";
+    /// Verifies signatures that were created before the load began.
+    Verify = "verify", "Verify";
+    /// Computes the MACs of messages of the load's sizes.
+    GenerateMac = "generate-mac", "GenerateMac";
+    /// Verifies MACs that were created before the load began.
+    VerifyMac = "verify-mac", "VerifyMac";
 }
 
 impl Operation {
@@ -67,12 +76,35 @@ impl Operation {
     /// Returns whether the operation is available on streams.
     #[must_use]
     pub fn streams(self) -> bool {
-        !matches!(self, Self::DescribeKey | Self::UpdateKeyDescription | Self::CreateKey)
+        self == Self::GenerateRandom || self.key_usage() == Some(KeyUsage::EncryptDecrypt)
     }
 
-    /// Returns whether the operation needs a ciphertext.
-    pub(crate) fn needs_ciphertext(self) -> bool {
-        matches!(self, Self::Decrypt | Self::ReEncrypt)
+    /// Returns the usage that the operation's key must have, if it matters.
+    #[must_use]
+    pub fn key_usage(self) -> Option<KeyUsage> {
+        match self {
+            Self::Encrypt
+            | Self::Decrypt
+            | Self::ReEncrypt
+            | Self::GenerateDataKey
+            | Self::GenerateDataKeyWithoutPlaintext => Some(KeyUsage::EncryptDecrypt),
+            Self::Sign | Self::Verify => Some(KeyUsage::SignVerify),
+            Self::GenerateMac | Self::VerifyMac => Some(KeyUsage::GenerateVerifyMac),
+            Self::GenerateRandom
+            | Self::DescribeKey
+            | Self::UpdateKeyDescription
+            | Self::CreateKey => None,
+        }
+    }
+
+    /// Returns the operation that creates the ciphertext, signature or MAC that this one needs.
+    pub(crate) fn producer(self) -> Option<Self> {
+        match self {
+            Self::Decrypt | Self::ReEncrypt => Some(Self::Encrypt),
+            Self::Verify => Some(Self::Sign),
+            Self::VerifyMac => Some(Self::GenerateMac),
+            _ => None,
+        }
     }
 
     /// Returns whether the operation creates or changes keys. Only an administrator may call it,
@@ -166,6 +198,12 @@ impl Mix {
     /// Returns the operations.
     pub fn operations(&self) -> impl Iterator<Item = Operation> {
         self.0.items()
+    }
+
+    /// Returns whether an operation needs keys with this usage.
+    #[must_use]
+    pub fn needs(&self, usage: KeyUsage) -> bool {
+        self.operations().any(|operation| operation.key_usage() == Some(usage))
     }
 
     /// Draws an operation.

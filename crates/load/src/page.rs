@@ -38,7 +38,10 @@ code{background:var(--card);border:1px solid var(--line);border-radius:6px;paddi
 /// Returns the page of a report.
 pub fn page(report: &Report) -> String {
     let (date, version) = (escape_html(&report.date), escape_html(&report.version));
-    let mut html = format!("<p class=\"soft\">{date}, keyward {version}</p>");
+    let mut html = format!(
+        "<p class=\"soft\">{date}, keyward {version}, protocol {} over HTTP/{}</p>",
+        report.protocol, report.http_version
+    );
     for warning in &report.warnings {
         let _ = write!(html, "<div class=\"warn\">{}</div>", escape_html(warning));
     }
@@ -103,7 +106,21 @@ fn class(cell: &str) -> &'static str {
     if is_number { "" } else { " class=\"text\"" }
 }
 
-fn table(html: &mut String, columns: &[&str], rows: &[Vec<String>]) {
+pub(crate) fn table(html: &mut String, columns: &[&str], rows: &[Vec<String>]) {
+    aligned_table(html, columns, rows, class);
+}
+
+/// Adds a table whose cells are all aligned left.
+pub(crate) fn text_table(html: &mut String, columns: &[&str], rows: &[Vec<String>]) {
+    aligned_table(html, columns, rows, |_| " class=\"text\"");
+}
+
+fn aligned_table(
+    html: &mut String,
+    columns: &[&str],
+    rows: &[Vec<String>],
+    class: fn(&str) -> &'static str,
+) {
     html.push_str("<div class=\"wide\"><table><tr>");
     for (at, column) in columns.iter().enumerate() {
         let below = rows.first().and_then(|row| row.get(at)).map_or("", String::as_str);

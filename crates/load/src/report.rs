@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::connection::Protocol;
 use crate::quota_check::{QuotaCheck, check_quotas};
 use crate::run::{Measurement, Pace, Plan};
 use crate::search::Probe;
@@ -161,6 +162,10 @@ pub struct Report {
     /// When the load began, in the format of RFC 3339.
     pub date: String,
     pub version: String,
+    /// `grpc` or `aws`.
+    pub protocol: &'static str,
+    /// `1.1` or `2`.
+    pub http_version: &'static str,
     /// The command that repeats the load.
     pub command: String,
     /// The parameters of the load: name and value.
@@ -205,6 +210,8 @@ pub struct Heading {
     pub date: String,
     /// The version of the client.
     pub version: String,
+    /// The protocol of the calls.
+    pub protocol: Protocol,
     /// The command that repeats the load.
     pub command: String,
     /// The parameters of the load: name and value.
@@ -250,6 +257,8 @@ impl Report {
             title: heading.title,
             date: heading.date,
             version: heading.version,
+            protocol: heading.protocol.name(),
+            http_version: heading.protocol.http().name(),
             command: heading.command,
             parameters: heading.parameters,
             seconds,

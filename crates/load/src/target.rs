@@ -1,56 +1,42 @@
-//! The target of a load: connections, keys, plaintexts, and ciphertexts that are created before the
-//! load begins.
+//! The target of a load: connections, keys, and the inputs that are created before the load begins.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use keyward_client::{CallError, Client, DataPlane, Retry};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
-use keyward_proto::v1;
-use keyward_proto::v1::stream_request::Call;
-use keyward_proto::v1::stream_response::Outcome;
+use futures_util::{StreamExt, stream};
+use keyward_client::CallError;
+use keyward_model::{KeySpec, KeyUsage};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use crate::aws::Request;
+use crate::call::{Attempts, Call, RANDOM_BYTES, Reply, wrong_response};
+use crate::connection::{ClientConnection, Transport};
+use crate::keys::Keys;
 use crate::mix::{Mix, Operation, Sizes};
 use crate::run::Workload;
 
-/// The number of tasks that create ciphertexts before a load begins.
-const PREPARE_TASKS: usize = 32;
+/// The number of concurrent calls that create inputs before a load begins.
+const PREPARE_CALLS: usize = 32;
 /// The most tries of [`Target::try_once`].
 const TRIES_MAX: usize = 5;
-const RANDOM_BYTES: i32 = 32;
-const DATA_KEY_SPEC: &str = "AES_256";
+/// The most memory for the encoded requests of an operation. Further ones are encoded for each
+/// call.
+const ENCODED_BYTES_MAX: usize = 16 << 20;
 
-/// A connection of a principal, for unary calls or with one stream.
-pub struct ClientConnection {
-    client: Arc<Client>,
-    stream: Option<DataPlane>,
-}
-
-impl ClientConnection {
-    /// Returns a connection of `client`. With `use_stream`, all calls go over one stream.
-    #[must_use]
-    pub fn new(client: Arc<Client>, use_stream: bool) -> Self {
-        let stream = use_stream.then(|| DataPlane::new(Arc::clone(&client)));
-        Self { client, stream }
-    }
-}
-
-struct Key {
-    id: String,
-    /// One ciphertext for each size, if the load needs ciphertexts.
-    ciphertexts: Vec<Vec<u8>>,
-}
-
-/// The connections, keys and plaintexts of a load.
+/// The connections, keys and inputs of a load.
 pub struct Target {
     connections: Vec<ClientConnection>,
-    keys: Vec<Key>,
+    keys: Keys,
     mix: Mix,
     sizes: Sizes,
+    /// A plaintext or message of each size.
     plaintexts: Vec<Vec<u8>>,
+    /// The ciphertexts, signatures and MACs, by their producer and in the order of [`Self::jobs`].
+    blobs: BTreeMap<Operation, Vec<Vec<u8>>>,
+    /// The requests in AWS's protocol, in the same order.
+    encoded: BTreeMap<Operation, Vec<Request>>,
     /// Keys that the load created.
     created: Mutex<Vec<String>>,
 }
@@ -62,7 +48,7 @@ pub struct Job {
     pub operation: Operation,
     /// The index of the connection.
     pub connection: usize,
-    /// The index of the key.
+    /// The index of the key, among those that the operation can use.
     pub key: usize,
     /// The index of the plaintext's size.
     pub size: usize,
@@ -70,90 +56,44 @@ pub struct Job {
 
 /// The progress of [`prepare`].
 pub struct PrepareProgress {
-    /// The number of keys whose ciphertexts are created.
+    /// The number of ciphertexts, signatures and MACs that are created.
     pub done: usize,
-    /// The number of all keys.
+    /// The number that the load needs.
     pub total: usize,
 }
 
-/// Creates the ciphertexts that the mix needs, and returns the target of the load. Reports the
-/// progress about ten times a second.
+/// Creates the ciphertexts, signatures and MACs that the mix needs, and returns the target of the
+/// load.
 ///
 /// # Errors
 /// Fails if a call fails.
+///
+/// # Panics
+/// Panics without a connection, or if an operation has no key.
 pub async fn prepare(
     connections: Vec<ClientConnection>,
-    keys: Vec<String>,
+    keys: impl Into<Keys>,
     mix: Mix,
     sizes: Sizes,
     mut report: impl FnMut(PrepareProgress),
 ) -> Result<Arc<Target>, CallError> {
-    let mut rng = ChaCha8Rng::seed_from_u64(0);
-    let plaintexts: Vec<Vec<u8>> =
-        sizes.all().iter().map(|size| (0..*size).map(|_| rng.random()).collect()).collect();
-    let needs_ciphertexts = mix.operations().any(Operation::needs_ciphertext);
-    let keys = keys.into_iter().map(|id| Key { id, ciphertexts: Vec::new() }).collect();
-    let mut target =
-        Target { connections, keys, mix, sizes, plaintexts, created: Mutex::new(Vec::new()) };
-    if !needs_ciphertexts {
-        return Ok(Arc::new(target));
-    }
-    let shared = Arc::new(target);
-    let (done, total) = (Arc::new(AtomicUsize::new(0)), shared.keys.len());
-    let tasks: Vec<_> = (0..PREPARE_TASKS.min(total))
-        .map(|task| {
-            let (shared, done) = (Arc::clone(&shared), Arc::clone(&done));
-            <RealEnv as Env>::Runtime::spawn(async move {
-                let mut created = Vec::new();
-                for key in (task..shared.keys.len()).step_by(PREPARE_TASKS.min(shared.keys.len())) {
-                    created.push((key, shared.encrypt_with(key).await?));
-                    done.fetch_add(1, Ordering::Relaxed);
-                }
-                Ok::<_, CallError>(created)
-            })
-        })
-        .collect();
-    while tasks.iter().any(|task| !task.is_finished()) {
-        report(PrepareProgress { done: done.load(Ordering::Relaxed), total });
-        RealEnv.sleep(std::time::Duration::from_millis(100)).await;
-    }
-    let mut created = Vec::new();
-    for task in tasks {
-        created.extend(task.await.expect("the task does not panic")?);
-    }
-    target = Arc::into_inner(shared).expect("all tasks have ended");
-    for (key, ciphertexts) in created {
-        target.keys[key].ciphertexts = ciphertexts;
-    }
-    Ok(Arc::new(target))
-}
-
-fn wrong_response(why: &str) -> CallError {
-    CallError {
-        code: None,
-        message: format!("wrong response: {why}"),
-        retryable: false,
-        outcome_unknown: false,
-        throttle: None,
-    }
-}
-
-/// Makes a call once, as a unary call or on the connection's stream.
-macro_rules! once {
-    ($connection:expr, $operation:ident, $method:ident, $request:expr) => {
-        match &$connection.stream {
-            Some(stream) => match stream.once(Call::$operation($request)).await? {
-                Outcome::$operation(response) => Ok::<_, CallError>(response),
-                _ => Err(wrong_response("its type does not match the operation")),
-            },
-            None => {
-                let call = $connection
-                    .client
-                    .key_once($request, |mut c, r| async move { c.$method(r).await });
-                call.await
-            }
+    let producers: BTreeSet<_> = mix.operations().filter_map(Operation::producer).collect();
+    let mut target = Target::new(connections, keys.into(), mix, sizes);
+    let total = producers.iter().map(|producer| target.jobs(*producer).len()).sum();
+    let mut done = 0;
+    for producer in producers {
+        let calls = stream::iter(target.jobs(producer)).map(|job| target.produce(job));
+        let (mut calls, mut blobs) = (calls.buffered(PREPARE_CALLS), Vec::new());
+        while let Some(blob) = calls.next().await {
+            blobs.push(blob?);
+            done += 1;
+            report(PrepareProgress { done, total });
         }
-    };
+        drop(calls);
+        target.blobs.insert(producer, blobs);
+    }
+    target.encode_requests();
+    Ok(Arc::new(target))
 }
 
 impl Workload for Target {
@@ -167,93 +107,110 @@ impl Workload for Target {
         let connection = usize::try_from(number).unwrap_or(0) % self.connections.len();
         let operation = self.mix.draw(rng);
         let size = self.sizes.draw(rng);
-        let key = if self.keys.len() > 1 { rng.random_range(0..self.keys.len()) } else { 0 };
+        let keys = self.keys.of(operation).len();
+        let key = if keys > 1 { rng.random_range(0..keys) } else { 0 };
         Job { operation, connection, key, size }
     }
 
     async fn call(&self, job: Job) -> Result<(), CallError> {
         let connection = &self.connections[job.connection];
-        let key_id = || self.keys[job.key].id.clone();
-        let ciphertext = || self.keys[job.key].ciphertexts[job.size].clone();
-        match job.operation {
-            Operation::Encrypt => {
-                let plaintext = self.plaintexts[job.size].clone();
-                let request =
-                    v1::EncryptRequest { key_id: key_id(), plaintext, ..Default::default() };
-                once!(connection, Encrypt, encrypt, request).map(drop)
-            }
-            Operation::Decrypt => {
-                let request =
-                    v1::DecryptRequest { ciphertext_blob: ciphertext(), ..Default::default() };
-                let response = once!(connection, Decrypt, decrypt, request)?;
-                match response.plaintext == self.plaintexts[job.size] {
-                    true => Ok(()),
-                    false => {
-                        Err(wrong_response("Decrypt returned another plaintext than was encrypted"))
-                    }
-                }
-            }
-            Operation::ReEncrypt => {
-                let next = &self.keys[(job.key + 1) % self.keys.len()];
-                let request = v1::ReEncryptRequest {
-                    ciphertext_blob: ciphertext(),
-                    destination_key_id: next.id.clone(),
-                    ..Default::default()
-                };
-                once!(connection, ReEncrypt, re_encrypt, request).map(drop)
-            }
-            Operation::GenerateDataKey => {
-                let key_spec = Some(DATA_KEY_SPEC.to_owned());
-                let request =
-                    v1::GenerateDataKeyRequest { key_id: key_id(), key_spec, ..Default::default() };
-                once!(connection, GenerateDataKey, generate_data_key, request).map(drop)
-            }
-            Operation::GenerateDataKeyWithoutPlaintext => {
-                let key_spec = Some(DATA_KEY_SPEC.to_owned());
-                let request = v1::GenerateDataKeyWithoutPlaintextRequest {
-                    key_id: key_id(),
-                    key_spec,
-                    ..Default::default()
-                };
-                once!(
-                    connection,
-                    GenerateDataKeyWithoutPlaintext,
-                    generate_data_key_without_plaintext,
-                    request
-                )
-                .map(drop)
-            }
-            Operation::GenerateRandom => {
-                let request = v1::GenerateRandomRequest {
-                    number_of_bytes: Some(RANDOM_BYTES),
-                    custom_key_store_id: None,
-                };
-                once!(connection, GenerateRandom, generate_random, request).map(drop)
-            }
-            Operation::DescribeKey | Operation::UpdateKeyDescription | Operation::CreateKey => {
-                self.call_control_plane(job, connection, key_id()).await
-            }
+        let encoded = self.encoded.get(&job.operation).and_then(|all| all.get(self.position(job)));
+        let reply = match (&connection.0, encoded) {
+            (Transport::Aws(client), Some(request)) => client.once(request).await?,
+            _ => connection.call(self.call_of(job), Attempts::One).await?,
+        };
+        check(job.operation, &self.plaintexts[job.size], &reply)?;
+        if job.operation == Operation::CreateKey {
+            self.created.lock().push(reply.into_key()?.id);
         }
+        Ok(())
     }
 }
 
 impl Target {
-    /// Encrypts one plaintext of each size with a key.
-    async fn encrypt_with(&self, key: usize) -> Result<Vec<Vec<u8>>, CallError> {
-        let connection = &self.connections[key % self.connections.len()];
-        let mut ciphertexts = Vec::with_capacity(self.plaintexts.len());
-        for plaintext in &self.plaintexts {
-            let request = v1::EncryptRequest {
-                key_id: self.keys[key].id.clone(),
-                plaintext: plaintext.clone(),
-                ..v1::EncryptRequest::default()
-            };
-            let call = connection
-                .client
-                .key(Retry::Safe, request, |mut c, r| async move { c.encrypt(r).await });
-            ciphertexts.push(call.await?.ciphertext_blob);
+    fn new(connections: Vec<ClientConnection>, keys: Keys, mix: Mix, sizes: Sizes) -> Self {
+        assert!(!connections.is_empty(), "a load needs a connection");
+        for operation in mix.operations() {
+            assert!(!keys.of(operation).is_empty(), "{} has no key", operation.name());
         }
-        Ok(ciphertexts)
+        let mut rng = ChaCha8Rng::seed_from_u64(0);
+        let plaintexts =
+            sizes.all().iter().map(|size| (0..*size).map(|_| rng.random()).collect()).collect();
+        let (blobs, encoded, created) = Default::default();
+        Self { connections, keys, mix, sizes, plaintexts, blobs, encoded, created }
+    }
+
+    /// Returns a job for each key and size.
+    fn jobs(&self, operation: Operation) -> impl ExactSizeIterator<Item = Job> + use<> {
+        let (sizes, connections) = (self.plaintexts.len(), self.connections.len());
+        (0..self.keys.of(operation).len() * sizes).map(move |at| Job {
+            operation,
+            connection: at % connections,
+            key: at / sizes,
+            size: at % sizes,
+        })
+    }
+
+    /// Returns the position in [`Self::jobs`].
+    fn position(&self, job: Job) -> usize {
+        job.key * self.plaintexts.len() + job.size
+    }
+
+    fn call_of(&self, job: Job) -> Call<'_> {
+        let keys = self.keys.of(job.operation);
+        let (key, algorithm) = (keys[job.key].id.as_str(), keys[job.key].algorithm());
+        let message = &self.plaintexts[job.size];
+        let blob = match job.operation.producer() {
+            Some(producer) => self.blobs[&producer][self.position(job)].as_slice(),
+            None => &[],
+        };
+        match job.operation {
+            Operation::Encrypt => Call::Encrypt { key, plaintext: message },
+            Operation::Decrypt => Call::Decrypt { ciphertext: blob },
+            Operation::ReEncrypt => Call::ReEncrypt {
+                ciphertext: blob,
+                destination: &keys[(job.key + 1) % keys.len()].id,
+            },
+            Operation::GenerateDataKey => Call::GenerateDataKey { key },
+            Operation::GenerateDataKeyWithoutPlaintext => {
+                Call::GenerateDataKeyWithoutPlaintext { key }
+            }
+            Operation::GenerateRandom => Call::GenerateRandom,
+            Operation::DescribeKey => Call::DescribeKey { key },
+            Operation::UpdateKeyDescription => Call::UpdateKeyDescription { key },
+            Operation::CreateKey => {
+                Call::CreateKey { spec: KeySpec::SymmetricDefault, usage: KeyUsage::EncryptDecrypt }
+            }
+            Operation::Sign => Call::Sign { key, algorithm, message },
+            Operation::Verify => Call::Verify { key, algorithm, message, signature: blob },
+            Operation::GenerateMac => Call::GenerateMac { key, algorithm, message },
+            Operation::VerifyMac => Call::VerifyMac { key, algorithm, message, mac: blob },
+        }
+    }
+
+    /// Creates a ciphertext, a signature or a MAC.
+    async fn produce(&self, job: Job) -> Result<Vec<u8>, CallError> {
+        let connection = &self.connections[job.connection];
+        let reply = connection.call(self.call_of(job), Attempts::UntilTimeout).await?;
+        check(job.operation, &self.plaintexts[job.size], &reply)?;
+        Ok(reply.blob)
+    }
+
+    /// Encodes and hashes the requests of AWS's protocol, so that a call only has to sign one.
+    fn encode_requests(&mut self) {
+        if !self.connections.iter().any(|connection| matches!(connection.0, Transport::Aws(_))) {
+            return;
+        }
+        for operation in self.mix.operations().filter(|operation| !operation.changes()) {
+            let mut bytes = 0;
+            let requests = self.jobs(operation).map(|job| Request::new(self.call_of(job)));
+            let fits = |request: &Request| {
+                bytes += size_of::<Request>() + request.body.len();
+                bytes <= ENCODED_BYTES_MAX
+            };
+            let requests = requests.take_while(fits).collect();
+            self.encoded.insert(operation, requests);
+        }
     }
 
     /// Returns the keys that the load has created so far.
@@ -277,53 +234,48 @@ impl Target {
         }
         last
     }
+}
 
-    async fn call_control_plane(
-        &self,
-        job: Job,
-        connection: &ClientConnection,
-        key_id: String,
-    ) -> Result<(), CallError> {
-        let client = &connection.client;
-        match job.operation {
-            Operation::UpdateKeyDescription => {
-                let description = format!("{DESCRIPTION}, changed {}", RealEnv.wall_now_ms());
-                let request = v1::UpdateKeyDescriptionRequest { key_id, description };
-                let call = client
-                    .key_once(request, |mut c, r| async move { c.update_key_description(r).await });
-                call.await.map(drop)
-            }
-            Operation::CreateKey => {
-                let id = create_key(client, false).await?;
-                self.created.lock().push(id);
-                Ok(())
-            }
-            _ => {
-                let request = v1::DescribeKeyRequest { key_id, ..Default::default() };
-                let call =
-                    client.key_once(request, |mut c, r| async move { c.describe_key(r).await });
-                call.await.map(drop)
-            }
+/// Checks a reply, as far as that is possible without cryptography.
+fn check(operation: Operation, plaintext: &[u8], reply: &Reply) -> Result<(), CallError> {
+    use Operation as O;
+    let has_blob = !reply.blob.is_empty();
+    let has_random = reply.plaintext.len() == usize::from(RANDOM_BYTES);
+    let (is_right, otherwise) = match operation {
+        O::Encrypt | O::ReEncrypt | O::GenerateDataKeyWithoutPlaintext => {
+            (has_blob, "no ciphertext")
         }
+        O::Decrypt => (reply.plaintext == plaintext, "another plaintext than was encrypted"),
+        O::GenerateDataKey => (has_blob && has_random, "no data key of 32 bytes"),
+        O::GenerateRandom => (has_random, "more or fewer than 32 bytes"),
+        O::Sign => (has_blob, "no signature"),
+        O::GenerateMac => (has_blob, "no MAC"),
+        O::Verify | O::VerifyMac => (reply.valid, "no confirmation"),
+        O::DescribeKey | O::CreateKey => (reply.key.is_some(), "no key"),
+        O::UpdateKeyDescription => return Ok(()),
+    };
+    match is_right {
+        true => Ok(()),
+        false => Err(wrong_response(&format!("{} returned {otherwise}", operation.aws_name()))),
     }
 }
 
-/// The description of keys that a load creates.
-const DESCRIPTION: &str = "created by a load";
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Creates a key for a load. With `retry`, it retries until the quota allows the call.
-///
-/// # Errors
-/// Fails if the call fails.
-pub async fn create_key(client: &Client, retry: bool) -> Result<String, CallError> {
-    let request = v1::CreateKeyRequest {
-        description: Some(DESCRIPTION.to_owned()),
-        ..v1::CreateKeyRequest::default()
-    };
-    let created = if retry {
-        client.key(Retry::IfUnsent, request, |mut c, r| async move { c.create_key(r).await }).await
-    } else {
-        client.key_once(request, |mut c, r| async move { c.create_key(r).await }).await
-    };
-    Ok(created?.key_metadata.unwrap_or_default().key_id)
+    #[test]
+    fn an_empty_reply_is_wrong_wherever_a_result_is_due() {
+        for operation in Operation::ALL {
+            let is_right = check(*operation, b"x", &Reply::default()).is_ok();
+            assert_eq!(is_right, *operation == Operation::UpdateKeyDescription, "{operation:?}");
+        }
+    }
+
+    #[test]
+    fn decrypt_must_return_the_plaintext() {
+        let reply = Reply { plaintext: b"x".to_vec(), ..Reply::default() };
+        assert!(check(Operation::Decrypt, b"x", &reply).is_ok());
+        assert!(check(Operation::Decrypt, b"y", &reply).is_err());
+    }
 }

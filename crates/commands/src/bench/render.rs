@@ -1,13 +1,15 @@
 //! The text output of a bench, and the descriptions of its options and its machine.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 
-use keyward_client::ClientConfig;
 use keyward_console::OldFields;
 use keyward_console::output::{errln, outln};
-use keyward_load::{Goal, Latency, Pace, Plan, Probe, Report, Search};
+use keyward_load::aws::HttpVersion;
+use keyward_load::{Goal, Keys, Latency, Operation, Pace, Plan, Probe, Report, Search};
 
 use super::BenchCommand;
+use super::caller::Caller;
 
 /// Returns the number of processors that this process may use.
 pub fn cores() -> usize {
@@ -38,7 +40,7 @@ pub fn command_line() -> String {
 pub fn describe_settings(
     command: &BenchCommand,
     plan: &Plan,
-    config: &ClientConfig,
+    caller: &Caller,
 ) -> Vec<(String, String)> {
     let pace = match &plan.pace {
         Pace::Open { schedule, spacing, .. } => {
@@ -56,9 +58,16 @@ pub fn describe_settings(
         _ => command.key_id.join(", "),
     };
     let principals = command.principals.map_or("one".to_owned(), |count| count.to_string());
-    let each = if command.streams { ", all calls of each on one stream" } else { "" };
+    let count = command.connections();
+    let connections = match command.protocol().http() {
+        HttpVersion::Http1 => format!("as needed, up to {count}"),
+        HttpVersion::Http2 if command.streams => {
+            format!("{count}, all calls of each on one stream")
+        }
+        HttpVersion::Http2 => count.to_string(),
+    };
     let time = |time: std::time::Duration| format!("{} s", time.as_secs_f64());
-    let settings = [
+    let mut settings = vec![
         ("Pace", pace),
         ("Duration", time(plan.duration())),
         ("Warm-up", time(plan.warm_up)),
@@ -66,15 +75,41 @@ pub fn describe_settings(
         ("Plaintext size in bytes", command.size.clone()),
         ("Keys", keys),
         ("Principals", principals),
-        ("Connections", format!("{}{each}", command.connections)),
-        ("Endpoints", config.endpoints.join(", ")),
+        ("Connections", connections),
+        ("Endpoints", caller.endpoints().join(", ")),
         ("Seed", plan.seed.to_string()),
+        ("Timeout", time(plan.timeout)),
     ];
+    if let Pace::Open { in_flight_max, .. } = &plan.pace {
+        settings.push(("Most calls in flight", in_flight_max.to_string()));
+    }
+    match caller {
+        Caller::Grpc(_) => settings.push(("Protocol", "gRPC".to_owned())),
+        Caller::Aws(config) => {
+            let is_session = config.credentials.is_session() && command.principals.is_none();
+            let signer = if is_session { "a session" } else { "an access key" };
+            settings.push(("Protocol", format!("AWS JSON over HTTP/{}", config.http.name())));
+            settings.push(("Signed", format!("with {signer}, for {}", config.region)));
+        }
+    }
     settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
+/// Describes the keys for signatures and MACs, on which the cost of those calls depends.
+pub fn describe_algorithms(keys: &Keys) -> Vec<(String, String)> {
+    let describe = |(name, operation): (&str, Operation)| {
+        let kinds: BTreeSet<_> =
+            keys.of(operation).iter().map(|key| (key.spec.name(), key.algorithm())).collect();
+        let kinds: Vec<_> =
+            kinds.iter().map(|(spec, algorithm)| format!("{spec} with {algorithm}")).collect();
+        (!kinds.is_empty()).then(|| (name.to_owned(), kinds.join(", ")))
+    };
+    let all = [("Signatures", Operation::Sign), ("MACs", Operation::GenerateMac)];
+    all.into_iter().filter_map(describe).collect()
+}
+
 /// Describes the machine of the client, without which the figures mean nothing.
-pub fn machine(config: &ClientConfig) -> String {
+pub fn machine(with_nodes: bool) -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let (processors, memory) = (read("/proc/cpuinfo"), read("/proc/meminfo"));
     let value = |text: &str, name: &str| {
@@ -88,9 +123,6 @@ pub fn machine(config: &ClientConfig) -> String {
         Some(format!(", {:.0} GB", kib as f64 / 1e6))
     });
     let system = read("/proc/sys/kernel/osrelease");
-    let local = ["127.", "localhost:", "[::1]:"];
-    let with_nodes =
-        config.endpoints.iter().all(|one| local.iter().any(|host| one.starts_with(host)));
     format!(
         "{} x {model}{}, Linux {}{}",
         cores(),
@@ -162,6 +194,7 @@ pub fn table(report: &Report) {
     for one in &report.errors {
         outln!("{:<12}  {} calls: {}", one.outcome, one.calls, one.reason);
     }
+    outln!("Protocol      {} over HTTP/{}", report.protocol, report.http_version);
     let client = &report.client;
     outln!(
         "Client CPU    {:.1} us per call, {:.2} of {} processors",

@@ -1,139 +1,154 @@
 //! Keys and principals that a bench creates for its load, and cleans up at its end.
 
-use std::sync::Arc;
-
-use keyward_client::{Client, ClientConfig, Retry};
+use futures_util::{StreamExt, stream};
+use keyward_client::{CallError, Client, ClientConfig, Retry};
 use keyward_console::{Failure, pem};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
-use keyward_load::{StopSignal, create_key};
+use keyward_load::aws::{AwsConfig, Credentials};
+use keyward_load::{Attempts, Call, ClientConnection, Key, Keys, Reply, StopSignal};
+use keyward_model::{KeySpec, KeyUsage};
 use keyward_proto::v1;
 
+use super::caller::Caller;
 use super::progress::TaskProgress;
 
 /// The number of keys that are created or deleted concurrently.
 const CONCURRENT_CALLS: usize = 32;
-/// The waiting period before the created keys are deleted, in days: the minimum.
-const DELETION_DAYS: i32 = 7;
-/// The hint for a call that was rejected because the principal lacks a permission.
-pub const ACCESS_DENIED_HINT: &str = "administrators create and change keys, and users use them: \
-                                      pass the certificate of a principal with this permission \
-                                      (--cert, --key), existing keys (--key-id), or other \
-                                      operations (--mix)";
 
 /// The keys and principals that the bench has created.
-#[derive(Default)]
-pub struct BenchResources {
+pub struct BenchResources<'a> {
+    caller: &'a Caller,
+    /// The caller's connection, for the calls before the load.
+    pub own: ClientConnection,
     /// Key ids.
     pub keys: Vec<String>,
     /// ARNs of principals.
-    pub principals: Vec<String>,
+    principals: Vec<String>,
+    /// Ids of their access keys.
+    access_keys: Vec<String>,
 }
 
-/// Runs `task` for each number in `0..count`, concurrently, and adds the results to `results`.
-/// After a failure, starts no more tasks, but waits for those that are running and adds their
-/// results, too.
-async fn run_concurrently<T, F, Fut>(
-    count: usize,
-    progress: &TaskProgress,
-    stop: &StopSignal,
-    results: &mut Vec<T>,
-    task: F,
-) -> Result<(), Failure>
-where
-    T: Send + 'static,
-    F: Fn(usize) -> Fut,
-    Fut: Future<Output = Result<T, Failure>> + Send + 'static,
-{
-    let mut running = std::collections::VecDeque::new();
-    let mut failed = None;
-    for number in 0..count {
-        if failed.is_some() || stop.is_stopped() {
-            break;
+/// Makes calls concurrently, and passes their replies to `record`. After a failure, starts no more
+/// calls, but waits for those that are running and records their replies, too.
+async fn call_concurrently<'a>(
+    connection: &'a ClientConnection,
+    calls: impl Iterator<Item = Call<'a>>,
+    concurrency: usize,
+    mut record: impl FnMut(Reply) -> Result<(), CallError>,
+) -> Result<(), CallError> {
+    let (failed, mut first) = (StopSignal::default(), Ok(()));
+    let mut replies = stream::iter(calls.take_while(|_| !failed.is_stopped()))
+        .map(|call| connection.call(call, Attempts::UntilTimeout))
+        .buffer_unordered(concurrency);
+    while let Some(reply) = replies.next().await {
+        first = first.and(reply.and_then(&mut record).inspect_err(|_| failed.stop()));
+    }
+    first
+}
+
+impl<'a> BenchResources<'a> {
+    pub fn new(caller: &'a Caller) -> Result<Self, Failure> {
+        let own = caller.connect(CONCURRENT_CALLS, false)?;
+        Ok(Self { caller, own, keys: Vec::new(), principals: Vec::new(), access_keys: Vec::new() })
+    }
+
+    /// Creates `count` keys of each kind.
+    pub async fn create_keys(
+        &mut self,
+        kinds: &[(KeySpec, KeyUsage)],
+        count: usize,
+        stop: &StopSignal,
+    ) -> Result<Keys, Failure> {
+        let progress = TaskProgress::count("creating keys", kinds.len() * count);
+        let mut keys = Vec::new();
+        for &(spec, usage) in kinds {
+            let calls = std::iter::repeat_n(Call::CreateKey { spec, usage }, count)
+                .take_while(|_| !stop.is_stopped());
+            // An RSA key can take seconds, so calls in a queue would time out.
+            let is_slow = matches!(spec, KeySpec::Rsa2048 | KeySpec::Rsa3072 | KeySpec::Rsa4096);
+            let concurrency = if is_slow { 1 } else { CONCURRENT_CALLS };
+            let created = call_concurrently(&self.own, calls, concurrency, |reply| {
+                let id = reply.into_key()?.id;
+                self.keys.push(id.clone());
+                keys.push(Key { id, spec, usage });
+                progress.update(keys.len());
+                Ok(())
+            });
+            created.await.map_err(|error| self.caller.failure(error))?;
         }
-        running.push_back(<RealEnv as Env>::Runtime::spawn(task(number)));
-        if running.len() == CONCURRENT_CALLS
-            && let Some(first) = running.pop_front()
-        {
-            failed = record_result(first.await, results);
-            progress.update(results.len());
+        match stop.is_stopped() {
+            true => Err(Failure::new("stopped by Ctrl-C")),
+            false => Ok(Keys::from_iter(keys)),
         }
     }
-    for rest in running {
-        failed = record_result(rest.await, results).or(failed);
-        progress.update(results.len());
-    }
-    match failed {
-        Some(failure) => Err(failure),
-        None if stop.is_stopped() => Err(Failure::new("stopped by Ctrl-C")),
-        None => Ok(()),
-    }
-}
 
-fn record_result<T, E: std::fmt::Display>(
-    ended: Result<Result<T, Failure>, E>,
-    results: &mut Vec<T>,
-) -> Option<Failure> {
-    match ended {
-        Ok(Ok(result)) => results.push(result),
-        Ok(Err(failure)) => return Some(failure),
-        Err(error) => return Some(Failure::new(error.to_string())),
-    }
-    None
-}
-
-pub async fn create_keys(
-    config: &ClientConfig,
-    count: usize,
-    created: &mut Vec<String>,
-    progress: &TaskProgress,
-    stop: &StopSignal,
-) -> Result<(), Failure> {
-    let client = Arc::new(Client::new(config)?);
-    run_concurrently(count, progress, stop, created, |_| {
-        let client = Arc::clone(&client);
-        async move {
-            create_key(&client, true).await.map_err(|error| {
-                let denied = error.code.as_deref() == Some("AccessDeniedException");
-                let failure = Failure::from(error);
-                if denied { failure.next(ACCESS_DENIED_HINT) } else { failure }
-            })
+    /// Creates principals in the account, each with its own certificate or access key. `changes`
+    /// says whether the load changes keys, which only administrators may do.
+    pub async fn create_principals(
+        &mut self,
+        operator: &Client,
+        account: &str,
+        changes: bool,
+        count: usize,
+    ) -> Result<Vec<Caller>, Failure> {
+        let progress = TaskProgress::count("creating principals", count);
+        let mut callers = Vec::with_capacity(count);
+        for number in 1..=count {
+            let arn = format!("arn:aws:iam::{account}:user/keyward-bench-{number}");
+            let (key, request) =
+                keyward_authority::signing_request().map_err(Failure::from_error)?;
+            // Recorded first, so that a principal is disabled even if its creation fails halfway.
+            self.principals.push(arn.clone());
+            let certificate = issue_certificate(operator, &arn, request, changes).await?;
+            callers.push(match self.caller {
+                Caller::Grpc(config) => Caller::Grpc(ClientConfig {
+                    certificate: pem::encode("CERTIFICATE", &certificate).as_bytes().to_vec(),
+                    private_key: pem::encode("PRIVATE KEY", &key).as_bytes().to_vec().into(),
+                    ..config.clone()
+                }),
+                Caller::Aws(config) => {
+                    let credentials = self.create_access_key(operator, &arn).await?;
+                    Caller::Aws(AwsConfig { credentials, ..config.clone() })
+                }
+            });
+            progress.update(number);
         }
-    })
-    .await
-}
+        Ok(callers)
+    }
 
-pub async fn account_of(client: &Client, key: &str) -> Result<String, Failure> {
-    let request = v1::DescribeKeyRequest { key_id: key.to_owned(), ..Default::default() };
-    let described =
-        client.key(Retry::Safe, request, |mut c, r| async move { c.describe_key(r).await }).await?;
-    Ok(described.key_metadata.unwrap_or_default().aws_account_id)
-}
-
-/// Creates principals in the account, each with its own certificate. `changes` says whether the
-/// load changes keys, which only administrators may do.
-pub async fn create_principals(
-    operator: &Arc<Client>,
-    config: &ClientConfig,
-    (account, changes): (&str, bool),
-    count: usize,
-    created: &mut Vec<String>,
-    progress: &TaskProgress,
-) -> Result<Vec<ClientConfig>, Failure> {
-    let mut configs = Vec::with_capacity(count);
-    for number in 1..=count {
-        let arn = format!("arn:aws:iam::{account}:user/keyward-bench-{number}");
-        let (key, request) = keyward_authority::signing_request().map_err(Failure::from_error)?;
-        // Recorded first, so that a principal is disabled even if its creation fails halfway.
-        created.push(arn.clone());
-        let certificate = issue_certificate(operator, &arn, request, changes).await?;
-        progress.update(number);
-        configs.push(ClientConfig {
-            certificate: pem::encode("CERTIFICATE", &certificate).as_bytes().to_vec(),
-            private_key: pem::encode("PRIVATE KEY", &key).as_bytes().to_vec().into(),
-            ..config.clone()
+    async fn create_access_key(
+        &mut self,
+        operator: &Client,
+        arn: &str,
+    ) -> Result<Credentials, Failure> {
+        let request = v1::CreateAccessKeyRequest { arn: arn.to_owned(), local: true };
+        let call = operator.operator(Retry::IfUnsent, request, |mut c, r| async move {
+            c.create_access_key(r).await
         });
+        let key = call.await.map_err(|error| match error.code.as_deref() {
+            Some("LimitExceededException") => Failure::from(error).next(format!(
+                "delete the access keys of earlier benches: see `keyward access-key list {arn}`"
+            )),
+            _ => error.into(),
+        })?;
+        self.access_keys.push(key.access_key_id.clone());
+        Credentials::new(&key.access_key_id, &key.secret_access_key, None)
+            .map_err(Failure::from_error)
     }
-    Ok(configs)
+
+    /// Deletes the access keys, disables the principals, and schedules the deletion of the keys.
+    /// Continues after a failure, and returns one.
+    pub async fn clean_up(self, operator: Option<&Client>, keep_keys: bool) -> Result<(), Failure> {
+        let mut result = Ok(());
+        if let Some(operator) = operator {
+            result = delete_access_keys(operator, self.access_keys).await;
+            result = disable(operator, self.principals).await.and(result);
+        }
+        if !keep_keys && !self.keys.is_empty() {
+            // The earlier connection was idle during the load, and its node may be gone.
+            delete(&self.caller.connect(CONCURRENT_CALLS, false)?, &self.keys).await?;
+        }
+        result
+    }
 }
 
 /// Issues a certificate for a principal. Creates the principal, unless an earlier bench has done
@@ -175,24 +190,20 @@ async fn issue_certificate(
     Ok(issued.certificate)
 }
 
-impl BenchResources {
-    /// Disables the principals, and schedules the deletion of the keys. Continues after a failure,
-    /// and returns the first one.
-    pub async fn clean_up(
-        self,
-        config: &ClientConfig,
-        operator: Option<&Client>,
-        keep_keys: bool,
-    ) -> Result<(), Failure> {
-        let disabled = match operator {
-            Some(operator) => disable(operator, self.principals).await,
-            None => Ok(()),
+async fn delete_access_keys(operator: &Client, ids: Vec<String>) -> Result<(), Failure> {
+    let mut first = Ok(());
+    for access_key_id in ids {
+        let next = format!("run `keyward access-key delete {access_key_id}`");
+        let request = v1::DeleteAccessKeyRequest { access_key_id };
+        let call = operator.operator(Retry::IfUnsent, request, |mut c, r| async move {
+            c.delete_access_key(r).await
+        });
+        let with_hint = |error| {
+            Failure::new(format!("an access key of the bench was not deleted: {error}")).next(next)
         };
-        if !keep_keys && !self.keys.is_empty() {
-            delete(config, self.keys).await?;
-        }
-        disabled
+        first = first.and(call.await.map(drop).map_err(with_hint));
     }
+    first
 }
 
 async fn disable(operator: &Client, principals: Vec<String>) -> Result<(), Failure> {
@@ -211,26 +222,17 @@ async fn disable(operator: &Client, principals: Vec<String>) -> Result<(), Failu
     first
 }
 
-async fn delete(config: &ClientConfig, keys: Vec<String>) -> Result<(), Failure> {
+async fn delete(connection: &ClientConnection, keys: &[String]) -> Result<(), Failure> {
     let progress = TaskProgress::count("scheduling the deletion of the keys", keys.len());
-    let client = Arc::new(Client::new(config)?);
-    let (mut done, never_stopped) = (Vec::new(), StopSignal::default());
-    let deleted = run_concurrently(keys.len(), &progress, &never_stopped, &mut done, |number| {
-        let client = Arc::clone(&client);
-        let request = v1::ScheduleKeyDeletionRequest {
-            key_id: keys[number].clone(),
-            pending_window_in_days: Some(DELETION_DAYS),
-        };
-        async move {
-            let call = client.key(Retry::IfUnsent, request, |mut c, r| async move {
-                c.schedule_key_deletion(r).await
-            });
-            Ok(call.await.map(drop)?)
-        }
+    let (calls, mut done) = (keys.iter().map(|key| Call::ScheduleKeyDeletion { key }), 0);
+    let deleted = call_concurrently(connection, calls, CONCURRENT_CALLS, |_| {
+        done += 1;
+        progress.update(done);
+        Ok(())
     });
-    deleted.await.map_err(|failure| {
-        let left = keys.len() - done.len();
-        failure.next(format!(
+    deleted.await.map_err(|error| {
+        let left = keys.len() - done;
+        Failure::from(error).next(format!(
             "{left} keys of the bench are left: list them with `keyward key list`, and delete each \
              with `keyward key schedule-deletion KEY`"
         ))

@@ -1,0 +1,75 @@
+//! The settings of `--protocol aws`, from the options and the variables of AWS's SDKs. There is no
+//! default endpoint, and no other source of credentials.
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use keyward_console::{ConnectArgs, Failure, aws_credentials, pem};
+use keyward_load::aws::{Authorities, AwsConfig, Credentials, Endpoint};
+
+use super::options::{BenchCommand, OPERATOR_OPTIONS, WEB_IDENTITY_OPTIONS, reject_options};
+
+const URL_SOURCES: &str = "--endpoint-url (AWS_ENDPOINT_URL_KMS or AWS_ENDPOINT_URL)";
+const CREDENTIALS_HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and for a session \
+                                AWS_SESSION_TOKEN. The bench reads no AWS profile";
+
+/// Returns the first of these variables that is set. As in the SDKs, an empty one is not.
+fn variable(names: &[&str]) -> Option<String> {
+    let value = names.iter().filter_map(std::env::var_os).find(|value| !value.is_empty());
+    value.map(|value| value.to_string_lossy().into_owned())
+}
+
+pub fn config(command: &BenchCommand, connect: &ConnectArgs) -> Result<AwsConfig, Failure> {
+    reject_options(&WEB_IDENTITY_OPTIONS, "with --protocol aws", CREDENTIALS_HINT)?;
+    if !command.observes() {
+        let next = "name the server with --endpoint-url. To read its CPU time and quotas over \
+                    gRPC, add --observe";
+        reject_options(&OPERATOR_OPTIONS, "with --protocol aws alone", next)?;
+    }
+    let endpoints = endpoints(command)?;
+    let has_tls = endpoints.iter().any(Endpoint::has_tls);
+    if !has_tls && !command.observes() {
+        reject_options(&["--ca"], "with http://", "omit it, or use https://")?;
+    }
+    let region = command.region.clone().or_else(|| variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
+    Ok(AwsConfig {
+        endpoints,
+        region: region.ok_or_else(|| {
+            Failure::usage("--region (AWS_REGION or AWS_DEFAULT_REGION) is missing")
+                .next("give the Region of the server, such as us-east-1")
+        })?,
+        credentials: Credentials::from_values(&aws_credentials(None)?.0)
+            .map_err(|error| Failure::usage(error.to_string()).next(CREDENTIALS_HINT))?,
+        authorities: Authorities::new(if has_tls { authorities(connect)? } else { Vec::new() }),
+        http: command.protocol().http(),
+        connections: NonZeroUsize::MIN,
+        timeout: Duration::from_secs(connect.timeout),
+    })
+}
+
+fn endpoints(command: &BenchCommand) -> Result<Vec<Endpoint>, Failure> {
+    let urls = match &command.endpoint_url[..] {
+        [] => Vec::from_iter(variable(&["AWS_ENDPOINT_URL_KMS", "AWS_ENDPOINT_URL"])),
+        given => given.to_vec(),
+    };
+    if urls.is_empty() {
+        return Err(Failure::usage(format!("{URL_SOURCES} is missing"))
+            .next("give the URL of a node's AWS port, of a load balancer, or of another server"));
+    }
+    let endpoints: Result<_, _> = urls.iter().map(|url| Endpoint::parse(url)).collect();
+    endpoints.map_err(|e| Failure::usage(e.to_string()).next(format!("correct {URL_SOURCES}")))
+}
+
+/// Reads both CA files, because a load balancer may have another authority than its nodes.
+fn authorities(connect: &ConnectArgs) -> Result<Vec<Vec<u8>>, Failure> {
+    let mut files = Vec::from_iter(connect.ca.clone());
+    files.extend(variable(&["AWS_CA_BUNDLE"]).map(PathBuf::from));
+    if files.is_empty() {
+        files.push(keyward_input::system_authorities_file().ok_or_else(|| {
+            Failure::usage("this system has no CA certificates")
+                .next("pass --ca, or set AWS_CA_BUNDLE")
+        })?);
+    }
+    Ok(files.iter().map(|file| pem::authorities(file)).collect::<Result<Vec<_>, _>>()?.concat())
+}
