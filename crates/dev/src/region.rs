@@ -408,7 +408,7 @@ impl DevRegion {
     }
 
     /// Returns the URL of a node for AWS's protocols.
-    pub(super) fn aws_endpoint(&self, node: u16) -> String {
+    pub fn aws_endpoint(&self, node: u16) -> String {
         format!("http://127.0.0.1:{}", self.config.port_base + node + AWS_OFFSET)
     }
 
@@ -444,7 +444,7 @@ impl DevRegion {
 
     /// Returns the environment variables that connect AWS SDKs and the aws CLI to this Region. A
     /// Region that an earlier version has created has none.
-    fn aws_environment(&self) -> Result<Vec<(&'static str, String)>, Failure> {
+    pub fn aws_environment(&self) -> Result<Vec<(&'static str, String)>, Failure> {
         let path = self.access_key_file();
         if !path.exists() {
             return Ok(Vec::new());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keyward_load::aws::HttpVersion;
 use keyward_load::parse_duration;
 use serde::Deserialize;
 use toml::Spanned;
@@ -111,6 +112,13 @@ pub struct AttachedRegion {
     pub operator_certificate: Option<SpannedString>,
     /// The private key of the operator.
     pub operator_key: Option<SpannedString>,
+    /// The URLs for loads in AWS's protocol. `env_prefix` does not cover the `aws_` fields.
+    #[serde(default)]
+    pub aws_endpoints: Vec<SpannedString>,
+    /// The CA certificate of those URLs. The default is the Region's.
+    pub aws_ca: Option<SpannedString>,
+    /// A credentials file of the AWS CLI, for the principal that makes the calls.
+    pub aws_credentials: Option<SpannedString>,
 }
 
 /// A shell command for an existing deployment.
@@ -160,6 +168,8 @@ pub struct PrincipalDefinition {
     pub certificate: Option<SpannedString>,
     /// The private key, in an existing deployment.
     pub private_key: Option<SpannedString>,
+    /// A credentials file of the AWS CLI, in an existing deployment.
+    pub aws_credentials: Option<SpannedString>,
 }
 
 /// A file that steps can encrypt and decrypt.
@@ -197,6 +207,30 @@ pub struct LoadDefinition {
     /// A program with its arguments. It prints a line of JSON for each of its operations.
     #[serde(alias = "command")]
     pub program: Option<Spanned<Vec<String>>>,
+    /// The protocol of the calls. The default is gRPC.
+    pub protocol: Option<Spanned<LoadProtocol>>,
+    /// The version of HTTP in AWS's protocol. The default is 1.1.
+    pub http: Option<Spanned<HttpVersion>>,
+}
+
+/// The protocol of a load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LoadProtocol {
+    Grpc,
+    Aws,
+}
+
+impl LoadDefinition {
+    /// Returns whether the load calls in AWS's protocol.
+    pub fn uses_aws(&self) -> bool {
+        self.protocol.as_ref().is_some_and(|protocol| *protocol.get_ref() == LoadProtocol::Aws)
+    }
+
+    /// Returns the nodes that receive the calls. No node means all.
+    pub fn node_numbers(&self) -> &[u16] {
+        self.nodes.as_ref().map(|nodes| nodes.get_ref().as_slice()).unwrap_or_default()
+    }
 }
 
 fn encrypt_and_decrypt() -> SpannedString {
@@ -410,6 +444,26 @@ impl Drill {
     /// Returns the names of the Regions.
     pub fn regions(&self) -> Vec<String> {
         self.region_names().into_iter().map(|region| region.get_ref().clone()).collect()
+    }
+
+    /// Returns the loads that call in AWS's protocol.
+    pub fn aws_loads(&self) -> impl Iterator<Item = &LoadDefinition> {
+        self.load.iter().filter(|load| load.uses_aws())
+    }
+
+    /// Returns the Region of a load in an existing deployment.
+    pub fn attached_region(&self, load: &LoadDefinition) -> Option<&AttachedRegion> {
+        self.attach.as_ref()?.region.iter().find(|region| region.name == load.region)
+    }
+
+    /// Returns the file with the access key of a load in an existing deployment.
+    pub fn aws_credentials_file(&self, load: &LoadDefinition) -> Option<&SpannedString> {
+        match &load.principal {
+            Some(name) => {
+                self.principal.iter().find(|one| one.name == *name)?.aws_credentials.as_ref()
+            }
+            None => self.attached_region(load)?.aws_credentials.as_ref(),
+        }
     }
 
     /// Returns the steps, ordered by time.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use keyward_client::{Client, Retry};
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
+use keyward_load::aws::AwsConfig;
 use keyward_proto::v1;
 use tokio::process::Command;
 
@@ -46,6 +47,8 @@ pub struct Deployment {
     pub key_stores: KeyStores,
     /// The principals, by name.
     pub principals: BTreeMap<String, DrillPrincipal>,
+    /// The settings of the loads that call in AWS's protocol, by name.
+    pub aws_loads: BTreeMap<String, AwsConfig>,
     /// The process of the Regions, if the drill has started them.
     pub dev: Option<DevProcess>,
     /// The upgrade, if the drill has steps for one.
@@ -99,10 +102,12 @@ impl Deployment {
             keys_in_stores: BTreeSet::new(),
             key_stores: KeyStores::default(),
             principals: principals.collect(),
+            aws_loads: BTreeMap::new(),
             dev: None,
             upgrade: None,
         };
         deployment.resolve_keys(drill).await?;
+        deployment.attach_aws_loads(drill, &dir).await?;
         Ok(deployment)
     }
 

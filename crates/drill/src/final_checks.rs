@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use keyward_client::Client;
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
+use keyward_load::{Attempts, ClientConnection};
 
 use super::change_generator::rotation_period;
 use super::ciphertext_sample::{CiphertextSample, SampledCiphertext};
@@ -18,9 +19,7 @@ use super::definition::Action;
 use super::deployment::Deployment;
 use super::history::{CallRecord, CallSource, NO_RESPONSE, SUCCEEDED, SourceKind};
 use super::key_store::retry;
-use super::load_generator::{
-    CallRecords, CallResult, ClientRetries, decrypt, encrypt, micros, micros_since,
-};
+use super::load_generator::{CallRecords, CallResult, decrypt, encrypt, micros, micros_since};
 
 /// The number of ciphertexts of a key that each Region decrypts.
 const CIPHERTEXTS: usize = 24;
@@ -44,11 +43,12 @@ pub async fn create_initial_ciphertexts(
     let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(0);
     let sources = sources.iter().enumerate();
     for (number, source) in sources.filter(|(_, source)| source.kind == SourceKind::Initial) {
-        let client = deployment.client(&source.region, None, &[])?;
+        let client =
+            ClientConnection::new(deployment.client(&source.region, None, &[])?.into(), false);
         let plaintext = format!("drill {number} before").into_bytes();
         let (key_id, sent) = (deployment.key_id(&source.key), RealEnv.boot_now());
         let attempt =
-            async || Ok(encrypt(&client, ClientRetries::On, key_id, plaintext.clone()).await?);
+            async || Ok(encrypt(&client, Attempts::UntilTimeout, key_id, &plaintext).await?);
         let blob = match deployment.keys_in_stores.contains(&source.key) {
             true => retry(attempt).await?,
             false => attempt().await?,
@@ -90,7 +90,7 @@ pub async fn run(
     let final_sources =
         sources.iter().enumerate().filter(|(_, source)| source.kind == SourceKind::Final);
     let checks = final_sources.map(async |(number, source)| {
-        let client = deployment.client(&source.region, None, &[])?;
+        let client = Arc::new(deployment.client(&source.region, None, &[])?);
         let has_changes =
             sources.iter().any(|s| s.kind == SourceKind::Changes && s.key == source.key);
         let is_in_store = deployment.keys_in_stores.contains(&source.key);
@@ -109,7 +109,7 @@ pub async fn run(
 struct FinalCheck<'a> {
     source: usize,
     is_in_store: bool,
-    client: &'a Client,
+    client: &'a Arc<Client>,
     began: Duration,
     end: Duration,
     records: &'a CallRecords,
@@ -138,9 +138,10 @@ impl FinalCheck<'_> {
 
     /// Decrypts a ciphertext. Retries while the Region may still be recovering.
     async fn decrypt_until_final(&self, ciphertext: SampledCiphertext) {
+        let connection = ClientConnection::new(Arc::clone(self.client), false);
         loop {
             let sent_us = micros_since(self.began);
-            let result = decrypt(self.client, ClientRetries::On, &ciphertext).await;
+            let result = decrypt(&connection, Attempts::UntilTimeout, &ciphertext).await;
             let is_transient = matches!(
                 result.outcome.as_str(),
                 NO_RESPONSE

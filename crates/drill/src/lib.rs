@@ -5,11 +5,13 @@
 //!   `shipped.rs` has the drills that the binary contains.
 //! * `provision.rs` starts the Regions. `runner.rs` runs the loads and steps, and records them in
 //!   `history.rs`.
+//! * `aws_access.rs` prepares the loads that call in AWS's protocol.
 //! * `limits.rs` checks the drill's promises, and `invariants/` what must hold in every drill.
 //! * `key_store.rs` runs the proxies of external key stores.
 //! * `upgrade/` changes the binaries of nodes, for a rolling upgrade.
 //! * `report.rs` writes the report, and `sign.rs` signs it.
 
+mod aws_access;
 mod change_generator;
 mod check;
 mod ciphertext_sample;

@@ -4,15 +4,15 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_client::{CallError, Client, Retry};
+use keyward_client::CallError;
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
-use keyward_load::{Mix, Operation};
-use keyward_proto::v1;
+use keyward_load::{Attempts, Call, ClientConnection, Mix, Operation};
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
+use super::aws_access;
 use super::ciphertext_sample::{CiphertextSample, SampledCiphertext};
 use super::definition::LoadDefinition;
 use super::deployment::{CALL_TIMEOUT, Deployment};
@@ -60,51 +60,23 @@ impl CallResult {
     }
 }
 
-/// Whether the client retries a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientRetries {
-    /// The client retries: on another node after a timeout, and later after throttling.
-    On,
-    /// The client makes one attempt.
-    Off,
-}
-
-/// Makes a call, with or without the client's retries.
-macro_rules! call {
-    ($client:expr, $retries:expr, $request:expr, $method:ident) => {
-        match $retries {
-            ClientRetries::On => {
-                $client
-                    .key(Retry::Safe, $request, |mut c, r| async move { c.$method(r).await })
-                    .await
-            }
-            ClientRetries::Off => {
-                $client.key_once($request, |mut c, r| async move { c.$method(r).await }).await
-            }
-        }
-    };
-}
-
 /// Encrypts a plaintext. Returns the ciphertext.
 pub async fn encrypt(
-    client: &Client,
-    retries: ClientRetries,
+    client: &ClientConnection,
+    attempts: Attempts,
     key: &str,
-    plaintext: Vec<u8>,
+    plaintext: &[u8],
 ) -> Result<Vec<u8>, CallError> {
-    let request = v1::EncryptRequest { key_id: key.to_owned(), plaintext, ..Default::default() };
-    Ok(call!(client, retries, request, encrypt)?.ciphertext_blob)
+    Ok(client.call(Call::Encrypt { key, plaintext }, attempts).await?.blob)
 }
 
 /// Decrypts a ciphertext. The result has the hash of the plaintext.
 pub async fn decrypt(
-    client: &Client,
-    retries: ClientRetries,
+    client: &ClientConnection,
+    attempts: Attempts,
     ciphertext: &SampledCiphertext,
 ) -> CallResult {
-    let request =
-        v1::DecryptRequest { ciphertext_blob: ciphertext.blob.clone(), ..Default::default() };
-    match call!(client, retries, request, decrypt) {
+    match client.call(Call::Decrypt { ciphertext: &ciphertext.blob }, attempts).await {
         Ok(response) => CallResult::succeeded(ciphertext.hash, short_hash(&response.plaintext)),
         Err(error) => CallResult::failed(error, ciphertext.hash),
     }
@@ -119,8 +91,8 @@ pub struct LoadGenerator {
     rate: f64,
     /// How often a throttled call is retried, without a pause.
     throttle_retries: u32,
-    client_retries: ClientRetries,
-    clients: Vec<Client>,
+    attempts: Attempts,
+    clients: Vec<ClientConnection>,
     sample: Arc<CiphertextSample>,
 }
 
@@ -133,9 +105,18 @@ impl LoadGenerator {
         sample: Arc<CiphertextSample>,
     ) -> Result<Self, Failure> {
         let principal = definition.principal.as_ref().map(|name| name.get_ref().as_str());
-        let nodes =
-            definition.nodes.as_ref().map(|nodes| nodes.get_ref().as_slice()).unwrap_or_default();
-        let client = |_| deployment.client(definition.region.get_ref(), principal, nodes);
+        let (region, nodes) = (definition.region.get_ref(), definition.node_numbers());
+        let client = |number: usize| match deployment.aws_loads.get(definition.name.get_ref()) {
+            Some(config) => {
+                let (first, mut config) = (number % config.endpoints.len(), config.clone());
+                config.endpoints.rotate_left(first);
+                aws_access::connect(&config)
+            }
+            None => Ok(ClientConnection::new(
+                deployment.client(region, principal, nodes)?.into(),
+                false,
+            )),
+        };
         let retries = definition.retries.as_ref().map(|retries| *retries.get_ref());
         Ok(Self {
             source,
@@ -143,7 +124,7 @@ impl LoadGenerator {
             mix: Mix::parse(definition.mix.get_ref()).map_err(Failure::from_error)?,
             rate,
             throttle_retries: retries.unwrap_or(0),
-            client_retries: if retries.is_some() { ClientRetries::Off } else { ClientRetries::On },
+            attempts: if retries.is_some() { Attempts::One } else { Attempts::UntilTimeout },
             clients: (0..CLIENTS).map(client).collect::<Result<_, _>>()?,
             sample,
         })
@@ -221,13 +202,13 @@ impl LoadGenerator {
         if operation == Operation::Decrypt
             && let Some(ciphertext) = self.sample.choose(&mut rng)
         {
-            return decrypt(client, self.client_retries, &ciphertext).await;
+            return decrypt(client, self.attempts, &ciphertext).await;
         }
         let created = match operation {
             Operation::GenerateDataKey => self.generate_data_key(client).await,
             _ => {
                 let plaintext = format!("drill {} {number}", self.source).into_bytes();
-                encrypt(client, self.client_retries, &self.key_id, plaintext.clone())
+                encrypt(client, self.attempts, &self.key_id, &plaintext)
                     .await
                     .map(|blob| SampledCiphertext::new(blob, &plaintext))
             }
@@ -242,13 +223,11 @@ impl LoadGenerator {
         }
     }
 
-    async fn generate_data_key(&self, client: &Client) -> Result<SampledCiphertext, CallError> {
-        let request = v1::GenerateDataKeyRequest {
-            key_id: self.key_id.clone(),
-            key_spec: Some("AES_256".to_owned()),
-            ..Default::default()
-        };
-        let response = call!(client, self.client_retries, request, generate_data_key)?;
-        Ok(SampledCiphertext::new(response.ciphertext_blob, &response.plaintext))
+    async fn generate_data_key(
+        &self,
+        client: &ClientConnection,
+    ) -> Result<SampledCiphertext, CallError> {
+        let reply = client.call(Call::GenerateDataKey { key: &self.key_id }, self.attempts).await?;
+        Ok(SampledCiphertext::new(reply.blob, &reply.plaintext))
     }
 }

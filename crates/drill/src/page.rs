@@ -188,7 +188,17 @@ fn loads(html: &mut String, report: &DrillReport) {
     html.push_str("<h2>Loads</h2>");
     table(
         html,
-        &["load", "Region", "calls", "succeeded", "p50", "p99", "longest outage", "errors"],
+        &[
+            "load",
+            "Region",
+            "protocol",
+            "calls",
+            "succeeded",
+            "p50",
+            "p99",
+            "longest outage",
+            "errors",
+        ],
         report.loads.iter().map(|load| {
             let errors: Vec<String> =
                 load.errors.iter().map(|(error, count)| format!("{count} {error}")).collect();
@@ -196,6 +206,7 @@ fn loads(html: &mut String, report: &DrillReport) {
             vec![
                 escape_html(&load.name),
                 escape_html(&load.region),
+                load.protocol.unwrap_or_default().to_owned(),
                 load.calls.to_string(),
                 load.succeeded.to_string(),
                 ms(load.p50_us),

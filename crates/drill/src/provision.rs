@@ -22,7 +22,7 @@ use super::region_access::{CredentialFiles, RegionAccess};
 use super::upgrade::{Binaries, Upgrade};
 
 /// How long a new key or principal may take to reach all its Regions.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(20);
+pub const REPLICATION_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The `keyward dev up` process of a drill, and its Regions.
@@ -116,6 +116,16 @@ impl DevProcess {
         Some(region.config_path(node).display().to_string())
     }
 
+    /// Returns the URLs of a Region's nodes, and its variables for AWS's SDKs.
+    pub fn aws_access(
+        &self,
+        region: &str,
+    ) -> Result<(Vec<String>, BTreeMap<&'static str, String>), Failure> {
+        let region = self.regions.region(&self.dir, region)?;
+        let urls = (1..=self.regions.nodes).map(|node| region.aws_endpoint(node)).collect();
+        Ok((urls, region.aws_environment()?.into_iter().collect()))
+    }
+
     /// Returns a metric, summed over the nodes of a Region that respond.
     pub async fn metric(&self, region: &str, name: &str) -> Result<f64, String> {
         let region = self.regions.region(&self.dir, region).map_err(|e| e.to_string())?;
@@ -174,6 +184,7 @@ impl Deployment {
             keys_in_stores: BTreeSet::new(),
             key_stores,
             principals: BTreeMap::new(),
+            aws_loads: BTreeMap::new(),
             dev: Some(dev),
             upgrade: None,
         };
@@ -200,6 +211,7 @@ impl Deployment {
         if let Some(binaries) = binaries {
             deployment.prepare_upgrade(drill, binaries, port_base).await?;
         }
+        deployment.provision_aws_loads(drill).await?;
         Ok(deployment)
     }
 

@@ -135,6 +135,11 @@ impl RegionAccess {
         self.connect(credentials, nodes, timeout)
     }
 
+    /// Returns the certificates of the Region's CA file, as DER.
+    pub fn authorities(&self) -> Result<Vec<Vec<u8>>, Failure> {
+        pem::authorities(self.get("KEYWARD_CA")?.as_ref())
+    }
+
     /// Returns a client of the operator.
     pub fn operator_client(&self, timeout: Duration) -> Result<Client, Failure> {
         let credentials = (self.get("KEYWARD_OPERATOR_CERT")?, self.get("KEYWARD_OPERATOR_KEY")?);

@@ -34,6 +34,8 @@ pub const HISTORY: &str = "history.csv";
 pub struct LoadResult {
     pub name: String,
     pub region: String,
+    /// `grpc` or `aws`. None for a program.
+    pub protocol: Option<&'static str>,
     pub calls: u64,
     pub succeeded: u64,
     /// The number of failed calls, by error.
@@ -119,9 +121,11 @@ fn load_report(name: &str, region: &str, drill: &Drill, history: &DrillHistory) 
         *errors.entry(call.outcome.clone()).or_default() += 1;
     }
     let (outage, began) = longest_outage(&calls, Duration::ZERO, drill.load_duration());
+    let load = drill.load.iter().find(|load| load.name.get_ref() == name && load.program.is_none());
     LoadResult {
         name: name.to_owned(),
         region: region.to_owned(),
+        protocol: load.map(|load| if load.uses_aws() { "aws" } else { "grpc" }),
         calls: calls.len() as u64,
         succeeded: latencies.len() as u64,
         errors,

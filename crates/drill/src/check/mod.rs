@@ -3,6 +3,7 @@
 mod attach;
 mod key_stores;
 mod promises;
+mod protocols;
 mod steps;
 #[cfg(test)]
 mod tests;
@@ -17,7 +18,7 @@ use toml::Spanned;
 
 use super::change_generator::CHANGES_MAX;
 use super::definition::{
-    Attach, ChangesDefinition, Drill, LoadDefinition, SpannedString, Topology, duration_of,
+    ChangesDefinition, Drill, LoadDefinition, SpannedString, Topology, duration_of,
 };
 use super::diagnostics::{Diagnostic, closest_name};
 use super::load_generator::OPERATIONS;
@@ -171,6 +172,7 @@ impl DrillChecker<'_> {
         for load in &drill.load {
             self.check_load(load);
         }
+        self.check_protocols();
         for changes in &drill.changes {
             self.check_changes(changes);
         }
@@ -266,7 +268,7 @@ impl DrillChecker<'_> {
             self.check_name("principal", principal, &principals);
         }
         if let Some(nodes) = &load.nodes {
-            self.check_nodes(nodes, &load.region);
+            self.check_nodes(nodes, &load.region, load.uses_aws());
         }
         if let Some(retries) = &load.retries
             && *retries.get_ref() > RETRIES_MAX
@@ -308,15 +310,13 @@ impl DrillChecker<'_> {
         }
     }
 
-    fn check_nodes(&mut self, nodes: &Spanned<Vec<u16>>, region: &SpannedString) {
-        let endpoint_count = |attach: &Attach| {
-            let region = attach.region.iter().find(|one| one.name.get_ref() == region.get_ref());
-            // Endpoints in environment variables are not known before the drill runs.
-            region.filter(|one| one.env_prefix.is_none()).map(|one| one.endpoints.len())
-        };
-        let count = match (&self.drill.topology, &self.drill.attach) {
+    fn check_nodes(&mut self, nodes: &Spanned<Vec<u16>>, region: &SpannedString, uses_aws: bool) {
+        let mut attached = self.drill.attach.iter().flat_map(|attach| &attach.region);
+        let count = match (&self.drill.topology, attached.find(|one| one.name == *region)) {
             (Some(topology), _) => usize::from(*topology.nodes.get_ref()),
-            (_, Some(attach)) => endpoint_count(attach).unwrap_or(usize::MAX),
+            (_, Some(region)) if uses_aws => region.aws_endpoints.len(),
+            // Endpoints in environment variables are not known before the drill runs.
+            (_, Some(region)) if region.env_prefix.is_none() => region.endpoints.len(),
             _ => usize::MAX,
         };
         for node in nodes.get_ref() {

@@ -270,3 +270,34 @@ fn an_existing_deployment_allows_only_listed_commands() {
         ],
     );
 }
+
+#[test]
+fn errors_in_protocols() {
+    check_errors(
+        VALID,
+        &[
+            ("rate = 50", "rate = 50\nprotocol = \"rest\"", "expected `grpc` or `aws`"),
+            ("rate = 50", "rate = 50\nhttp = \"2\"", "add protocol = \"aws\""),
+            ("rate = 50", "rate = 50\nprotocol = \"aws\"\nhttp = \"3\"", "expected `1.1` or `2`"),
+            ("rate = 50", "program = [\"a\"]\nprotocol = \"aws\"", "exclude each other"),
+            ("[[file]]", "aws_credentials = \"a\"\n[[file]]", "needs [attach]"),
+        ],
+    );
+    let (urls, file) = ("aws_endpoints = [\"https://kms\"]\n", "aws_credentials = \"a\"\n");
+    let valid = ATTACHED
+        .replace("[[key]]", &format!("{urls}{file}aws_ca = \"b\"\n[[key]]"))
+        .replace("rate = 5", "rate = 5\nprotocol = \"aws\"");
+    Drill::parse("x.toml", &valid).unwrap_or_else(|errors| panic!("{errors}"));
+    check_errors(
+        &valid,
+        &[
+            (urls, "", "us-east-1 has no aws_endpoints"),
+            (file, "", "us-east-1 has no aws_credentials"),
+            ("https://", "", "has no known scheme"),
+            ("https://", "http://", "aws_ca needs https://"),
+            ("rate = 5", "rate = 5\nnodes = [2]", "has no node 2"),
+            ("\"aws\"", "\"grpc\"", "no load uses these aws_endpoints"),
+            ("\"aws\"", "\"grpc\"", "no load uses these aws_credentials"),
+        ],
+    );
+}

@@ -19,7 +19,7 @@ impl DrillChecker<'_> {
         }
         let region = step.region.as_ref().or(self.drill.region_names().first().copied());
         if let (Some(node), Some(region)) = (node, region) {
-            self.check_nodes(&Spanned::new(node.span(), vec![*node.get_ref()]), region);
+            self.check_nodes(&Spanned::new(node.span(), vec![*node.get_ref()]), region, false);
         }
     }
 }
