@@ -15,6 +15,7 @@ SETTINGS = [
 # Which fields these reports show depends on what happens during a measurement.
 REPORTS = [
     ("keyward bench", "load/src/report.rs", "Report", "BENCH"),
+    ("keyward bench --compare", "load/src/compare/mod.rs", "Comparison", None),
     ("report.json", "drill/src/report.rs", "DrillReport", "DRILL"),
 ]
 SCALARS = {"bool": "boolean", r"[uif](\d+|size)|NodeId": "number", r"\(.*": "array"}
@@ -35,7 +36,7 @@ def reports(root: pathlib.Path) -> Iterator[str]:
     old_texts = dict(table("OLD_TEXTS"))
     for title, file, name, old_fields in REPORTS:
         entries = list(fields(root, root / "crates" / file, name, "", is_input=False))
-        for path, old_name in table(old_fields):
+        for path, old_name in table(old_fields) if old_fields else []:
             pattern = r"(\." + re.sub(r"(\w+)$", r")\1\\b(.*)", path).replace("/", r"(?:\[\])?\.")
             for found in filter(None, [re.match(pattern, entry) for entry in entries]):
                 inner = re.sub(r"\w+", lambda word: old_texts.get(word[0], word[0]), found[2])
