@@ -362,13 +362,17 @@ pub async fn run(
         offered: 0,
         from,
     };
-    let mut tick = 1;
-    while !run.is_over(RealEnv.boot_now()) {
+    let (mut tick, mut ended) = (1, from);
+    while !run.is_over(ended) {
         sleep_until((counts_from + Duration::from_secs(1) * tick).min(ends), &stop).await;
-        report(collector.end_interval(&run, RealEnv.boot_now()));
+        ended = RealEnv.boot_now();
+        // Adding up the last interval takes time without calls, which must not lower any rate.
+        if run.is_over(ended) {
+            stop_watching.stop();
+        }
+        report(collector.end_interval(&run, ended));
         tick += 1;
     }
-    let ended = RealEnv.boot_now();
     stop_watching.stop();
     let client_cpu = RealEnv.usage().cpu.saturating_sub(cpu_before);
     // Once the pacer has ended, `in_flight` counts all calls that are still running.
