@@ -15,6 +15,8 @@
 //! * `call.rs` describes a call in any protocol. `connection.rs` passes it to `grpc.rs` or `aws/`.
 //! * `compare/` puts two saved reports side by side.
 
+#![expect(clippy::result_large_err, reason = "a box would cost each rejected call an allocation")]
+
 mod arrivals;
 pub mod aws;
 mod call;

@@ -1,5 +1,7 @@
 //! Keys and principals that a bench creates for its load, and cleans up at its end.
 
+#![expect(clippy::result_large_err, reason = "the errors are those of the client")]
+
 use futures_util::{StreamExt, stream};
 use keyward_client::{CallError, Client, ClientConfig, Retry};
 use keyward_console::{Failure, pem};
