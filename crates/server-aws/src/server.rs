@@ -14,7 +14,7 @@ use keyward_connection::{Connection, PendingHandshake, Terminator, TlsMode};
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_listener::http::{NEXT_REQUEST_TIMEOUT, http1_or_2, serve};
 use keyward_listener::spelling::Spelling;
-use keyward_listener::{BindError, InPlace, Listener, StopSignal};
+use keyward_listener::{BindError, InPlace, Listener, StopSignal, rarely};
 use keyward_model::Region;
 use keyward_service::{Kms, Pipeline};
 
@@ -127,6 +127,11 @@ async fn serve_connection(
                     Some(check) => Box::pin(check.respond(kms, is_head)).await,
                     None => client.serve(origin, request).await,
                 };
+                if spelling.is_some() {
+                    // The other connections that are ready go first, and then all responses are
+                    // written. The code of both steps together is too large for the CPU's caches.
+                    rarely(tokio::task::yield_now()).await;
+                }
                 closing.note_response();
                 // A balancer that passes TLS through chooses a node only for a new connection.
                 let has_failed = check.is_none() && response.status().is_server_error();
