@@ -15,7 +15,7 @@ use crate::support::{Region, create_key};
 
 const PRINCIPAL: &str = "arn:aws:iam::111122223333:user/dev";
 /// The number of rounds, with one window for each kind of call.
-const ROUNDS: usize = 24;
+const ROUNDS: usize = 32;
 /// Windows are short, so that other load on the machine affects all of them equally.
 const WINDOW: Duration = Duration::from_millis(200);
 /// The number of single calls in a round.
@@ -68,7 +68,6 @@ pub async fn measure_ratios() -> bool {
         ("throttled Encrypt", &throttling, BenchCall::Encrypt(small.clone())),
         ("Encrypt on one stream", &node, BenchCall::StreamedEncrypt(1, small.clone())),
         ("Encrypt on eight streams", &node, BenchCall::StreamedEncrypt(8, small.clone())),
-        ("the floor of Encrypt", &floor, BenchCall::Encrypt(small.clone())),
         ("the floor on one stream", &floor, BenchCall::StreamedEncrypt(1, small)),
     ];
     // The index of a window, the index of its baseline, and the highest ratio.
@@ -81,7 +80,6 @@ pub async fn measure_ratios() -> bool {
         (7, 0, Some(0.3)),
         (8, 0, None),
         (9, 0, None),
-        (10, 0, None),
     ];
     let mut costs = vec![Vec::new(); windows.len()];
     let (mut node_latency, mut echo_latency) = (Vec::new(), Vec::new());

@@ -295,6 +295,13 @@ impl ThreadTimes {
         // The first field is the CPU time (Documentation/scheduler/sched-stats.rst). A thread may
         // end while its file is read.
         let time = |thread: DirEntry| {
+            // Field 41 is the policy. Threads with SCHED_IDLE only generate a stock of RSA keys.
+            let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
+            stat.rsplit_once(')')?
+                .1
+                .split_whitespace()
+                .nth(41 - 3)
+                .filter(|policy| *policy != "5")?;
             let stat = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
             Some((thread.file_name(), stat.split(' ').next()?.parse().ok()?))
         };
