@@ -12,16 +12,16 @@
 use std::fs;
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use arc_swap::ArcSwap;
 use keyward_state::{Batch, Change, Checkpoint, Install, RowVisitor, SnapshotReader, Store, Table};
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
-    BottommostLevelCompaction, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Direction, ErrorKind, FlushOptions, IteratorMode,
-    Options, ReadOptions, ReadTier, WriteBatch, WriteOptions,
+    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
+    CompactOptions, DB, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Direction, ErrorKind,
+    FlushOptions, IteratorMode, Options, ReadOptions, ReadTier, WriteBatch, WriteOptions,
 };
 
 mod checksum;
@@ -75,10 +75,13 @@ fn sync_directory(directory: &Path) -> io::Result<()> {
 }
 
 fn options() -> Options {
-    let mut options = Options::default();
+    // By default, each table has a cache of 32 MiB. Writes fill them, since they read the old rows.
+    static CACHE: LazyLock<Cache> = LazyLock::new(|| Cache::new_lru_cache(16 * 1024 * 1024));
+    let (mut options, mut files) = (Options::default(), BlockBasedOptions::default());
+    files.set_block_cache(&CACHE);
+    options.set_block_based_table_factory(&files);
     options.create_missing_column_families(true);
-    // A node's data is small: sealed tokens and metadata. Small buffers keep an idle node under 60
-    // MB.
+    // A node's data is small: sealed tokens and metadata. Small buffers keep an idle node small.
     options.set_write_buffer_size(4 * 1024 * 1024);
     options.set_arena_block_size(32 * 1024);
     options.set_stats_dump_period_sec(0);
