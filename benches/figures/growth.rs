@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -12,6 +13,7 @@ use keyward_proto::v1;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::report::{Verdict, figure, figure_with_limit};
@@ -38,6 +40,8 @@ struct Load {
     keys: Vec<String>,
     /// The idle callers, and the number of calls so far.
     next: Mutex<(VecDeque<Caller>, usize)>,
+    tls: TlsConnector,
+    failed: AtomicUsize,
 }
 
 /// Compares `large`, which has `keys` and serves AWS's protocol at `endpoint`, with a tenth of it.
@@ -83,6 +87,8 @@ pub async fn compare_with_a_tenth(large: &Region, endpoint: &str, keys: &[String
     let name = "both loads over a minute, with the reports of usage";
     let (limit, verdict) = (CPU_RATIO_MAX.to_string(), Verdict::of(whole <= CPU_RATIO_MAX));
     figure_with_limit(name, &format!("{whole:.2} x"), &limit, verdict);
+    let failed = loads.iter().map(|load| load.failed.load(Ordering::Relaxed)).sum();
+    crate::report_failed_calls("failed calls of these loads", failed);
     let [usual_mb, large_mb] = [usual.pid(1), pid].map(resident_mb);
     let growth = large_mb as f64 / usual_mb as f64;
     figure_with_limit(
@@ -120,7 +126,7 @@ async fn create_principals_and_grants(region: &Region, keys: &[String]) -> Vec<A
         let key = created.await.expect("an access key");
         AccessKey { id: key.access_key_id.clone(), secret: key.secret_access_key.clone() }
     };
-    let principals = stream::iter(0..count).map(|n| create_principal(n)).buffered(IN_FLIGHT);
+    let principals = stream::iter(0..count).map(create_principal).buffered(IN_FLIGHT);
     let principals = principals.collect().await;
     let create_grant = async |(number, key): (usize, &String)| {
         let request = v1::CreateGrantRequest {
@@ -133,7 +139,7 @@ async fn create_principals_and_grants(region: &Region, keys: &[String]) -> Vec<A
         created.await.expect("a grant");
     };
     let granted = stream::iter(keys.iter().step_by(KEYS_PER_GRANT).enumerate());
-    granted.for_each_concurrent(2 * IN_FLIGHT, |key| create_grant(key)).await;
+    granted.for_each_concurrent(2 * IN_FLIGHT, create_grant).await;
     principals
 }
 
@@ -148,16 +154,23 @@ impl Load {
         let callers = stream::iter(principals).map(|principal| async move {
             let mut caller =
                 (principal.clone(), connect(tls, endpoint).await.expect("a connection"));
-            encrypt(&mut caller, endpoint, &keys[0]).await;
+            encrypt(&mut caller, endpoint, &keys[0]).await.expect("a ciphertext");
             caller
         });
         let mut callers: Vec<_> = callers.buffered(IN_FLIGHT).collect().await;
-        // Ids are random. In the order of their creation, neighbours would share the CPU's caches.
+        // Secrets and ids are random. In the order of their creation, neighbours would share the CPU's caches.
         callers.sort_by(|a, b| a.0.secret.cmp(&b.0.secret));
         let mut keys = keys.to_vec();
         keys.sort_by(|a, b| a[24..].cmp(&b[24..]));
         let next = Mutex::new((callers.into(), 0));
-        Arc::new(Self { pid: region.pid(1), endpoint: endpoint.to_owned(), keys, next })
+        Arc::new(Self {
+            pid: region.pid(1),
+            endpoint: endpoint.to_owned(),
+            keys,
+            next,
+            tls: tls.clone(),
+            failed: 0.into(),
+        })
     }
 
     /// Makes about this many calls. Returns the node's CPU time for one, in microseconds.
@@ -178,14 +191,26 @@ impl Load {
                 next.1 += 1;
                 (next.0.pop_front().expect("more principals than calls in flight"), next.1)
             };
-            encrypt(&mut caller, &self.endpoint, &self.keys[number % self.keys.len()]).await;
+            let key = &self.keys[number % self.keys.len()];
+            if let Err(error) = encrypt(&mut caller, &self.endpoint, key).await {
+                if self.failed.fetch_add(1, Ordering::Relaxed) == 0 {
+                    println!("a call has failed: {error}");
+                }
+                caller.1 = connect(&self.tls, &self.endpoint).await.expect("a connection");
+            }
             self.next.lock().0.push_back(caller);
         }
     }
 }
 
-async fn encrypt((access_key, connection): &mut Caller, endpoint: &str, key: &str) {
+async fn encrypt(
+    (access_key, connection): &mut Caller,
+    endpoint: &str,
+    key: &str,
+) -> std::io::Result<()> {
     let request = access_key.request(endpoint, "Encrypt", &encrypt_body(key));
-    let (status, body) = exchange(connection, &request).await.expect("a response");
-    assert_eq!(status, 200, "{}", String::from_utf8_lossy(&body));
+    match exchange(connection, &request).await? {
+        (200, _) => Ok(()),
+        (_, body) => Err(std::io::Error::other(String::from_utf8_lossy(&body))),
+    }
 }

@@ -69,7 +69,7 @@ pub async fn measure_many_keys(count: usize) {
         }
         let began = RealEnv.boot_now();
         region.start_node(1);
-        region.wait_serving(1).await;
+        wait_until_it_serves(&region, 1, &keys[0]).await;
         let seconds = (RealEnv.boot_now() - began).as_secs_f64();
         figure(&format!("restart after {signal}"), &format!("{seconds:.1} s"));
     }
@@ -109,15 +109,17 @@ pub async fn measure_many_keys(count: usize) {
     measure_joins(&mut region, &first_key).await;
 }
 
+async fn wait_until_it_serves(region: &Region, node: u16, key: &str) {
+    let (client, timeout) = (region.client(&[node]), Duration::from_secs(300));
+    wait_until("the node serves", timeout, async || encrypt(&client, key).await.is_ok()).await;
+}
+
 /// Measures how long new nodes take to join. They receive the state as a snapshot.
 async fn measure_joins(region: &mut Region, key: &str) {
     for _ in 0..2 {
         let began = RealEnv.boot_now();
         let node = region.join();
-        let client = region.client(&[node]);
-        let timeout = Duration::from_secs(120);
-        wait_until("the new node serves", timeout, async || encrypt(&client, key).await.is_ok())
-            .await;
+        wait_until_it_serves(region, node, key).await;
         let seconds = (RealEnv.boot_now() - began).as_secs_f64();
         figure(&format!("node {node} joins and serves"), &format!("{seconds:.1} s"));
         region.wait_serving(usize::from(node)).await;
