@@ -8,7 +8,7 @@ SHELL := /bin/sh
 .PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build package test-package
 .PHONY: test test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
-.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console screenshot chaos fuzz sim clean
+.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console hot-code screenshot chaos fuzz sim clean
 
 VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
@@ -188,6 +188,9 @@ bench-pods: build $(VENV)/ready ## Measure what 10,000 web identity sessions in 
 
 bench-console: build $(VENV)/ready ## Measure the web console with 100,000 keys; fails above 1 s for a page, or 100 MB
 	$(PYTHON) benches/console.py target/release/keyward
+
+hot-code: build ## Profile a node with perf, and rewrite the list of functions that the linker keeps together
+	python3 -B benches/hot_code.py target/release/keyward
 
 screenshot: test-binaries $(VENV)/ready ## Rewrite docs/console.png from sample data
 	$(PYTHON) tests/clients/console_sample.py target/debug/keyward
