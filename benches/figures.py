@@ -15,6 +15,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+import derived
+
 ROOT = Path(__file__).resolve().parents[1]
 PAGE = ROOT / "docs/figures.md"
 VARIABLE = "BENCH_FIGURES"
@@ -58,11 +60,22 @@ def example(package: str, name: str) -> list[str]:
 BENCHMARKS = [
     region("quick", "Calls", "Server CPU time, compared with an echo. `make bench-quick` only prints these."),
     region("aws", "AWS's protocol", "HTTP/1.1 with TLS and SigV4."),
+    region(
+        "client", "The load generator", "CPU time of Encrypt in `keyward bench`, compared with the node's. All use TLS."
+    ),
     region("signatures", "Signatures", "CPU time of Sign, compared with aws-lc-rs."),
     region(
         "failover", "Compared with OpenBao", "Encrypt on three nodes each. Values: Keyward; OpenBao 2.7.2; their ratio."
     ),
-    region("keys", "A million keys", "Encrypt uses all keys in turn.", "--keys", "1000000"),
+    region(
+        "keys",
+        "A million keys",
+        "The node then also gets 100,000 grants, 10,000 principals and 11,000 connections. It is compared with a "
+        "node\nthat has a tenth of everything, by Encrypt with TLS and SigV4. A load uses its keys and connections in turn.",
+        "--keys",
+        "1000000",
+    ),
+    region("churn", "A million changes", "Descriptions are replaced, and aliases and grants come and go."),
     region("budget", "A full budget", "The memory that one account adds to a node with the default budget."),
     region("nodes", "Three nodes", "CPU time of all nodes for a call, compared with a single node."),
     region("control", "Changes", "One node, compared with its disk."),
@@ -217,6 +230,14 @@ def update(page: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], ha
     return failed
 
 
+def derived_pages() -> dict[Path, str]:
+    """Returns the pages that depend on the figures, as they must be."""
+    runs = parse(PAGE.read_text(encoding="utf-8"))
+    values = {name: {figure.name: figure.value for figure in run.figures} for name, run in runs.items()}
+    pages = [ROOT / name for name in derived.PAGES]
+    return {page: derived.recalculate(page.read_text(encoding="utf-8"), values) for page in pages}
+
+
 def main() -> None:
     known = [benchmark.name for benchmark in BENCHMARKS]
     parser = argparse.ArgumentParser(description="Runs benchmarks, and rewrites their sections of docs/figures.md.")
@@ -225,7 +246,10 @@ def main() -> None:
     if unknown := [name for name in names if name not in known]:
         parser.error(f"no benchmark is named {', '.join(unknown)}: choose from {', '.join(known)}")
     hardware = describe_hardware(Path("/proc/cpuinfo").read_text(), len(os.sched_getaffinity(0)))
-    if failed := update(PAGE, BENCHMARKS, names, hardware, describe_build()):
+    failed = update(PAGE, BENCHMARKS, names, hardware, describe_build())
+    for page, text in derived_pages().items():
+        page.write_text(text, encoding="utf-8")
+    if failed:
         sys.exit(f"error: these benchmarks failed, or did not meet a limit: {', '.join(failed)}")
 
 

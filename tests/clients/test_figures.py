@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT / "benches"))
 SPEC = importlib.util.spec_from_file_location("figures", ROOT / "benches/figures.py")
 assert SPEC and SPEC.loader
 figures = importlib.util.module_from_spec(SPEC)
@@ -36,6 +37,25 @@ def page(tmp_path: Path) -> Path:
 def test_the_committed_page_is_in_the_format_of_the_writer() -> None:
     committed = figures.PAGE.read_text(encoding="utf-8")
     assert figures.render(figures.BENCHMARKS, figures.parse(committed)) == committed
+
+
+def test_the_readme_and_the_sizes_follow_from_the_committed_figures() -> None:
+    for page, text in figures.derived_pages().items():
+        assert figures.derived.PART.search(text) and page.read_text(encoding="utf-8") == text
+
+
+def test_sizes_are_calculated_for_the_loss_of_a_node() -> None:
+    values = {
+        "aws": {"CPU time of Encrypt": "60.0 µs"},
+        "quick": {"CPU time of Encrypt": "30.0 µs", "CPU time of Encrypt on one stream": "12.0 µs"},
+        "recording": {"size of the record of an Encrypt": "1000 bytes"},
+    }
+    page = figures.derived.recalculate("a\n<!-- make bench: calls -->\nold\n<!-- end -->\nz", values)
+    assert "| cores of each node, with AWS's protocol | 0.05 | 0.5 | 5 |" in page
+    assert "| audit records of the Region, GB a day | 86 | 860 | 8,600 |" in page
+    assert "old" not in page and page.startswith("a\n") and page.endswith("\nz")
+    with pytest.raises(ValueError, match="'1.2 ms' has no number with the unit µs"):
+        figures.derived.recalculate(page, {**values, "aws": {"CPU time of Encrypt": "1.2 ms"}})
 
 
 @pytest.mark.parametrize(("exit_code", "failed"), [(0, []), (1, ["first"])])
