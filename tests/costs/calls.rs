@@ -17,8 +17,8 @@ use crate::callgrind::end_part;
 use crate::sdk::{self, AccessKey};
 use crate::support::{Region, create_key, wait_until};
 
-/// How often each kind of call is counted. The median counts, since a call may find a lease
-/// expired, or a buffer full.
+/// How often each kind of call is counted. The second lowest count is taken: on a slow machine, most
+/// calls are the first of their second, and renew what a node keeps for that long.
 const SAMPLES: usize = 11;
 /// Begins each line that names the call of a part.
 pub const PART: &str = "part: ";

@@ -80,16 +80,15 @@ async fn measure() -> Costs {
         samples.entry(name).or_default().push((callgrind::parse(&part), part));
     }
     fs::create_dir_all(PROFILES).expect("a directory");
-    let median = |(name, mut samples): (&str, Vec<(Cost, String)>)| {
-        let middle = samples.len() / 2;
+    let second_lowest = |(name, mut samples): (&str, Vec<(Cost, String)>)| {
         samples.sort_by_key(|(cost, _)| cost.allocations);
-        let allocations = samples[middle].0.allocations;
+        let allocations = samples[1].0.allocations;
         samples.sort_by_key(|(cost, _)| cost.instructions);
-        let (cost, part) = &samples[middle];
+        let (cost, part) = &samples[1];
         fs::write(Path::new(PROFILES).join(name), part).expect("written");
         (name.to_owned(), Cost { allocations, ..*cost })
     };
-    samples.into_iter().map(median).collect()
+    samples.into_iter().map(second_lowest).collect()
 }
 
 fn format(costs: &Costs) -> String {
