@@ -245,6 +245,7 @@ fn check(operation: Operation, plaintext: &[u8], reply: &Reply) -> Result<(), Ca
         O::Encrypt | O::ReEncrypt | O::GenerateDataKeyWithoutPlaintext => {
             (has_blob, "no ciphertext")
         }
+        O::Decrypt if reply.plaintext.is_empty() => (false, "no plaintext"),
         O::Decrypt => (reply.plaintext == plaintext, "another plaintext than was encrypted"),
         O::GenerateDataKey => (has_blob && has_random, "no data key of 32 bytes"),
         O::GenerateRandom => (has_random, "more or fewer than 32 bytes"),
@@ -277,5 +278,7 @@ mod tests {
         let reply = Reply { plaintext: b"x".to_vec(), ..Reply::default() };
         assert!(check(Operation::Decrypt, b"x", &reply).is_ok());
         assert!(check(Operation::Decrypt, b"y", &reply).is_err());
+        let missing = check(Operation::Decrypt, b"x", &Reply::default()).unwrap_err();
+        assert!(missing.message.contains("returned no plaintext"), "{missing}");
     }
 }

@@ -64,12 +64,16 @@ struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Members<'a> {
-    #[serde(borrow, alias = "Signature", alias = "Mac")]
+    #[serde(borrow)]
     ciphertext_blob: Option<Text<'a>>,
     #[serde(borrow)]
+    signature: Option<Text<'a>>,
+    #[serde(borrow)]
+    mac: Option<Text<'a>>,
+    #[serde(borrow)]
     plaintext: Option<Text<'a>>,
-    #[serde(alias = "MacValid")]
     signature_valid: Option<bool>,
+    mac_valid: Option<bool>,
     key_metadata: Option<Metadata>,
 }
 
@@ -120,9 +124,9 @@ fn reply(body: &[u8]) -> Option<Reply> {
         usage: key.key_usage.as_deref().and_then(KeyUsage::named),
     });
     Some(Reply {
-        blob: decode(members.ciphertext_blob)?,
+        blob: decode(members.ciphertext_blob.or(members.signature).or(members.mac))?,
         plaintext: decode(members.plaintext)?,
-        valid: members.signature_valid == Some(true),
+        valid: members.signature_valid.or(members.mac_valid) == Some(true),
         key: key.map(Box::new),
     })
 }
