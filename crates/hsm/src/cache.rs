@@ -2,10 +2,10 @@
 //! contend for a lock. Each shard evicts with the CLOCK algorithm: a use sets the key's bit, and
 //! the clock hand clears set bits until it finds a key whose bit is clear, which it evicts.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use indexmap::IndexMap;
 use keyward_model::KeyMaterialId;
 use parking_lot::RwLock;
 
@@ -26,9 +26,10 @@ struct CacheShard {
 
 #[derive(Default)]
 struct Entries {
-    keys: BTreeMap<KeyMaterialId, Arc<BackingKey>>,
+    /// Their order does not depend on their hashes, so each run of a simulation evicts the same keys.
+    keys: IndexMap<KeyMaterialId, Arc<BackingKey>>,
     /// The position of the clock hand.
-    hand: Option<KeyMaterialId>,
+    hand: usize,
 }
 
 pub(crate) struct Cache {
@@ -109,7 +110,7 @@ impl Cache {
     }
 
     pub(crate) fn remove(&self, material: &KeyMaterialId) {
-        self.shard(material).entries.write().keys.remove(material);
+        self.shard(material).entries.write().keys.swap_remove(material);
     }
 
     pub(crate) fn stats(&self) -> CacheStats {
@@ -126,28 +127,15 @@ impl Cache {
 
 impl Entries {
     /// Moves the clock hand to a key that was not used since the hand last passed it, and evicts
-    /// that key. Two rounds suffice: the first one clears every bit.
+    /// that key. One round clears every bit. If calls set them again meanwhile, any key is evicted.
     fn evict_one(&mut self) {
-        for _ in 0..=2 * self.keys.len() {
-            let next = match self.hand {
-                Some(hand) => {
-                    let after = (std::ops::Bound::Excluded(hand), std::ops::Bound::Unbounded);
-                    self.keys.range(after).next().or_else(|| self.keys.iter().next())
-                }
-                None => self.keys.iter().next(),
-            };
-            let Some((material, key)) = next else { return };
-            let material = *material;
-            self.hand = Some(material);
-            if !key.used.swap(false, Ordering::Relaxed) {
-                self.keys.remove(&material);
-                return;
-            }
-        }
-        // Every key was used again during both rounds. Evict the one at the hand.
-        if let Some(hand) = self.hand {
-            self.keys.remove(&hand);
-        }
+        let count = self.keys.len();
+        let mut round = (0..count).map(|step| (self.hand + step) % count);
+        let unused = round.find(|at| !self.keys[*at].used.swap(false, Ordering::Relaxed));
+        let at = unused.unwrap_or(self.hand % count.max(1));
+        // The newest key takes the free place, and has a whole round to be used.
+        self.keys.swap_remove_index(at);
+        self.hand = at + 1;
     }
 }
 
