@@ -39,6 +39,7 @@ mod link_trust;
 mod losses;
 mod mem_store;
 mod multi_region;
+mod named_rows;
 mod receipt;
 mod recovery_key;
 mod region_summary;

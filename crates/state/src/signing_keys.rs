@@ -115,8 +115,7 @@ impl State {
             }
             (held, services) => held.is_some() != services.is_some(),
         };
-        let keys = self.access_keys.range((Bound::Excluded(after.to_owned()), Bound::Unbounded));
-        keys.map(|(_, key)| key).filter(move |key| {
+        self.access_keys.between(Bound::Excluded(after), Bound::Unbounded).filter(move |key| {
             key.replication.as_ref().is_some_and(|of| of.home_id == home && !of.deleted)
                 && !key.is_expired(region_now)
                 && is_due(key)

@@ -33,6 +33,7 @@ use crate::key_store::KeyStores;
 use crate::multi_region::{
     ChangeToken, Epoch, HistoryId, MultiRegionKey, PeerRegion, Reconciliation, RegionKey,
 };
+use crate::named_rows::NamedRows;
 use crate::receipt::Receipts;
 use crate::replica_deletion::DeletionSecret;
 use crate::rows::{
@@ -137,11 +138,11 @@ pub struct State {
     pub last_backup: Option<Arc<crate::BackupRecord>>,
     /// The audit chains of members and former members.
     pub audit_chains: Arc<BTreeMap<NodeId, Arc<AuditChain>>>,
-    pub(crate) principals: RedBlackTreeMapSync<PrincipalArn, Arc<Principal>>,
+    pub(crate) principals: NamedRows<Principal>,
     pub(crate) certificate_families:
         RedBlackTreeMapSync<(PrincipalArn, Vec<u8>), Arc<CertificateFamily>>,
     /// Access keys by id, including those of other Regions and tombstones.
-    pub(crate) access_keys: RedBlackTreeMapSync<String, Arc<AccessKey>>,
+    pub(crate) access_keys: NamedRows<AccessKey>,
     /// Principals of other Regions, by ARN and the id of their Region.
     pub(crate) foreign: RedBlackTreeMapSync<(PrincipalArn, [u8; 16]), Arc<ForeignPrincipal>>,
     /// How many principals, certificates and access keys of each other Region are stored here, by
@@ -228,9 +229,9 @@ impl Default for State {
             break_glass: Arc::default(),
             last_backup: None,
             audit_chains: Arc::default(),
-            principals: RedBlackTreeMapSync::new_sync(),
+            principals: NamedRows::new(),
             certificate_families: RedBlackTreeMapSync::new_sync(),
-            access_keys: RedBlackTreeMapSync::new_sync(),
+            access_keys: NamedRows::new(),
             foreign: RedBlackTreeMapSync::new_sync(),
             foreign_entries: RedBlackTreeMapSync::new_sync(),
             authorities: Arc::default(),
@@ -303,7 +304,7 @@ impl State {
     /// Returns this Region's principal with that ARN.
     #[must_use]
     pub fn principal(&self, arn: &PrincipalArn) -> Option<&Arc<Principal>> {
-        self.principals.get(arn)
+        self.principals.get(arn.as_str())
     }
 
     /// Returns the principals of this Region, including deleted ones.

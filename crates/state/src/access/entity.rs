@@ -4,6 +4,7 @@
 //! its permissions. An operator has no entity, and so no policy can allow it anything.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
 use keyward_model::limits::{ENTITIES_MAX, ENTITY_BYTES_MAX};
@@ -17,6 +18,7 @@ use super::{
     built_in_policies, policies_of_kinds,
 };
 use crate::codec;
+use crate::named_rows::NamedRows;
 use crate::rows::Principal;
 use crate::state::{FeedRef, State, bounded_time};
 use crate::version::RegionVersion;
@@ -222,7 +224,7 @@ impl Entity {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Entities {
     /// By ARN, including tombstones.
-    pub(crate) rows: RedBlackTreeMapSync<String, Arc<Entity>>,
+    pub(crate) rows: NamedRows<Entity>,
     pub(crate) bytes: usize,
     /// The rows and bytes of each account.
     pub(crate) accounts: RedBlackTreeMapSync<AccountId, (usize, usize)>,
@@ -290,11 +292,11 @@ impl State {
     /// Returns the entities whose ARN begins with `prefix`. This Region's come first.
     pub fn entities_below(&self, prefix: String) -> impl Iterator<Item = &Arc<Entity>> {
         // ARNs are ASCII.
-        let range = prefix.clone()..prefix + "\u{80}";
+        let end = format!("{prefix}\u{80}");
         let homes = self.homes().filter_map(|home| self.entities.get(&home));
-        let rows = homes.flat_map(move |entities| entities.rows.range(range.clone()));
-        rows.map(|(_, entity)| entity)
-            .filter(|entity| !entity.deleted && self.counts_for(&entity.home, entity.account))
+        let rows = homes
+            .flat_map(move |entities| entities.rows.between(Included(&prefix), Excluded(&end)));
+        rows.filter(|entity| !entity.deleted && self.counts_for(&entity.home, entity.account))
     }
 
     /// Returns the entities of an account.
@@ -362,14 +364,14 @@ impl State {
             self.feed.insert_mut(entity.feed_index, FeedRef::Entity(entity.arn.clone()));
         }
         let empty = || Entities {
-            rows: RedBlackTreeMapSync::new_sync(),
+            rows: NamedRows::new(),
             bytes: 0,
             accounts: RedBlackTreeMapSync::new_sync(),
         };
         let entities = Arc::make_mut(&mut self.entities).entry(entity.home).or_insert_with(empty);
         entities.count(&entity, usize::saturating_add);
         self.footprint.put(None, &*entity);
-        entities.rows.insert_mut(entity.arn.clone(), entity);
+        entities.rows.insert(entity.arn.as_str().into(), entity);
     }
 
     pub(crate) fn remove_entity(&mut self, home: &HomeId, arn: &str) {
@@ -381,9 +383,9 @@ impl State {
         let homes = Arc::make_mut(&mut self.entities);
         if let Some(entities) = homes.get_mut(home) {
             entities.count(&old, usize::saturating_sub);
-            entities.rows.remove_mut(arn);
+            entities.rows.remove(arn);
         }
-        homes.retain(|_, entities| !entities.rows.is_empty());
+        homes.retain(|_, entities| entities.rows.size() > 0);
     }
 
     /// Derives the entity of a principal from its kinds, unless the principal has a stored entity.

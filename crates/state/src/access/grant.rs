@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use keyward_model::{AccountId, KeyId, Timestamp};
 use keyward_policy::{GrantConstraint, GrantOperations, GrantSet, GrantTerms};
-use rpds::RedBlackTreeMapSync;
+use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::codec;
+use crate::key_map::KeyIdHashBuilder;
 use crate::state::State;
 
 /// Identifies a grant of a key.
@@ -58,7 +59,7 @@ fn shared_terms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<GrantT
 pub(crate) struct Grants {
     rows: RedBlackTreeMapSync<(KeyId, GrantId), Arc<Grant>>,
     /// The number of grants of each key, and their index for decisions.
-    sets: RedBlackTreeMapSync<KeyId, (usize, GrantSet)>,
+    sets: HashTrieMapSync<KeyId, (usize, GrantSet), KeyIdHashBuilder>,
     by_retiring: RedBlackTreeMapSync<(String, KeyId, GrantId), Arc<Grant>>,
 }
 
@@ -66,7 +67,7 @@ impl Grants {
     pub(crate) fn new() -> Self {
         Self {
             rows: RedBlackTreeMapSync::new_sync(),
-            sets: RedBlackTreeMapSync::new_sync(),
+            sets: HashTrieMapSync::new_with_hasher_and_ptr_kind(KeyIdHashBuilder),
             by_retiring: RedBlackTreeMapSync::new_sync(),
         }
     }

@@ -16,6 +16,7 @@ use serde::Serialize;
 use super::{Credential, Session, SessionKind, WebIdentity};
 use crate::budget::{BudgetScope, BudgetUse, Charged};
 use crate::codec;
+use crate::named_rows::NamedRows;
 use crate::rows::AccessKey;
 use crate::state::State;
 
@@ -117,12 +118,7 @@ impl WebSessions {
     }
 
     /// Records that an access key was added or removed. `all` has the other access keys.
-    pub(crate) fn update(
-        &mut self,
-        all: &RedBlackTreeMapSync<String, Arc<AccessKey>>,
-        key: &AccessKey,
-        is_added: bool,
-    ) {
+    pub(crate) fn update(&mut self, all: &NamedRows<AccessKey>, key: &AccessKey, is_added: bool) {
         let chained = key.session.iter().filter(|session| session.web_identity.is_some());
         for ancestor in chained.flat_map(|session| &session.ancestors) {
             let Credential::AccessKey(id) = &ancestor.credential else { continue };

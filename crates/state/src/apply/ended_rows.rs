@@ -131,7 +131,7 @@ impl Tx<'_> {
         state.footprint.remove(&principal);
         if entity.home == state.region_id() {
             self.batch.delete(Table::Principals, principal.arn.as_str());
-            state.principals.remove_mut(&principal.arn);
+            state.principals.remove(principal.arn.as_str());
             principal.certificates.clear();
             self.remove_ended_families(&principal);
         } else {

@@ -19,7 +19,7 @@ impl State {
     pub(super) fn access_key_exists(&self, key: &AccessKey) -> bool {
         let lasts = |id| self.access_keys.get(id).is_some_and(|one| !one.is_expired(self.time));
         key.replication.as_ref().is_none_or(|replication| !replication.deleted)
-            && key.ends_with.as_ref().is_none_or(lasts)
+            && key.ends_with.as_deref().is_none_or(lasts)
             && self.foreign_replication(key).is_none_or(|of| self.is_linked(&of.home, &of.home_id))
     }
 
@@ -74,7 +74,7 @@ impl State {
         self.sessions.update(self.region_id(), key, false);
         self.sessions.web.update(&self.access_keys, key, false);
         self.feed.remove_mut(&key.feed_index);
-        self.access_keys.remove_mut(&key.id);
+        self.access_keys.remove(&key.id);
     }
 
     /// Inserts or replaces an access key and its index entries.
@@ -92,6 +92,6 @@ impl State {
         if key.replication.is_some() {
             self.feed.insert_mut(key.feed_index, FeedRef::AccessKey(key.id.clone()));
         }
-        self.access_keys.insert_mut(key.id.clone(), key);
+        self.access_keys.insert(key.id.as_str().into(), key);
     }
 }

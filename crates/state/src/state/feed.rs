@@ -69,7 +69,7 @@ impl State {
             match item {
                 FeedRef::Key(key) => self.multi_region.get(key).map(|row| FeedEntry::Key(row)),
                 FeedRef::Principal(arn) => {
-                    self.principals.get(arn).map(|row| FeedEntry::Principal(row))
+                    self.principals.get(arn.as_str()).map(|row| FeedEntry::Principal(row))
                 }
                 FeedRef::Foreign(arn, home) => {
                     self.foreign.get(&(arn.clone(), *home)).map(|row| FeedEntry::Foreign(row))

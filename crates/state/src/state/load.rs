@@ -273,8 +273,8 @@ impl State {
     }
 
     pub(crate) fn index_principal(&mut self, principal: Arc<Principal>) {
-        self.footprint.put(self.principals.get(&principal.arn), &principal);
-        if let Some(old) = self.principals.get(&principal.arn) {
+        self.footprint.put(self.principals.get(principal.arn.as_str()), &principal);
+        if let Some(old) = self.principals.get(principal.arn.as_str()) {
             self.feed.remove_mut(&old.feed_index);
         }
         if principal.feed_index > 0 {
@@ -282,7 +282,7 @@ impl State {
             self.feed.insert_mut(principal.feed_index, item);
         }
         self.derive_entity(self.region_id(), &principal);
-        self.principals.insert_mut(principal.arn.clone(), principal);
+        self.principals.insert(principal.arn.as_str().into(), principal);
     }
 
     pub(crate) fn index_foreign_principal(&mut self, row: Arc<ForeignPrincipal>) {
