@@ -19,7 +19,7 @@ use crate::wakes::Wakes;
 
 /// Once the requests that have arrived together have taken this long, the others get tasks. So a
 /// single connection can use all processors, and cannot hold up the other tasks of its thread.
-const BATCH_TIME_MAX: Duration = Duration::from_micros(250);
+const BATCH_TIME_MAX: Duration = Duration::from_micros(500);
 /// How often a connection that wakes itself is polled before the other tasks get their turn.
 const POLLS_MAX: usize = 3;
 
