@@ -76,7 +76,14 @@ pub(crate) fn serialize(out: &mut Vec<u8>, value: &(impl Serialize + ?Sized)) {
 /// escapes, and checking for them first takes half as long as serializing.
 pub(crate) fn text(out: &mut Vec<u8>, text: &str) {
     let escaped = |byte: &u8| *byte < b' ' || *byte == b'"' || *byte == b'\\';
-    if text.as_bytes().iter().fold(false, |any, byte| any | escaped(byte)) {
+    let any = |bytes: &[u8]| bytes.iter().fold(false, |any, byte| any | escaped(byte));
+    // The last vector overlaps the one before, so no bytes are left to check one by one.
+    let bytes = text.as_bytes();
+    let needs_escapes = match bytes.last_chunk::<16>() {
+        Some(last) => any(last) || bytes.as_chunks::<16>().0.iter().any(|chunk| any(chunk)),
+        None => any(bytes),
+    };
+    if needs_escapes {
         return serialize(out, text);
     }
     out.reserve(text.len() + 2);
@@ -291,6 +298,18 @@ mod tests {
     use time::format_description::well_known::Rfc3339;
 
     use super::*;
+
+    #[test]
+    fn a_byte_is_escaped_at_each_place_of_a_text() {
+        for (before, after) in (0..40).flat_map(|before| (0..40).map(move |after| (before, after)))
+        {
+            for special in ["\"", "\\", "\n", "\u{1f}", "é"] {
+                let (input, mut out) = ("a".repeat(before) + special + &"a".repeat(after), vec![]);
+                text(&mut out, &input);
+                assert_eq!(out, serde_json::to_vec(&input).unwrap());
+            }
+        }
+    }
 
     fn written(write: impl FnOnce(&mut Vec<u8>)) -> String {
         let mut out = Vec::new();

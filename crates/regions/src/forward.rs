@@ -12,7 +12,7 @@ use keyward_model::limits::CALL_TIMEOUT_DEFAULT;
 use keyward_model::{ErrorCode, KmsError, Region};
 use keyward_state::{PeerRegion, codec};
 use serde::{Deserialize, Serialize};
-use zeroize::{Zeroize, Zeroizing};
+use zeroize::Zeroizing;
 
 use crate::link::Links;
 use crate::messages::{RegionRequest, RegionResponse, decode, encode};
@@ -58,7 +58,9 @@ impl AsRef<[u8]> for SecretBody {
 
 impl Drop for SecretBody {
     fn drop(&mut self) {
-        self.0.zeroize();
+        // `Vec::zeroize` would write the bytes one at a time.
+        self.0.resize(self.0.capacity(), 0);
+        zeroize::zeroize_bytes(&mut self.0);
     }
 }
 

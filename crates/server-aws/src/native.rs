@@ -27,13 +27,13 @@ pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
     headers.get(&NAME).is_some_and(|encoding| encoding == "grpc")
 }
 
-/// Decodes a request to KMS, in the encoding that its headers name.
+/// Decodes a request to KMS, from JSON unless it [`is_asked`].
 pub(crate) fn decode(
-    headers: &HeaderMap,
+    is_asked: bool,
     operation: Operation,
     body: &[u8],
 ) -> Result<Request, KmsError> {
-    if !is_asked(headers) {
+    if !is_asked {
         return decode_json(operation, body);
     }
     Request::decode(operation, body).map_err(|error| {
@@ -42,9 +42,9 @@ pub(crate) fn decode(
     })
 }
 
-/// Encodes a response of KMS, in the encoding that the request's headers name.
-pub(crate) fn encode(headers: &HeaderMap, response: &keyward_api::Response) -> SecretBody {
-    if !is_asked(headers) {
+/// Encodes a response of KMS, as JSON unless its request [`is_asked`].
+pub(crate) fn encode(is_asked: bool, response: &keyward_api::Response) -> SecretBody {
+    if !is_asked {
         return std::mem::take(&mut *encode_json(response)).into();
     }
     let mut body = Vec::with_capacity(response.encoded_len());

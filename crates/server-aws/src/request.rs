@@ -407,9 +407,10 @@ impl Client {
         body: &[u8],
         trace: Trace,
     ) -> Result<SecretBody, KmsError> {
+        let is_native = native::is_asked(headers);
         let message = self
             .check_caller(&request.caller)
-            .and_then(|()| native::decode(headers, operation(headers)?, body));
+            .and_then(|()| native::decode(is_native, operation(headers)?, body));
         let message = match message {
             Ok(message) => message,
             Err(error) => {
@@ -429,7 +430,7 @@ impl Client {
         {
             self.limits.record_rejection(RealEnv.boot_now());
         }
-        result.map(|response| native::encode(headers, &response))
+        result.map(|response| native::encode(is_native, &response))
     }
 
     /// Checks the caller before the call if many calls of its address were rejected lately: the

@@ -65,8 +65,12 @@ impl<E: Env> Usage<E> {
         let pair = match request {
             Request::GenerateDataKeyPair(r) => &r.key_pair_spec,
             Request::GenerateDataKeyPairWithoutPlaintext(r) => &r.key_pair_spec,
-            // Only symmetric keys name their material, so most calls need no look-up.
-            Request::Encrypt(_) | Request::Decrypt(_) | Request::GenerateDataKey(_)
+            // Most calls need no look-up. Only symmetric keys have a default algorithm, and name
+            // their material.
+            Request::Encrypt(r) if r.encryption_algorithm.is_none() => {
+                return Some(RequestKind::Standard);
+            }
+            Request::Decrypt(_) | Request::GenerateDataKey(_)
                 if response.used_material().is_some() =>
             {
                 return Some(RequestKind::Standard);
