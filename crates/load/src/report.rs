@@ -15,12 +15,14 @@ use crate::stats::{
 };
 use crate::watch::Observation;
 
-/// If the 99th percentile of the start delays is over this, the client is the bottleneck.
+/// If the 99th percentile of the start delays is over this, the client can be the bottleneck.
 const START_DELAY_MAX_MS: f64 = 5.0;
 /// If the client starts less than this fraction of the scheduled calls, it is the bottleneck.
 const STARTED_MIN: f64 = 0.99;
 /// If the client uses more than this fraction of its machine's processors, it is the bottleneck.
 const CPU_USAGE_MAX: f64 = 0.95;
+/// The fraction of the latency, and of the processors, up to which start delays are ignored.
+const NEGLIGIBLE: f64 = 0.1;
 
 /// Percentiles of a latency, in milliseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -385,7 +387,13 @@ fn client_is_limit(plan: &Plan, measured: &Measurement, delay_p99_ms: f64, cpu_u
     let expected = schedule.expected_calls();
     let too_few = !measured.stopped_early
         && (measured.scheduled as f64) < STARTED_MIN * expected - 4.0 * expected.sqrt();
-    delay_p99_ms > START_DELAY_MAX_MS || cpu_usage > CPU_USAGE_MAX || too_few
+    let latency_p99_ms = percentile(measured, 0.99).unwrap_or(0.0);
+    delays_matter(delay_p99_ms, latency_p99_ms, cpu_usage) || cpu_usage > CPU_USAGE_MAX || too_few
+}
+
+/// A busy machine delays even a client with little to do. Beside a slow server, that changes nothing.
+fn delays_matter(delay_ms: f64, latency_ms: f64, cpu_usage: f64) -> bool {
+    delay_ms > START_DELAY_MAX_MS && (delay_ms > NEGLIGIBLE * latency_ms || cpu_usage > NEGLIGIBLE)
 }
 
 /// Returns a percentile of the latency of all successful calls, in milliseconds.
@@ -523,4 +531,16 @@ fn server_usage(observations: &[Observation], completed: f64) -> Option<ServerUs
         cpu_us_per_call: all.map(|cpu| cpu * 1e6 / completed),
         nodes: nodes.collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::delays_matter;
+
+    #[test]
+    fn an_idle_client_is_not_blamed_for_a_slow_server() {
+        assert!(!delays_matter(8.0, 900.0, 0.02));
+        assert!(delays_matter(8.0, 12.0, 0.02) && delays_matter(8.0, 900.0, 0.5));
+        assert!(!delays_matter(4.0, 5.0, 0.5));
+    }
 }
