@@ -132,10 +132,20 @@ impl Connector {
         if !endpoint.has_tls() {
             return Ok(Box::new(socket));
         }
-        let socket = self.tls.connect(endpoint.name.clone(), socket).await?;
+        let socket = self.tls.connect(endpoint.name.clone(), socket).await.map_err(explain)?;
         if self.http == HttpVersion::Http2 && socket.get_ref().1.alpn_protocol().is_none() {
             return Err(io::Error::other("the server does not offer HTTP/2"));
         }
         Ok(Box::new(socket))
+    }
+}
+
+/// Names the usual cause of a handshake that gets something other than TLS.
+fn explain(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(_)) => {
+            io::Error::other("the server does not answer with TLS: check the port, or use http://")
+        }
+        _ => error,
     }
 }

@@ -103,7 +103,11 @@ pub(super) fn read(
     body: &[u8],
 ) -> Outcome {
     match status {
-        200..300 => reply(body).ok_or_else(|| wrong_response("the body is not JSON of AWS KMS")),
+        200..300 => reply(body).ok_or_else(|| {
+            let target = attempt.request.target.to_str().unwrap_or_default();
+            let operation = target.trim_start_matches("TrentService.");
+            wrong_response(&format!("the body of {operation} is not JSON of AWS KMS"))
+        }),
         _ => Err(error(attempt, status, error_type, body)),
     }
 }

@@ -130,7 +130,8 @@ fn responses_of_other_servers_are_understood() {
     assert_eq!(read(200, None, r#"{ "Mac": "\/w==", "Plaintext": null }"#).unwrap().blob, [255]);
     assert_eq!(read(200, None, r#"{"Signature":null,"Mac":"/w=="}"#).unwrap().blob, [255]);
     for body in ["<html>", r#"{"Mac":"!"}"#, r#"{"Mac":"#] {
-        assert!(read(200, None, body).unwrap_err().message.starts_with("wrong response"));
+        let message = read(200, None, body).unwrap_err().message;
+        assert!(message.starts_with("wrong response") && message.contains("of ListKeys"));
     }
     let quoting = format!(r#"{{"__type":"a.b#Denied","Message":"{TOKEN} {SECRET}\nmore"}}"#);
     assert_eq!(read(400, None, &quoting).unwrap_err().to_string(), "Denied: (secret) (secret)");
@@ -205,4 +206,17 @@ async fn http2_loses_no_call_to_refused_streams_or_to_connections_that_end() {
         assert_eq!(client.call(Call::ListKeys, Attempts::One).await.unwrap().blob, [255]);
     }
     assert!(accepted.load(Ordering::SeqCst) > 1);
+}
+
+#[tokio::test]
+async fn https_to_a_port_without_tls_suggests_http() {
+    let (url, _) = serve(|mut socket| async move {
+        socket.write_all(OK.as_bytes()).await.unwrap();
+        std::future::pending::<()>().await;
+    })
+    .await;
+    let connector = endpoint::Connector::new(&Authorities::new(Vec::new()), HttpVersion::Http1);
+    let endpoint = Endpoint::parse(&url.replace("http", "https")).unwrap();
+    let error = connector.connect(&endpoint).await.err().unwrap();
+    assert!(error.to_string().ends_with("or use http://"), "{error}");
 }
