@@ -57,6 +57,11 @@ def example(package: str, name: str) -> list[str]:
     return ["cargo", "run", "--release", "--locked", "-p", package, "--example", name]
 
 
+def ignored_test(crate: str, name: str) -> list[str]:
+    cargo = ["cargo", "test", "--release", "--locked", "-p", f"keyward-{crate}", "--test", crate]
+    return [*cargo, name, "--", "--ignored", "--nocapture"]
+
+
 BENCHMARKS = [
     region("quick", "Calls", "Server CPU time, compared with an echo. `make bench-quick` only prints these."),
     region("aws", "AWS's protocol", "HTTP/1.1 with TLS and SigV4."),
@@ -85,7 +90,7 @@ BENCHMARKS = [
         "policy",
         "Policy decisions",
         "The time of one decision.",
-        ["cargo", "test", "--release", "--locked", "-p", "keyward-policy", "--", "--ignored", "--nocapture"],
+        ignored_test("policy", "decisions_are_fast"),
     ),
     Benchmark(
         "pods",
@@ -98,18 +103,7 @@ BENCHMARKS = [
         "week",
         "A week of 10,000 pods",
         "The state alone, in simulated time and with the default budget. Each day has a rollout of all pods.",
-        [
-            "cargo",
-            "test",
-            "--release",
-            "--locked",
-            "-p",
-            "keyward-state",
-            "for_a_week",
-            "--",
-            "--ignored",
-            "--nocapture",
-        ],
+        ignored_test("state", "for_a_week"),
     ),
     region("quotas", "Quotas", "CPU time without an audit trail."),
     region(

@@ -107,6 +107,7 @@ pub async fn measure_ratios() -> bool {
     for (at, baseline, limit) in limits {
         all_hold &= report_ratio(windows[at].0, ratio(&costs[at], &costs[baseline]), limit);
     }
+    report_ratio("one stream, compared with its floor", ratio(&costs[7], &costs[9]), None);
     println!(
         "median latency of a call, one in flight, compared with an echo ({:.0} µs)",
         median(echo_latency.clone())
