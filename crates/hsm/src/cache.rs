@@ -2,6 +2,7 @@
 //! contend for a lock. Each shard evicts with the CLOCK algorithm: a use sets the key's bit, and
 //! the clock hand clears set bits until it finds a key whose bit is clear, which it evicts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -26,10 +27,12 @@ struct CacheShard {
 
 #[derive(Default)]
 struct Entries {
-    /// Their order does not depend on their hashes, so each run of a simulation evicts the same keys.
     keys: IndexMap<KeyMaterialId, Arc<BackingKey>>,
+    /// The order in which the hand passes the keys. In the order of insertion, a loop over a few more
+    /// keys than fit would always evict the one that it needs next.
+    dial: BTreeSet<KeyMaterialId>,
     /// The position of the clock hand.
-    hand: usize,
+    hand: Option<KeyMaterialId>,
 }
 
 pub(crate) struct Cache {
@@ -90,6 +93,7 @@ impl Cache {
             shard.evictions.fetch_add(1, Ordering::Relaxed);
         }
         let key = Arc::new(key);
+        entries.dial.insert(material);
         entries.keys.insert(material, Arc::clone(&key));
         key
     }
@@ -110,7 +114,7 @@ impl Cache {
     }
 
     pub(crate) fn remove(&self, material: &KeyMaterialId) {
-        self.shard(material).entries.write().keys.swap_remove(material);
+        self.shard(material).entries.write().remove(material);
     }
 
     pub(crate) fn stats(&self) -> CacheStats {
@@ -126,16 +130,33 @@ impl Cache {
 }
 
 impl Entries {
+    fn remove(&mut self, material: &KeyMaterialId) {
+        self.keys.swap_remove(material);
+        self.dial.remove(material);
+    }
+
     /// Moves the clock hand to a key that was not used since the hand last passed it, and evicts
-    /// that key. One round clears every bit. If calls set them again meanwhile, any key is evicted.
+    /// that key. Two rounds suffice: the first one clears every bit.
     fn evict_one(&mut self) {
-        let count = self.keys.len();
-        let mut round = (0..count).map(|step| (self.hand + step) % count);
-        let unused = round.find(|at| !self.keys[*at].used.swap(false, Ordering::Relaxed));
-        let at = unused.unwrap_or(self.hand % count.max(1));
-        // The newest key takes the free place, and has a whole round to be used.
-        self.keys.swap_remove_index(at);
-        self.hand = at + 1;
+        for _ in 0..=2 * self.keys.len() {
+            let next = match self.hand {
+                Some(hand) => {
+                    let after = (std::ops::Bound::Excluded(hand), std::ops::Bound::Unbounded);
+                    self.dial.range(after).next().or_else(|| self.dial.first())
+                }
+                None => self.dial.first(),
+            };
+            let Some(&material) = next else { return };
+            self.hand = Some(material);
+            if !self.keys[&material].used.swap(false, Ordering::Relaxed) {
+                self.remove(&material);
+                return;
+            }
+        }
+        // Every key was used again during both rounds. Evict the one at the hand.
+        if let Some(hand) = self.hand {
+            self.remove(&hand);
+        }
     }
 }
 
@@ -174,6 +195,19 @@ mod tests {
         }
         assert_eq!(cache.stats().keys, 4);
         assert_eq!(cache.stats().evictions, 36);
+    }
+
+    #[test]
+    fn a_loop_over_slightly_too_many_keys_finds_most_of_them() {
+        let (arena, cache) = (small_arena(), Cache::new(100 * SHARDS));
+        for number in (0..104u8).cycle().take(1040) {
+            // Real ids are in no order either.
+            let key = key(&arena, number.reverse_bits());
+            if cache.get(&key.material_id()).is_none() {
+                cache.insert(key);
+            }
+        }
+        assert!(cache.stats().hits > 700, "{:?}", cache.stats());
     }
 
     #[test]
