@@ -186,7 +186,7 @@ pub struct Report {
     pub failed: u64,
     /// Started calls a second.
     pub offered_per_second: f64,
-    /// Successful calls a second.
+    /// Successful calls a second, without a backlog that ended after the load.
     pub goodput_per_second: f64,
     /// The latency of successful calls, from their scheduled start.
     pub latency: Option<Latency>,
@@ -272,7 +272,8 @@ impl Report {
             rejected: sum.counts.all_rejected(),
             failed: sum.counts.all_failed(),
             offered_per_second: measured.offered as f64 / seconds,
-            goodput_per_second: sum.counts.succeeded as f64 / seconds,
+            goodput_per_second: sum.counts.succeeded.saturating_sub(measured.backlog) as f64
+                / seconds,
             latency: Latency::of(&sum.succeeded),
             percentiles: percentiles(&sum.succeeded),
             operations: operations(&measured.by_operation),
@@ -310,12 +311,17 @@ impl Report {
                 self.dropped
             ));
         }
+        if measured.backlog * 10 > self.succeeded {
+            warnings.push(format!(
+                "{} calls piled up, and succeeded only after the load: they count in the latencies and in the last second, but not in the rate",
+                measured.backlog
+            ));
+        }
         if self.succeeded == 0 {
             warnings.push("no call succeeded: there is no latency and no goodput".to_owned());
         } else if self.succeeded * 2 < self.offered {
-            warnings.push(
-                "most calls did not succeed: the latencies are of the few that did".to_owned(),
-            );
+            warnings
+                .push("most calls did not succeed: the latencies are of those that did".to_owned());
         }
         let completed = self.succeeded + self.throttled + self.rejected + self.failed;
         if completed < self.offered {

@@ -2,7 +2,7 @@
 //! scheduled. In a closed loop, each caller waits for a response before its next call.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use keyward_client::{CallError, Client};
@@ -141,6 +141,8 @@ pub struct Measurement {
     pub offered: u64,
     /// The number of calls that did not start because too many were in flight.
     pub dropped: u64,
+    /// How many more calls succeeded after the end than the warm-up left to succeed before it.
+    pub backlog: u64,
     /// The calls of each operation.
     pub by_operation: StatsByOperation,
     /// The delays between the scheduled and the actual start of calls.
@@ -169,6 +171,8 @@ struct Run<W> {
     scheduled: AtomicU64,
     offered: AtomicU64,
     dropped: AtomicU64,
+    /// See [`Measurement::backlog`].
+    backlog: AtomicI64,
 }
 
 impl<W: Workload> Run<W> {
@@ -184,8 +188,13 @@ impl<W: Workload> Run<W> {
         }
         let start_delay = RealEnv.boot_now().saturating_sub(scheduled);
         let result = self.target.call(job).await;
+        let ended = RealEnv.boot_now();
+        let ends_within = ended >= self.counts_from && !self.is_over(ended);
+        if result.is_ok() && counts != ends_within {
+            self.backlog.fetch_add(if counts { 1 } else { -1 }, Ordering::Relaxed);
+        }
         if counts {
-            let latency = RealEnv.boot_now().saturating_sub(scheduled);
+            let latency = ended.saturating_sub(scheduled);
             self.shards.record(job.connection, job.operation, start_delay, latency, &result);
         }
         result.err().is_none_or(|error| error.code.is_some())
@@ -332,6 +341,7 @@ pub async fn run(
         scheduled: AtomicU64::new(0),
         offered: AtomicU64::new(0),
         dropped: AtomicU64::new(0),
+        backlog: AtomicI64::new(0),
     });
     let pacer = match plan.pace.clone() {
         Pace::Open { schedule, spacing, in_flight_max } => {
@@ -394,6 +404,7 @@ pub async fn run(
         scheduled: run.scheduled.load(Ordering::Relaxed),
         offered: run.offered.load(Ordering::Relaxed),
         dropped: run.dropped.load(Ordering::Relaxed),
+        backlog: run.backlog.load(Ordering::Relaxed).try_into().unwrap_or(0),
         by_operation: collector.by_operation,
         start_delays: collector.start_delays,
         intervals: collector.intervals,
