@@ -6,6 +6,7 @@ import os
 import shlex
 import subprocess
 import threading
+import time
 
 import boto3
 import pytest
@@ -150,7 +151,7 @@ def test_another_server_gets_the_headers_of_boto3_and_its_responses_are_checked(
             error = keyward(f"{AWS} --endpoint-url {url} --region {REGION} --key-id a --mix decrypt", SESSION, 1)
         finally:
             server.shutdown()
-    assert "Decrypt returned another plaintext" in error
+    assert "Decrypt returned another plaintext" in error and "--http" not in error
     headers, body = server.last
     assert set(headers) == set(of_boto3)
     signed = of_boto3["Authorization"].split("SignedHeaders=")[1].split(",")[0]
@@ -159,6 +160,26 @@ def test_another_server_gets_the_headers_of_boto3_and_its_responses_are_checked(
     auth = SigV4Auth(Credentials(*SESSION.values()), "kms", REGION)
     signature = auth.signature(auth.string_to_sign(request, auth.canonical_request(request)), request)
     assert headers["Authorization"].endswith(f"{auth.scope(request)}, SignedHeaders={signed}, Signature={signature}")
+
+
+class SlowServer(OtherServer):
+    """Completes at most five calls a second."""
+
+    def do_POST(self):
+        time.sleep(0.2)
+        super().do_POST()
+
+
+def test_the_goodput_of_an_overloaded_server_leaves_out_its_backlog(keyward):
+    with http.server.HTTPServer(("127.0.0.1", 0), SlowServer) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        command = f"{AWS} --endpoint-url http://127.0.0.1:{server.server_port} --region {REGION} --key-id a"
+        try:
+            report = flawless(keyward(command.replace("--in-flight 3", "--rate 30 --connections 1"), SESSION))
+        finally:
+            server.shutdown()
+    assert report["GoodputPerSecond"] < 7
+    assert "piled up" in str(report["Warnings"]) and "--connections 1" in str(report["Warnings"])
 
 
 @pytest.mark.parametrize("attached", [False, True])

@@ -13,6 +13,7 @@ use keyward_client::{CallError, Client};
 use keyward_console::output::{Format, errln, outln};
 use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
+use keyward_load::aws::HttpVersion;
 use keyward_load::{
     Goal, Heading, Measurement, Mix, Operation, Pace, Plan, Probe, Protocol, Report, Schedule,
     Search, StopSignal, Target, observe, percentile, prepare, run,
@@ -169,6 +170,9 @@ async fn measure(
         machine: render::machine(caller.is_local()),
     };
     let mut report = Report::new(heading, &plan, &measured);
+    if command.protocol().http() == HttpVersion::Http1 {
+        render::add_wait_for_connections(&mut report, command.connections().max(callers.len()));
+    }
     if let Some((search, goal)) = search.zip(settings.goal) {
         render::add_search(&mut report, search, &goal);
     }
@@ -187,7 +191,8 @@ async fn try_each_operation(
             Err(error) if error.throttle.is_none() => error,
             _ => continue,
         };
-        let message = format!("{} is rejected: {}", operation.aws_name(), error.message);
+        let outcome = if error.code.is_some() { "is rejected" } else { "fails" };
+        let message = format!("{} {outcome}: {}", operation.aws_name(), error.message);
         return Err(caller.failure(CallError { message, ..error }));
     }
     Ok(())

@@ -153,17 +153,12 @@ fn search(html: &mut String, report: &Report) {
         .probes
         .iter()
         .map(|probe| {
-            let result = match (probe.passed, probe.client_is_limit) {
-                (true, _) => "passed",
-                (false, true) => "the client could not offer this rate",
-                (false, false) => "failed",
-            };
             vec![
                 format!("{}/s", format_number(probe.rate)),
                 format!("{}/s", format_number(probe.goodput)),
                 probe.latency_ms.map(format_number).unwrap_or_default(),
                 format_number(probe.bad_per_mille),
-                result.to_owned(),
+                probe.verdict(),
             ]
         })
         .collect();

@@ -80,6 +80,22 @@ impl Probe {
             && self.goodput >= SUCCESS_RATIO_MIN * self.rate
             && !self.client_is_limit;
     }
+
+    /// Returns the result in words, with its cause unless the latency shows it.
+    #[must_use]
+    pub fn verdict(&self) -> String {
+        match self.passed {
+            true => "met the goal".to_owned(),
+            false if self.bad_per_mille > BAD_PER_MILLE_MAX => format!(
+                "missed the goal: {:.1} % of the calls were throttled, failed or did not start",
+                self.bad_per_mille / 10.0
+            ),
+            false if self.client_is_limit => {
+                "missed the goal: the client could not offer this rate".to_owned()
+            }
+            false => "missed the goal".to_owned(),
+        }
+    }
 }
 
 /// The state of a search. The rate doubles until it fails. From then on, the search bisects between

@@ -111,6 +111,9 @@ impl Caller {
                 "check that the CA file (--ca, KEYWARD_CA or AWS_CA_BUNDLE) has the authority of \
                  the server's certificate, and that the certificate names the URL's host"
             }
+            (_, None) if error.message.contains("wrong response") => {
+                "the endpoint answers, but not as AWS KMS does: check which server it leads to"
+            }
             (Self::Aws(_), None) if !error.outcome_unknown => {
                 "check that --endpoint-url has the port and the scheme of a running server of AWS \
                  KMS's protocol, and that the server has this version of HTTP (--http)"

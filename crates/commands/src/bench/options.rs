@@ -109,6 +109,9 @@ disables its principals.
 
 --protocol aws works with any server of AWS KMS's protocol. It signs with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and
 AWS_SESSION_TOKEN. It trusts --ca and AWS_CA_BUNDLE, or without either, the system's authorities.")]
+#[command(
+    override_usage = "keyward bench [OPTIONS]\n       keyward bench --compare <A.json> <B.json> [--save <FILE>]"
+)]
 pub struct BenchCommand {
     /// Protocol of the calls
     #[arg(long, value_enum, default_value_t = ProtocolArg::Grpc)]

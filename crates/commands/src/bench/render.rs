@@ -1,7 +1,6 @@
 //! The text output of a bench, and the descriptions of its options and its machine.
 
 use std::collections::BTreeSet;
-use std::io::IsTerminal;
 
 use keyward_console::OldFields;
 use keyward_console::output::{errln, outln};
@@ -135,13 +134,17 @@ pub fn machine(with_nodes: bool) -> String {
 /// Prints the result of one attempt of a search.
 pub fn print_attempt(probe: &Probe) {
     let latency = probe.latency_ms.map_or("no response".to_owned(), |ms| format!("{ms:.2} ms"));
-    let verdict = match (probe.passed, probe.client_is_limit) {
-        (true, _) => "meets the goal",
-        (false, true) => "the client cannot offer this rate",
-        (false, false) => "misses the goal",
-    };
-    if std::io::stderr().is_terminal() {
-        errln!("{:>8.0}/s  {latency:>10}  {verdict}", probe.rate);
+    errln!("{:>8.0}/s  {latency:>10}  {}", probe.rate, probe.verdict());
+}
+
+/// Warns if calls have waited for one of the `connections` of HTTP/1.1.
+pub fn add_wait_for_connections(report: &mut Report, connections: usize) {
+    let most = report.intervals.iter().map(|second| second.in_flight).max().unwrap_or(0);
+    if most > connections {
+        report.warnings.push(format!(
+            "up to {most} calls were in flight, with --connections {connections}: the latencies \
+             include the wait for a connection"
+        ));
     }
 }
 
@@ -155,14 +158,14 @@ pub fn add_search(report: &mut Report, search: Search, goal: &Goal) {
         0,
         match (found, search.client_is_limit()) {
             (Some(rate), false) => format!(
-                "the highest rate with {goal} is {rate:.0} calls per second; all figures below are \
+                "the highest rate with {goal} is {rate:.0} calls per second; all figures are \
                  for this rate"
             ),
             (Some(rate), true) => format!(
                 "{goal} is met at {rate:.0} calls per second; above that, the client is the limit, \
-                 not the Region. All figures below are for this rate"
+                 not the Region. All figures are for this rate"
             ),
-            (None, _) => format!("no attempt met {goal}; the figures below are for the last one"),
+            (None, _) => format!("no attempt met {goal}; the figures are for the last one"),
         },
     );
     report.probes = search.probes;
@@ -232,11 +235,7 @@ pub fn table(report: &Report) {
     }
     for probe in &report.probes {
         let latency = probe.latency_ms.map_or("-".to_owned(), |ms| format!("{ms:.2} ms"));
-        outln!(
-            "Attempt       {:.0}/s: {latency}, {}",
-            probe.rate,
-            if probe.passed { "met the goal" } else { "missed the goal" }
-        );
+        outln!("Attempt       {:.0}/s: {latency}, {}", probe.rate, probe.verdict());
     }
     for warning in &report.warnings {
         outln!("Note          {warning}");
