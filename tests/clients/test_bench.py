@@ -173,9 +173,10 @@ class SlowServer(OtherServer):
 def test_the_goodput_of_an_overloaded_server_leaves_out_its_backlog(keyward):
     with http.server.HTTPServer(("127.0.0.1", 0), SlowServer) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        command = f"{AWS} --endpoint-url http://127.0.0.1:{server.server_port} --region {REGION} --key-id a"
+        load = "bench --protocol aws --rate 12 --duration 3s --warm-up 0s --connections 1 --timeout 60 --output json"
+        command = f"{load} --endpoint-url http://127.0.0.1:{server.server_port} --region {REGION} --key-id a"
         try:
-            report = flawless(keyward(command.replace("--in-flight 3", "--rate 30 --connections 1"), SESSION))
+            report = flawless(keyward(command, SESSION))
         finally:
             server.shutdown()
     assert report["GoodputPerSecond"] < 7
