@@ -14,6 +14,7 @@ use keyward_proto::v1::stream_request::Call;
 use serde_json::{Value, json};
 
 use crate::callgrind::end_part;
+use crate::http2;
 use crate::sdk::{self, AccessKey};
 use crate::support::{Region, create_key, wait_until};
 
@@ -178,4 +179,15 @@ async fn call_like_an_sdk(pki: &Path, endpoint: &str, key: &str, blob: &[u8]) {
         })
         .await;
     }
+
+    let mut sender = http2::connect(&tls, endpoint).await;
+    let request = access_key.request(endpoint, "Encrypt", &sdk::encrypt_body(key));
+    count("Encrypt with SigV4 over h2", async || {
+        let result = http2::exchange(&sender, &request).await;
+        if result.is_err() {
+            sender = http2::connect(&tls, endpoint).await;
+        }
+        result
+    })
+    .await;
 }

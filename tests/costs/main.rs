@@ -5,6 +5,7 @@ mod callgrind;
 mod calls;
 #[path = "../support/embedded_node.rs"]
 mod embedded_node;
+mod http2;
 #[path = "../support/sdk.rs"]
 mod sdk;
 #[path = "../support/mod.rs"]
