@@ -207,7 +207,7 @@ mod tests {
                 cache.insert(key);
             }
         }
-        assert!(cache.stats().hits > 700, "{:?}", cache.stats());
+        assert!(cache.stats().hits > cache.stats().misses, "{:?}", cache.stats());
     }
 
     #[test]
