@@ -207,7 +207,7 @@ mod tests {
                 cache.insert(key);
             }
         }
-        assert!(cache.stats().hits > cache.stats().misses, "{:?}", cache.stats());
+        assert!(cache.stats().hits >= 688, "{:?}", cache.stats());
     }
 
     #[test]
