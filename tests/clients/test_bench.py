@@ -109,6 +109,23 @@ def test_runs_in_both_protocols_are_compared(keyward, dev_env, tmp_path):
     assert "c.json: not a JSON report" in keyward("bench --compare a.json c.json", {}, 1)
 
 
+def test_sigterm_leaves_no_access_key_and_no_enabled_key(binary, keyward, dev_env, boto_kms):
+    def keys():
+        return {key["KeyId"] for key in boto_kms.list_keys(Limit=1000)["Keys"]}
+
+    before = keys()
+    command = "bench --protocol aws --rate 5 --duration 5m --timeout 60 --principals 1"
+    with subprocess.Popen([binary, *command.split()], env=dev_env) as bench:
+        try:
+            while "keyward-bench" not in keyward("access-key list", dev_env):
+                assert bench.poll() is None
+        finally:
+            bench.terminate()
+    assert "keyward-bench" not in keyward("access-key list", dev_env)
+    states = [boto_kms.describe_key(KeyId=key)["KeyMetadata"]["KeyState"] for key in keys() - before]
+    assert states == ["PendingDeletion"] and bench.returncode == 143
+
+
 @pytest.mark.parametrize(
     ("command", "changes", "status", "expected"),
     [

@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use keyward_client::{CallError, Client};
 use keyward_console::output::{Format, errln, outln};
-use keyward_console::{ConnectArgs, Failure};
+use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_load::aws::HttpVersion;
 use keyward_load::{
     Goal, Heading, Measurement, Mix, Operation, Pace, Plan, Probe, Protocol, Report, Schedule,
     Search, StopSignal, Target, observe, percentile, prepare, run,
 };
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::caller::{Caller, open_connections};
 pub use self::options::BenchCommand;
@@ -57,18 +58,30 @@ pub async fn bench(
     let mut warnings = caller.check_endpoints().await?;
     let operator = find_operator(&command, connect, &mut warnings).await?;
     let stop = StopSignal::default();
-    stop_on_ctrl_c(stop.clone());
+    let terminated = stop_on_signal(stop.clone()).map_err(Failure::from_error)?;
     let measured =
         measure(&command, settings, &caller, operator.as_ref(), warnings, &stop, &mut resources)
             .await;
     let cleaned_up = resources.clean_up(operator.as_deref(), command.keep_keys).await;
-    let report = measured?;
+    let report = match (measured, &cleaned_up) {
+        (Ok(report), _) => report,
+        (Err(failure), Err(leftover)) => {
+            return Err(failure.next(format!("the clean-up failed too: {leftover}")));
+        }
+        (Err(failure), Ok(())) if terminated.is_stopped() => {
+            return Err(failure.with_exit(Exit::Terminated));
+        }
+        (Err(failure), Ok(())) => return Err(failure),
+    };
     match format {
         Format::Json => outln!("{}", render::json(&report)),
         Format::Table => render::table(&report),
     }
     destinations.write(&report)?;
     cleaned_up?;
+    if terminated.is_stopped() {
+        return Err(Failure::new("stopped by SIGTERM").with_exit(Exit::Terminated));
+    }
     match (report.succeeded, report.errors.first()) {
         (0, Some(most)) => Err(Failure::new(format!("no call succeeded: {}", most.reason))),
         (0, None) => Err(Failure::new("no call succeeded")),
@@ -76,17 +89,25 @@ pub async fn bench(
     }
 }
 
-/// Stops the load at the first Ctrl-C, and the program at the second.
-fn stop_on_ctrl_c(stop: StopSignal) {
+/// Stops the load at Ctrl-C or SIGTERM, and the program at a Ctrl-C after that. A second SIGTERM does
+/// nothing, because `timeout` sends two. The result is set if SIGTERM has stopped the load.
+fn stop_on_signal(stop: StopSignal) -> std::io::Result<StopSignal> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let terminated = StopSignal::default();
+    let result = terminated.clone();
     RealEnv.spawn(async move {
-        if tokio::signal::ctrl_c().await.is_ok() {
-            errln!("\nstopping: the report covers what was measured so far");
-            stop.stop();
-            if tokio::signal::ctrl_c().await.is_ok() {
-                std::process::exit(130);
-            }
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => terminated.stop(),
+        }
+        errln!("\nstopping: the report covers what was measured so far");
+        stop.stop();
+        if interrupt.recv().await.is_some() {
+            std::process::exit(130);
         }
     });
+    Ok(result)
 }
 
 /// Returns the client that observes the Region, or adds a warning.
@@ -139,7 +160,7 @@ async fn measure(
             })?;
             let account = keys::describe(caller, &resources.own, &keys.all()[0].id).await?.account;
             let changes = settings.mix.operations().any(Operation::changes);
-            resources.create_principals(operator, &account, changes, count).await?
+            resources.create_principals(operator, &account, changes, count, stop).await?
         }
     };
     let connections = open_connections(&callers, command.connections(), command.streams)?;

@@ -23,6 +23,8 @@ pub enum Exit {
     NotServing = 6,
     /// The reader of standard output closed the pipe: 128 + SIGPIPE, as shells report it.
     ClosedPipe = 141,
+    /// `bench` ended early because of SIGTERM: 128 + SIGTERM, as shells report it.
+    Terminated = 143,
 }
 
 /// The error of a failed command, with a hint on what to do next.

@@ -47,6 +47,13 @@ async fn call_concurrently<'a>(
     first
 }
 
+fn fail_if_stopped(stop: &StopSignal) -> Result<(), Failure> {
+    match stop.is_stopped() {
+        true => Err(Failure::new("stopped before the load began")),
+        false => Ok(()),
+    }
+}
+
 impl<'a> BenchResources<'a> {
     pub fn new(caller: &'a Caller) -> Result<Self, Failure> {
         let own = caller.connect(CONCURRENT_CALLS, false)?;
@@ -77,10 +84,8 @@ impl<'a> BenchResources<'a> {
             });
             created.await.map_err(|error| self.caller.failure(error))?;
         }
-        match stop.is_stopped() {
-            true => Err(Failure::new("stopped by Ctrl-C")),
-            false => Ok(Keys::from_iter(keys)),
-        }
+        fail_if_stopped(stop)?;
+        Ok(Keys::from_iter(keys))
     }
 
     /// Creates principals in the account, each with its own certificate or access key. `changes`
@@ -91,10 +96,12 @@ impl<'a> BenchResources<'a> {
         account: &str,
         changes: bool,
         count: usize,
+        stop: &StopSignal,
     ) -> Result<Vec<Caller>, Failure> {
         let progress = TaskProgress::count("creating principals", count);
         let mut callers = Vec::with_capacity(count);
         for number in 1..=count {
+            fail_if_stopped(stop)?;
             let arn = format!("arn:aws:iam::{account}:user/keyward-bench-{number}");
             let (key, request) =
                 keyward_authority::signing_request().map_err(Failure::from_error)?;
