@@ -179,6 +179,24 @@ def test_another_server_gets_the_headers_of_boto3_and_its_responses_are_checked(
     assert headers["Authorization"].endswith(f"{auth.scope(request)}, SignedHeaders={signed}, Signature={signature}")
 
 
+class ServerThatOnlyCreates(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response_only(200 if self.headers["X-Amz-Target"].endswith("CreateKey") else 400)
+        self.end_headers()
+        self.wfile.write(b'{"KeyMetadata": {"KeyId": "a"}, "__type": "AccessDeniedException"}')
+
+
+def test_a_failed_bench_also_reports_what_it_leaves_behind(keyward):
+    with http.server.HTTPServer(("127.0.0.1", 0), ServerThatOnlyCreates) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            error = keyward(f"{AWS} --endpoint-url http://127.0.0.1:{server.server_port} --region {REGION}", SESSION, 3)
+        finally:
+            server.shutdown()
+    assert "Encrypt is rejected" in error and "ScheduleKeyDeletion" in error and "created by a load" in error
+
+
 class SlowServer(OtherServer):
     """Completes at most five calls a second."""
 

@@ -8,7 +8,7 @@ use keyward_model::{KeySpec, KeyUsage};
 pub(crate) const RANDOM_BYTES: u8 = 32;
 pub(crate) const DATA_KEY_SPEC: &str = "AES_256";
 /// The description of keys that a load creates.
-pub(crate) const DESCRIPTION: &str = "created by a load";
+pub const DESCRIPTION: &str = "created by a load";
 /// The waiting period before a key is deleted, in days: the minimum.
 pub(crate) const DELETION_DAYS: i32 = 7;
 

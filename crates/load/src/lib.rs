@@ -36,7 +36,7 @@ mod target;
 mod watch;
 
 pub use arrivals::{Arrivals, Schedule, Spacing, Stage, parse_duration, parse_duration_up_to};
-pub use call::{Attempts, Call, KeyInfo, Reply};
+pub use call::{Attempts, Call, DESCRIPTION, KeyInfo, Reply};
 pub use connection::{ClientConnection, Protocol};
 pub use keys::{Key, Keys};
 pub use mix::{Mix, Operation, Sizes};

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use keyward_client::{CallError, Client, ClientConfig, Retry};
 use keyward_console::{Failure, pem};
 use keyward_load::aws::{AwsConfig, Credentials};
-use keyward_load::{Attempts, Call, ClientConnection, Key, Keys, Reply, StopSignal};
+use keyward_load::{Attempts, Call, ClientConnection, DESCRIPTION, Key, Keys, Reply, StopSignal};
 use keyward_model::{KeySpec, KeyUsage};
 use keyward_proto::v1;
 
@@ -241,9 +241,9 @@ async fn delete(connection: &ClientConnection, keys: &[String]) -> Result<(), Fa
     });
     deleted.await.map_err(|error| {
         let left = keys.len() - done;
-        Failure::from(error).next(format!(
-            "{left} keys of the bench are left: list them with `keyward key list`, and delete each \
-             with `keyward key schedule-deletion KEY`"
+        Failure::from(error).about("ScheduleKeyDeletion").next(format!(
+            "{left} of the bench's keys may be left: schedule the deletion of the keys whose \
+             description begins with \"{DESCRIPTION}\""
         ))
     })
 }
