@@ -109,6 +109,12 @@ def test_runs_in_both_protocols_are_compared(keyward, dev_env, tmp_path):
     assert "c.json: not a JSON report" in keyward("bench --compare a.json c.json", {}, 1)
 
 
+def test_a_report_without_quotas_says_why(keyward, dev_env):
+    report = flawless(keyward(f"{AWS} --observe", dev_env))
+    # On a slow machine, the observations of this short load can be far enough apart.
+    assert bool(report["Quotas"]) != ("raise --duration" in str(report["Warnings"]))
+
+
 def test_sigterm_leaves_no_access_key_and_no_enabled_key(binary, keyward, dev_env, boto_kms):
     def keys():
         return {key["KeyId"] for key in boto_kms.list_keys(Limit=1000)["Keys"]}

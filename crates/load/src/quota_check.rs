@@ -12,8 +12,8 @@ use crate::watch::Observation;
 /// of the rate.
 const OVERLOAD_MIN: f64 = 1.5;
 const ADMITTED_MIN: f64 = 0.95;
-/// A rate cannot be judged in a shorter time.
-const DURATION_MIN: Duration = Duration::from_secs(2);
+/// A rate cannot be judged in a shorter time. The observations of a load of 2 s can span a little less.
+const DURATION_MIN: Duration = Duration::from_millis(1900);
 
 /// Whether the admitted calls match the quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -113,6 +113,12 @@ fn windows(span: Duration, window: Duration) -> u64 {
     full as u64 + 2
 }
 
+/// Returns whether there are observations, but too close together for [`check_quotas`].
+pub(crate) fn is_too_brief(observations: &[Observation]) -> bool {
+    let ends = observations.first().zip(observations.last());
+    ends.is_some_and(|(first, last)| last.at.saturating_sub(first.at) < DURATION_MIN)
+}
+
 /// Checks every limit that counted a call between the first and the last observation. `began` is
 /// the start of the load.
 #[must_use]
@@ -121,7 +127,7 @@ pub fn check_quotas(observations: &[Observation], began: Duration) -> Vec<QuotaC
         return Vec::new();
     };
     let span = last.at.saturating_sub(first.at);
-    if span < DURATION_MIN {
+    if is_too_brief(observations) {
         return Vec::new();
     }
     let missing = !first.missing_nodes.is_empty() || !last.missing_nodes.is_empty();
@@ -239,5 +245,7 @@ mod tests {
         assert_eq!(check_quotas(&observations, Duration::ZERO)[0].verdict, QuotaVerdict::Unknown);
         observations[1].at = Duration::from_secs(11);
         assert!(check_quotas(&observations, Duration::ZERO).is_empty(), "the time is too short");
+        observations[1].at = Duration::from_millis(11_990);
+        assert_eq!(check_quotas(&observations, Duration::ZERO).len(), 1, "a load of 2 s");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::connection::Protocol;
-use crate::quota_check::{QuotaCheck, check_quotas};
+use crate::quota_check::{QuotaCheck, check_quotas, is_too_brief};
 use crate::run::{Measurement, Pace, Plan};
 use crate::search::Probe;
 use crate::stats::{
@@ -339,10 +339,14 @@ impl Report {
         if let Some(server) = &self.server
             && server.cpu_us_per_call.is_none()
         {
-            warnings.push(
-                "a node was unreachable or restarted: the CPU usage of the nodes is unknown"
-                    .to_owned(),
-            );
+            let cause = match is_continuous(&measured.observations) {
+                true => "the load was too brief",
+                false => "a node was unreachable or restarted",
+            };
+            warnings.push(format!("{cause}: the CPU usage of the nodes is unknown"));
+        }
+        if is_too_brief(&measured.observations) {
+            warnings.push("the report has no quotas, because the Region was observed for less than 2 s: raise --duration".to_owned());
         }
         warnings
     }
@@ -508,12 +512,15 @@ fn cpu_between(before: &Observation, after: &Observation) -> Option<Vec<(u64, f6
     after.nodes.iter().map(used_by).collect()
 }
 
+/// Returns whether no node was unreachable or restarted.
+fn is_continuous(observations: &[Observation]) -> bool {
+    observations.windows(2).all(|pair| cpu_between(&pair[0], &pair[1]).is_some())
+}
+
 fn server_usage(observations: &[Observation], completed: f64) -> Option<ServerUsage> {
     let (first, last) = (observations.first()?, observations.last()?);
     let elapsed = last.at.saturating_sub(first.at).as_secs_f64();
-    // The counter of a node that restarted in between is lower in one of the observations.
-    let no_restart = observations.windows(2).all(|pair| cpu_between(&pair[0], &pair[1]).is_some());
-    let used = cpu_between(first, last).filter(|_| no_restart && elapsed > 0.5);
+    let used = cpu_between(first, last).filter(|_| is_continuous(observations) && elapsed > 0.5);
     let mb = |bytes: u64| (bytes >> 20).cast_signed();
     let nodes = last.nodes.iter().map(|node| {
         let earlier = first.nodes.iter().find(|earlier| earlier.node_id == node.node_id);
