@@ -48,7 +48,7 @@ fn check_steps(history: &DrillHistory) -> Verdict {
     let failed: Vec<String> =
         failed.map(|step| format!("{} ({})", step.command, step.output)).collect();
     let measured = match failed.is_empty() {
-        true => format!("all {} steps did", history.steps.len()),
+        true => format!("{0} of {0} did", history.steps.len()),
         false => format!("failed: {}", failed.join("; ")),
     };
     let promised = "every step does what the drill expects";

@@ -297,7 +297,7 @@ impl Report {
         }
         if self.client.is_bottleneck {
             warnings.push(format!(
-                "the client is the bottleneck: it started {} of {} calls, with a delay of {:.1} ms at the 99th percentile, and used {:.2} of {} processors. Latencies include delays of the client. Lower the rate, or use more machines",
+                "the client is the bottleneck: it started {} of {} calls, with a delay of {:.1} ms at the 99th percentile, and used {:.2} of {} processors. Latencies include delays of the client. Stop other programs on this machine, lower the rate, or use more machines",
                 self.offered,
                 self.scheduled,
                 self.client.late_p99_ms,
@@ -313,7 +313,7 @@ impl Report {
         }
         if measured.backlog * 10 > self.succeeded {
             warnings.push(format!(
-                "{} calls piled up, and succeeded only after the load: they count in the latencies and in the last second, but not in the rate",
+                "{} calls succeeded only after the load, because they piled up or took longer than --warm-up: they count in the latencies and in the last second, but not in the rate",
                 measured.backlog
             ));
         }
@@ -397,7 +397,8 @@ fn client_is_limit(plan: &Plan, measured: &Measurement, delay_p99_ms: f64, cpu_u
     let expected = schedule.expected_calls();
     let too_few = !measured.stopped_early
         && (measured.scheduled as f64) < STARTED_MIN * expected - 4.0 * expected.sqrt();
-    let latency_p99_ms = percentile(measured, 0.99).unwrap_or(0.0);
+    // Without a successful call, there is no latency that delays could distort.
+    let latency_p99_ms = percentile(measured, 0.99).unwrap_or(f64::INFINITY);
     delays_matter(delay_p99_ms, latency_p99_ms, cpu_usage) || cpu_usage > CPU_USAGE_MAX || too_few
 }
 

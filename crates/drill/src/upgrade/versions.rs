@@ -160,7 +160,7 @@ fn check_load(history: &DrillHistory) -> Verdict {
     verdict(
         "the upgrade runs under load",
         "every step ends before the loads do",
-        &format!("all {} steps did", history.steps.len()),
+        &format!("{0} of {0} did", history.steps.len()),
         &late.collect::<Vec<_>>(),
     )
 }

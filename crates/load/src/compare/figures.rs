@@ -101,7 +101,7 @@ impl Figure {
             format!("{}, {}", self.name, self.unit),
             cell(self.a, format_number),
             cell(self.b, format_number),
-            cell(self.change_percent, |percent| format!("{percent:+.1}")),
+            cell(self.change_percent, |percent| format!("{percent:+.1}").replace("-0.0", "+0.0")),
             verdict.to_owned(),
         ]
     }
