@@ -49,10 +49,12 @@ def calls(values: Values) -> str:
 
 def keys(values: Values) -> str:
     measured = values["keys"]
+    join = max(number(measured[f"node {node} joins and serves"], "s") for node in (2, 3))
     rows = {
         "memory for idle keys, MB": number(measured["memory after a restart"], "bytes") / 1e6,
+        "memory under load, MB": number(measured["ten times the size: memory under load"], "MB") / MEASURED_KEYS,
         "restart after a crash, s": number(measured["restart after kill -9"], "s") / MEASURED_KEYS,
-        "join of a new node, s": number(measured["node 2 joins and serves"], "s") / MEASURED_KEYS,
+        "join of a new node, s": join / MEASURED_KEYS,
     }
     return table("keys", KEYS, rows)
 

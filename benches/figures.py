@@ -63,7 +63,7 @@ def ignored_test(crate: str, name: str) -> list[str]:
 
 
 BENCHMARKS = [
-    region("quick", "Calls", "Server CPU time, compared with an echo. `make bench-quick` only prints these."),
+    region("quick", "Calls", "Server CPU time, compared with an echo. `make bench-quick` measures the same."),
     region("aws", "AWS's protocol", "HTTP/1.1 with TLS and SigV4."),
     region(
         "client", "The load generator", "CPU time of Encrypt in `keyward bench`, compared with the node's. All use TLS."
@@ -122,7 +122,7 @@ BENCHMARKS = [
         "One node and SoftHSM, which share the cores with the load. Direct calls only encrypt, and have all cores.\n"
         "For the p99, an ordinary key gets 2,000 calls a second, and the store 500.",
     ),
-    region("regions", "Regions", "Three Regions on one machine. The failover moves about 1,000 keys."),
+    region("regions", "Regions", "Three on one machine. Shared pages count once. About 1,000 keys fail over."),
     Benchmark("s3", "S3 with SSE-KMS", "Throughput is compared with no encryption.", ["make", "bench-s3"]),
     region("kubernetes", "Kubernetes plugin", "Decrypt on three nodes, 1,000 calls a second at random times."),
     Benchmark(

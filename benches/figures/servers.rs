@@ -376,7 +376,7 @@ pub fn report_ratio(name: &str, ratio: (f64, f64, f64), limit: Option<f64>) -> b
         return true;
     };
     let is_met = ratio.0 <= limit;
-    figure_with_limit(name, &format_ratio(ratio), &limit.to_string(), Verdict::of(is_met));
+    figure_with_limit(name, &format_ratio(ratio), &format!("median {limit}"), Verdict::of(is_met));
     is_met
 }
 
