@@ -4,6 +4,7 @@ import http.server
 import json
 import os
 import shlex
+import signal
 import subprocess
 import threading
 import time
@@ -13,7 +14,7 @@ import pytest
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from support import REGION, TIMEOUT_SECONDS, Regions, reserve_ports
+from support import REGION, TIMEOUT_SECONDS, Regions, accepts_connections, reserve_ports, wait_until
 
 # Before its load, the bench calls each operation once, and fails if that call does.
 BRIEF = "bench --duration 1s --warm-up 0s --in-flight 3 --timeout 60 --output json"
@@ -253,3 +254,28 @@ def test_a_drill_has_loads_in_the_protocol(keyward, dev_env, key, tmp_path, atta
             keyward(f"{command} --port-base {ports.getsockname()[1]}", {})
     loads = json.loads((tmp_path / "report/report.json").read_text())["Report"]["Loads"]
     assert {(load["Protocol"], load["Succeeded"] > 0) for load in loads} == {("aws", True)}
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_stopped_drill_leaves_no_region_and_no_files(binary, tmp_path, number):
+    (tmp_path / "drill.toml").write_text(f"""
+        name = "stopped"
+        duration = "10m"
+        topology = {{ regions = ["{REGION}"], nodes = 1 }}
+        key = [{{ name = "key", regions = ["{REGION}"] }}]
+        load = [{{ name = "a", region = "{REGION}", key = "key", rate = 5 }}]
+        step = [{{ at = "1s", run = "key list" }}]
+    """)
+    env = {"PATH": os.environ["PATH"], "TMPDIR": tmp_path}
+    with reserve_ports() as ports:
+        base = ports.getsockname()[1]
+        command = [binary, "drill", "run", "drill.toml", "--report=report", f"--port-base={base}"]
+        with subprocess.Popen(command, cwd=tmp_path, env=env, stdout=subprocess.PIPE, text=True) as drill:
+            try:
+                assert any("key list" in line for line in drill.stdout) and accepts_connections(base + 1)
+                drill.send_signal(number)
+                status = drill.wait(TIMEOUT_SECONDS)
+            finally:
+                drill.kill()
+        assert not list(tmp_path.glob("keyward-drill-*")) and status == 128 + number
+        wait_until(lambda: not accepts_connections(base + 1))

@@ -18,7 +18,6 @@ use keyward_load::{
     Goal, Heading, Measurement, Mix, Operation, Pace, Plan, Probe, Protocol, Report, Schedule,
     Search, StopSignal, Target, observe, percentile, prepare, run,
 };
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::caller::{Caller, open_connections};
 pub use self::options::BenchCommand;
@@ -58,7 +57,7 @@ pub async fn bench(
     let mut warnings = caller.check_endpoints().await?;
     let operator = find_operator(&command, connect, &mut warnings).await?;
     let stop = StopSignal::default();
-    let terminated = stop_on_signal(stop.clone()).map_err(Failure::from_error)?;
+    let terminated = stop_on_signal(stop.clone())?;
     let measured =
         measure(&command, settings, &caller, operator.as_ref(), warnings, &stop, &mut resources)
             .await;
@@ -89,24 +88,17 @@ pub async fn bench(
     }
 }
 
-/// Stops the load at Ctrl-C or SIGTERM, and the program at a Ctrl-C after that. A second SIGTERM does
-/// nothing, because `timeout` sends two. The result is set if SIGTERM has stopped the load.
-fn stop_on_signal(stop: StopSignal) -> std::io::Result<StopSignal> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+/// Stops the load at Ctrl-C or SIGTERM. The result is set if it was SIGTERM.
+fn stop_on_signal(stop: StopSignal) -> Result<StopSignal, Failure> {
     let terminated = StopSignal::default();
     let result = terminated.clone();
-    RealEnv.spawn(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => terminated.stop(),
+    crate::on_stop_signal(move |exit| {
+        if exit == Exit::Terminated {
+            terminated.stop();
         }
         errln!("\nstopping: the report covers what was measured so far");
         stop.stop();
-        if interrupt.recv().await.is_some() {
-            std::process::exit(130);
-        }
-    });
+    })?;
     Ok(result)
 }
 

@@ -9,6 +9,7 @@
 //! * `keys.rs` and `keys/`: keys, aliases, grants, key stores, and the commands that use keys.
 //! * `access.rs` and `access/`: users, groups, roles, policies, approvals and break-glass.
 //! * `all_regions.rs`: changes that a command makes in every Region.
+//! * `signals.rs`: Ctrl-C and SIGTERM.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 #![allow(missing_docs, reason = "the help texts document the options")]
@@ -38,6 +39,7 @@ mod quotas;
 mod regions;
 mod root_probe;
 mod roots;
+mod signals;
 mod upgrade;
 mod usage;
 
@@ -65,6 +67,7 @@ pub use principals::PrincipalCommand;
 pub use quotas::{QuotaCommand, quota_usage};
 pub use regions::{RegionCommand, add as add_region, peer_bundle};
 pub use roots::RootCommand;
+pub use signals::on_stop_signal;
 pub use usage::UsageCommand;
 
 /// A command.

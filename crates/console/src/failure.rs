@@ -21,9 +21,11 @@ pub enum Exit {
     Degraded = 5,
     /// `cluster status --check`: the Region serves no calls.
     NotServing = 6,
+    /// Ctrl-C has stopped the command: 128 + SIGINT, as shells report it.
+    Interrupted = 130,
     /// The reader of standard output closed the pipe: 128 + SIGPIPE, as shells report it.
     ClosedPipe = 141,
-    /// `bench` ended early because of SIGTERM: 128 + SIGTERM, as shells report it.
+    /// SIGTERM has stopped the command: 128 + SIGTERM, as shells report it.
     Terminated = 143,
 }
 

@@ -207,6 +207,10 @@ async fn run(
             outln!("{line}");
         }
     };
+    let (stop, mut stopped) = tokio::sync::oneshot::channel();
+    keyward_commands::on_stop_signal(|exit| {
+        drop(stop.send(Failure::new("the drill was stopped, and has no report").with_exit(exit)));
+    })?;
     // The directories are created first, so that a drill does not run if its report cannot be
     // written.
     for dir in [report_dir, &dir.join("work")] {
@@ -214,18 +218,27 @@ async fn run(
             .map_err(|e| Failure::new(format!("cannot create {}: {e}", dir.display())))?;
     }
     let regions = drill.regions().join(", ");
-    let deployment = match &drill.topology {
-        Some(topology) => {
-            let nodes = topology.nodes.get_ref();
-            print(format!("{}: starting {regions} with {nodes} node(s) each", drill.name));
-            Deployment::start(drill, binaries.as_ref(), dir, port_base).await?
-        }
-        None => {
-            print(format!("{}: attaching to {regions}", drill.name));
-            Deployment::attach(drill, file, &dir.join("work")).await?
+    let start = async {
+        match &drill.topology {
+            Some(topology) => {
+                let nodes = topology.nodes.get_ref();
+                print(format!("{}: starting {regions} with {nodes} node(s) each", drill.name));
+                Deployment::start(drill, binaries.as_ref(), dir, port_base).await
+            }
+            None => {
+                print(format!("{}: attaching to {regions}", drill.name));
+                Deployment::attach(drill, file, &dir.join("work")).await
+            }
         }
     };
-    let result = run_with_signer(drill, &deployment, print).await;
+    let deployment = tokio::select! {
+        Ok(failure) = &mut stopped => Err(failure),
+        deployment = start => deployment,
+    }?;
+    let result = tokio::select! {
+        Ok(failure) = &mut stopped => Err(failure),
+        result = run_with_signer(drill, &deployment, print) => result,
+    };
     let names = resource_names(&deployment);
     let upgrade = deployment.upgrade.as_ref().map(Upgrade::report);
     if let Some(dev) = deployment.dev {

@@ -1,0 +1,25 @@
+//! Ctrl-C and SIGTERM, for commands that must clean up before they end.
+
+use keyward_console::{Exit, Failure};
+use keyward_env::{Env, RealEnv};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Calls `stop` at the first Ctrl-C or SIGTERM, with the exit status for that signal. A Ctrl-C after
+/// that ends the program. Another SIGTERM does nothing, because `timeout` sends two.
+///
+/// # Errors
+/// Fails if the system refuses a handler.
+pub fn on_stop_signal(stop: impl FnOnce(Exit) + Send + 'static) -> Result<(), Failure> {
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::from_error)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::from_error)?;
+    RealEnv.spawn(async move {
+        stop(tokio::select! {
+            _ = interrupt.recv() => Exit::Interrupted,
+            _ = terminate.recv() => Exit::Terminated,
+        });
+        if interrupt.recv().await.is_some() {
+            std::process::exit(Exit::Interrupted as i32);
+        }
+    });
+    Ok(())
+}
