@@ -74,7 +74,9 @@ fn ring_key(key: &[u8; AES_256_KEY_BYTES]) -> Result<LessSafeKey, CryptoFailure>
     UnboundKey::new(&AES_256_GCM, key).map(LessSafeKey::new).map_err(|_| CryptoFailure)
 }
 
+// Inlined, these would leave keys in their caller's frame, which `scrub_stack` cannot reach.
 impl CryptoProvider for RingProvider {
+    #[inline(never)]
     fn aes_256_gcm_seal(
         &self,
         key: &[u8; AES_256_KEY_BYTES],
@@ -89,6 +91,7 @@ impl CryptoProvider for RingProvider {
         tag.as_ref().try_into().map_err(|_| CryptoFailure)
     }
 
+    #[inline(never)]
     fn aes_256_gcm_open(
         &self,
         key: &[u8; AES_256_KEY_BYTES],
@@ -104,6 +107,7 @@ impl CryptoProvider for RingProvider {
             .map_err(|_| CryptoFailure)
     }
 
+    #[inline(never)]
     fn hmac_sha256(&self, key: &[u8], parts: &[&[u8]], tag: &mut [u8; SHA_256_BYTES]) {
         let key = hmac::Key::new(hmac::HMAC_SHA256, key);
         let mut context = hmac::Context::with_key(&key);
@@ -113,6 +117,7 @@ impl CryptoProvider for RingProvider {
         tag.copy_from_slice(context.sign().as_ref());
     }
 
+    #[inline(never)]
     fn sha256(&self, parts: &[&[u8]]) -> [u8; SHA_256_BYTES] {
         let mut context = digest::Context::new(&digest::SHA256);
         for part in parts {
@@ -122,6 +127,20 @@ impl CryptoProvider for RingProvider {
         out.copy_from_slice(context.finish().as_ref());
         out
     }
+}
+
+/// Runs `work` in a frame of its own. Otherwise, link-time optimisation can move a library's secrets
+/// into the caller's frame, which [`scrub_stack`] cannot reach. Then overwrites 64 KiB of stack.
+pub(crate) fn scrub_after<T>(work: impl FnOnce() -> T) -> T {
+    #[inline(never)]
+    fn in_new_frame<T>(work: impl FnOnce() -> T) -> T {
+        work()
+    }
+    let result = in_new_frame(work);
+    in_new_frame(|| {
+        std::hint::black_box(&mut [0u8; 64 << 10]);
+    });
+    result
 }
 
 /// Overwrites the part of the stack below the caller's frame, where `ring` leaves its key

@@ -8,6 +8,8 @@
 
 mod common;
 
+use std::hint::black_box;
+use std::path::Path;
 use std::sync::Arc;
 
 use common::memory::{PatternEntropy, occurrences, pattern};
@@ -16,8 +18,8 @@ use hpke::kem::DhP256HkdfSha256;
 use hpke::{Deserializable, Kem};
 use keyward_env::Entropy;
 use keyward_hsm::{
-    ARENA_BYTES_MIN, ArenaConfig, CanonicalContext, FileRoot, Hsm, HsmConfig, ParsedCiphertext,
-    RingProvider, counter_hmac_sha256,
+    ARENA_BYTES_MIN, ArenaConfig, ArgonParams, CanonicalContext, FileRoot, Hsm, HsmConfig,
+    ParsedCiphertext, PassphraseRoot, RingProvider, SecretVec, counter_hmac_sha256,
 };
 use keyward_model::KeyId;
 
@@ -33,9 +35,36 @@ const HPKE_KEY_INVERTED: [u8; 32] = [
     0x57, 0xfa, 0xcb, 0xad, 0x5e, 0xab, 0x59, 0x6c, 0xc4, 0xea, 0x08, 0xce, 0x63, 0xb3, 0xda, 0x5c,
 ];
 
+/// The key with which the root wraps domain keys, with each byte inverted.
+const WRAP_KEY_INVERTED: [u8; 32] = [
+    0xff, 0xb4, 0xd8, 0xb7, 0xb7, 0x8b, 0x3a, 0xe9, 0x5b, 0x48, 0xa0, 0xb8, 0x2e, 0xb4, 0xb6, 0xee,
+    0x60, 0xfd, 0x5f, 0x32, 0x2b, 0x58, 0xaf, 0x5b, 0x9f, 0x62, 0xf9, 0x33, 0xb5, 0x27, 0x95, 0xb5,
+];
+
+/// Runs `work` far down the stack, so that the search does not overwrite what it leaves there.
+#[inline(never)]
+fn deep_in_the_stack<T>(work: &dyn Fn() -> T) -> T {
+    let mut gap = [0u8; 64 << 10];
+    black_box(&mut gap);
+    let result = black_box(work)();
+    black_box(&mut gap);
+    result
+}
+
+fn check_that_a_passphrase_leaves_no_copy(path: &Path) {
+    let byte = |i| !pattern(black_box(i));
+    let passphrase = SecretVec::new((0..32).map(byte).collect());
+    let argon = ArgonParams { memory_kib: 19_456, passes: 2, lanes: 1 };
+    let create =
+        || PassphraseRoot::create(path, &passphrase, argon, Arc::new(PatternEntropy), true);
+    deep_in_the_stack(&create).unwrap();
+    assert_eq!(occurrences(byte), 1, "the caller's passphrase");
+}
+
 #[test]
 fn keys_are_in_their_slots_and_nowhere_else() {
     let dir = tempfile::tempdir().unwrap();
+    check_that_a_passphrase_leaves_no_copy(&dir.path().join("root.params"));
     let path = dir.path().join("root.key");
     let entropy: Arc<dyn Entropy> = Arc::new(PatternEntropy);
     drop(FileRoot::create(&path, Arc::clone(&entropy), true).unwrap());
@@ -44,9 +73,11 @@ fn keys_are_in_their_slots_and_nowhere_else() {
     let config = HsmConfig { cache_max_entries: 16, arena };
     let hsm = Hsm::new(Arc::new(root), entropy, &config).unwrap();
 
-    let sealed = block_on(hsm.generate_domain_key()).unwrap();
+    let sealed = deep_in_the_stack(&|| block_on(hsm.generate_domain_key())).unwrap();
+    assert_eq!(occurrences(|i| !WRAP_KEY_INVERTED[i]), 1, "the root's key, after wrapping");
     hsm.forget_domain_key(sealed.id);
-    block_on(hsm.open_domain_key(&sealed)).unwrap();
+    deep_in_the_stack(&|| block_on(hsm.open_domain_key(&sealed))).unwrap();
+    assert_eq!(occurrences(|i| !WRAP_KEY_INVERTED[i]), 1, "the root's key, after unwrapping");
     let (secret, request) = hsm.reseal_request();
     let message = hsm.export_domain_key(sealed.id, &request).unwrap();
     // Checked immediately, since later calls scrub the same part of the stack.

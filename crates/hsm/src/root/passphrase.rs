@@ -14,7 +14,7 @@ use super::{RootFuture, RootKind, RootProvider};
 use crate::arena::{Arena, Secret};
 use crate::error::RootError;
 use crate::kdf::counter_hmac_sha256;
-use crate::provider::{AES_256_KEY_BYTES, CryptoProvider, RingProvider, scrub_stack};
+use crate::provider::{AES_256_KEY_BYTES, CryptoProvider, RingProvider, scrub_after, scrub_stack};
 use crate::secret_vec::SecretVec;
 
 /// Minimum length of a passphrase in bytes. A good passphrase is longer: this limit only prevents
@@ -146,15 +146,15 @@ fn stretch(
         .map_err(failed)?;
     let mut blocks = vec![Block::new(); params.block_count()];
     let mut root_key = arena.zeroed(AES_256_KEY_BYTES)?;
-    let stretched = Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-        .hash_password_into_with_memory(
+    let stretched = scrub_after(|| {
+        Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into_with_memory(
             passphrase.expose(),
             salt,
             root_key.expose_mut(),
             &mut blocks,
-        );
+        )
+    });
     blocks.iter_mut().for_each(Zeroize::zeroize);
-    scrub_stack();
     stretched.map(|()| root_key).map_err(failed)
 }
 

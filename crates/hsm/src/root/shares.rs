@@ -24,7 +24,7 @@ use zeroize::{Zeroize, Zeroizing};
 use super::core::root_arena;
 use crate::arena::{Arena, Secret};
 use crate::error::RootError;
-use crate::provider::{AES_256_KEY_BYTES, CryptoProvider, RingProvider, scrub_stack};
+use crate::provider::{AES_256_KEY_BYTES, CryptoProvider, RingProvider, scrub_after, scrub_stack};
 use crate::reseal::Rng;
 use crate::secret_vec::SecretVec;
 
@@ -76,8 +76,8 @@ impl Sharing {
         entropy: &dyn Entropy,
     ) -> Result<Shares, RootError> {
         check_counts(needed, count)?;
-        let parts = Gf256::split_bytes(needed.into(), count.into(), secret, Rng(entropy));
-        scrub_stack();
+        let parts =
+            scrub_after(|| Gf256::split_bytes(needed.into(), count.into(), secret, Rng(entropy)));
         let parts = Zeroizing::new(parts.map_err(|_| RootError::Crypto("secret sharing"))?);
         let shares = parts.iter().map(|part| Ok(self.share(id, (needed, count), part)?.0));
         let shares: Vec<Secret> = shares.collect::<Result<_, RootError>>()?;
@@ -134,8 +134,7 @@ impl Sharing {
     pub fn combine(shares: &[Share]) -> Option<SecretVec> {
         let part = |share: &Share| share.0.expose()[VALUE_AT - 1..CHECKSUM_AT].to_vec();
         let parts = Zeroizing::new(shares.iter().map(part).collect::<Vec<_>>());
-        let combined = Gf256::combine_bytes(&*parts).map(SecretVec::new);
-        scrub_stack();
+        let combined = scrub_after(|| Gf256::combine_bytes(&*parts).map(SecretVec::new));
         combined.ok()
     }
 }
