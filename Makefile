@@ -5,7 +5,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build package test-package
+.PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build package test-residue test-package
 .PHONY: test test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
 .PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console hot-code screenshot chaos fuzz sim clean
@@ -20,6 +20,9 @@ BUILD = cargo build --locked --workspace
 BUILT = --no-print-directory --keep-going --old-file=setup --old-file=setup-tests --old-file=test-binaries
 OPERATIONS = $(wildcard $(patsubst %,tests/clients/test_%.py,addresses backup* bootstrap deploy_* dev first_moments readiness watch))
 export AWS_EC2_METADATA_DISABLED = true
+# Link-time optimisation: `LTO=fat` or `LTO=false` (docs/decisions/0035-link-time-optimisation.md).
+LTO = $(if $(filter package test-package bench,$(MAKECMDGOALS)),fat,false)
+export CARGO_PROFILE_RELEASE_LTO ?= $(LTO)
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -66,7 +69,11 @@ package: $(BINARIES_BUILT) ## Build the Debian package and the image, in target/
 	deploy/package/deb.sh $(BINARIES) target/package
 	deploy/package/image.py $(BINARIES) target/package
 
-test-package: $(BINARIES_BUILT) $(VENV)/ready target/programs/ready ## Test the package under systemd, and the image under runc; needs root
+# What stays on the stack depends on the optimisation.
+test-residue: setup-release
+	cargo test --release --locked -p keyward-hsm -p keyward-crypto --test residue --test algorithms
+
+test-package: $(BINARIES_BUILT) $(if $(BINARIES_BUILT),test-residue) $(VENV)/ready target/programs/ready ## Test the package under systemd, and the image under runc; needs root
 	@deploy/setup.sh containers
 	$(PYTHON) -m pytest tests/clients/test_deploy_package.py tests/clients/test_deploy_image.py -m integration \
 		--keyward=$(BINARIES)/keyward

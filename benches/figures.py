@@ -187,7 +187,9 @@ def describe_hardware(cpuinfo: str, cores: int) -> str:
 
 def describe_build() -> str:
     git = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False)
-    return f"release, commit {git.stdout.strip()}" if git.returncode == 0 else "release"
+    lto = os.environ.get("CARGO_PROFILE_RELEASE_LTO", "false")
+    build = "release" if lto == "false" else f"release with LTO={lto}"
+    return f"{build}, commit {git.stdout.strip()}" if git.returncode == 0 else build
 
 
 def measure(benchmark: Benchmark) -> tuple[list[Figure], bool]:
