@@ -181,7 +181,7 @@ deny:
 advisories: ## Check the dependencies for known vulnerabilities (needs the network)
 	.ci/cargo-deny --locked check advisories
 
-bench: setup-release setup-tests ## Run the benchmarks, and rewrite docs/figures.md; takes an hour. ONLY=keys runs one
+bench: setup-release setup-tests ## Run the benchmarks, and rewrite docs/figures.md; takes an hour after the build. ONLY=keys runs one
 	python3 -B benches/figures.py $(ONLY)
 
 bench-quick: setup-release ## Compare the cost of calls with an echo server, in under two minutes; fails if a limit is exceeded
