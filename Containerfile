@@ -1,4 +1,4 @@
-# The image of Keyward (docs/install.md). `make package` builds the same image without an engine.
+# The image of Keyward (docs/start/install.md). `make package` builds the same image without an engine.
 #   docker build --file Containerfile --tag keyward .
 
 FROM rust:1.95-bookworm AS build

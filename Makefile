@@ -116,7 +116,7 @@ $(NODE_MODULES)/ready: tests/clients/javascript/package-lock.json | setup-tests
 	cd tests/clients/javascript && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	touch $@
 
-test-clients: test-parity test-other-clients ## Test unmodified clients, and check docs/parity.md
+test-clients: test-parity test-other-clients ## Test unmodified clients, and check docs/reference/parity.md
 
 test-parity: test-binaries $(VENV)/ready
 	$(PYTHON) -m pytest tests/clients/parity
@@ -152,7 +152,7 @@ test-integrations: setup-tests $(VENV)/integrations-ready target/programs/ready 
 	$(PYTHON) -m pytest tests/clients -m integration
 	$(PYTHON) -m pytest tests/upgrade -m integration
 
-parity: test-binaries $(VENV)/ready ## Run the conformance suite, and rewrite docs/parity.md
+parity: test-binaries $(VENV)/ready ## Run the conformance suite, and rewrite docs/reference/parity.md
 	$(PYTHON) -m pytest tests/clients/parity --write-parity
 
 check: fmt scripts clippy docs deny ## Check formatting, lints, docs and licenses
@@ -181,7 +181,7 @@ deny:
 advisories: ## Check the dependencies for known vulnerabilities (needs the network)
 	.ci/cargo-deny --locked check advisories
 
-bench: setup-release setup-tests ## Run the benchmarks, and rewrite docs/figures.md; takes an hour after the build. ONLY=keys runs one
+bench: setup-release setup-tests ## Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
 	python3 -B benches/figures.py $(ONLY)
 
 bench-quick: setup-release ## Compare the cost of calls with an echo server, in under two minutes; fails if a limit is exceeded
@@ -199,7 +199,7 @@ bench-console: build $(VENV)/ready ## Measure the web console with 100,000 keys;
 hot-code: build ## Profile a node with perf, and rewrite the list of functions that the linker keeps together
 	python3 -B benches/hot_code.py target/release/keyward
 
-screenshot: test-binaries $(VENV)/ready ## Rewrite docs/console.png from sample data
+screenshot: test-binaries $(VENV)/ready ## Rewrite docs/govern/console.png from sample data
 	$(PYTHON) tests/clients/console_sample.py target/debug/keyward
 
 chaos: setup-tests ## Ten minutes of random faults on three machines made of network namespaces

@@ -1,4 +1,4 @@
-"""Calculates the parts of README.md and docs/scale.md that follow from docs/figures.md.
+"""Calculates the parts of README.md and docs/test/sizing.md that follow from docs/reference/figures.md.
 
 Such a part stands between the lines `<!-- make bench: NAME -->` and `<!-- end -->`.
 """
@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 # The measured values, by benchmark and figure.
 Values = Mapping[str, Mapping[str, str]]
 
-PAGES = ["README.md", "docs/scale.md"]
+PAGES = ["README.md", "docs/test/sizing.md"]
 PART = re.compile(r"(<!-- make bench: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 RATES = [1_000, 10_000, 100_000]
 KEYS = [100_000, 1_000_000, 10_000_000]

@@ -1,4 +1,4 @@
-"""Runs benchmarks, and rewrites their sections of docs/figures.md.
+"""Runs benchmarks, and rewrites their sections of docs/reference/figures.md.
 
 A benchmark appends its figures to the file that the variable BENCH_FIGURES names: one line for each, with the name,
 the value and the limit, separated by tabs. Its last line is "end". Without that line, its section stays as it is.
@@ -18,13 +18,13 @@ from typing import NamedTuple
 import derived
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGE = ROOT / "docs/figures.md"
+PAGE = ROOT / "docs/reference/figures.md"
 VARIABLE = "BENCH_FIGURES"
 END = "end"
 HEADER = """# Figures
 
 `make bench` writes this page, and `make bench ONLY=NAME` one section. Unless stated otherwise, calls use gRPC,
-with 64 in flight. Parentheses hold the 96 % interval. [Performance](performance.md) explains the method.
+with 64 in flight. Parentheses hold the 96 % interval. [Performance](../internals/performance.md) explains the method.
 """
 
 
@@ -236,7 +236,7 @@ def derived_pages() -> dict[Path, str]:
 
 def main() -> None:
     known = [benchmark.name for benchmark in BENCHMARKS]
-    parser = argparse.ArgumentParser(description="Runs benchmarks, and rewrites their sections of docs/figures.md.")
+    parser = argparse.ArgumentParser(description="Runs benchmarks, and rewrites their sections of the figures.")
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(known)} (default: all)")
     names = parser.parse_args().names or known
     if unknown := [name for name in names if name not in known]:

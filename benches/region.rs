@@ -1,6 +1,6 @@
-//! The benchmarks of `docs/figures.md` that run on real processes. They print each figure with its
-//! limit: `cargo bench -p keyward --bench region -- --only keys --keys 100000`. `make bench` runs
-//! each of them, and writes the page.
+//! The benchmarks of `docs/reference/figures.md` that run on real processes. They print each figure
+//! with its limit: `cargo bench -p keyward --bench region -- --only keys --keys 100000`. `make
+//! bench` runs each of them, and writes the page.
 
 #[path = "figures/access.rs"]
 mod access;

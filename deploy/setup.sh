@@ -62,7 +62,7 @@ if [ "${1:-build}" = test ]; then
     # Wrong clocks, and network namespaces.
     need libfaketime has_faketime
     need iproute2 command -v ip
-    # The commands in docs/audit.md.
+    # The commands in docs/govern/audit.md.
     need jq jq --version
     need openssl openssl version
     need xxd command -v xxd

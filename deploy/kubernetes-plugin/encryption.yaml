@@ -1,4 +1,4 @@
-# For the API server's --encryption-provider-config (docs/kubernetes-secrets.md).
+# For the API server's --encryption-provider-config (docs/develop/kubernetes-secrets.md).
 apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources:

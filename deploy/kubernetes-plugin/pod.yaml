@@ -1,4 +1,4 @@
-# A static pod for /etc/kubernetes/manifests on each control-plane host (docs/kubernetes-secrets.md).
+# A static pod for /etc/kubernetes/manifests on each control-plane host (docs/develop/kubernetes-secrets.md).
 # Change the image, the endpoints and the key.
 apiVersion: v1
 kind: Pod

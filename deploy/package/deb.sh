@@ -45,7 +45,7 @@ keyward\\-s3 \\- an S3 server that encrypts objects with Keyward
 $("$binaries/keyward-s3" --help | sed 's/\\/\\e/g; s/-/\\-/g; s/^/\\\&/')
 .fi
 .SH SEE ALSO
-keyward(1), /usr/share/doc/keyward/docs/s3.md
+keyward(1), /usr/share/doc/keyward/docs/develop/s3.md
 END
 
 cp -r README.md ARCHITECTURE.md docs deploy/package/copyright "$doc"

@@ -164,7 +164,7 @@ groups:
           summary: "The upgrade of {{ $labels.kms_region }} is not finalized"
           description: >-
             New features stay off until then. Once all nodes run the new binary, run `keyward cluster upgrade finalize`.
-          manual: upgrade.md
+          manual: operate/upgrade.md
 
   - name: keyward-roots
     rules:
@@ -256,7 +256,7 @@ groups:
             humanizePercentage }} free
           description: >-
             Enlarge the disk, or limit the audit trail with `audit.keep_bytes` or `audit.keep_days`.
-          manual: audit.md#files
+          manual: govern/audit.md#files
 
       - alert: KeywardDiskFull
         expr: keyward_disk_free_bytes / keyward_disk_size_bytes < 0.02
@@ -268,7 +268,7 @@ groups:
             humanizePercentage }} free
           description: >-
             Free space now: a node that cannot write serves no calls. Delete no file of the node by hand.
-          manual: audit.md#files
+          manual: govern/audit.md#files
 
       - alert: KeywardAuditFailing
         expr: keyward_audit_failing == 1
@@ -279,7 +279,7 @@ groups:
             {{ $labels.instance }} in {{ $labels.kms_region }} cannot write its audit trail, and serves no calls
           description: >-
             The node's log has the error. Free space on the disk, or repair it. The node then resumes by itself.
-          manual: audit.md#files
+          manual: govern/audit.md#files
 
       - alert: KeywardAuditChainBroken
         expr: keyward_audit_chain_broken == 1
@@ -289,7 +289,7 @@ groups:
           description: >-
             Copy its audit directory, and run `keyward audit verify`. Treat the machine as compromised until you know
             the cause.
-          manual: audit.md#if-verification-fails
+          manual: govern/audit.md#if-verification-fails
 
       - alert: KeywardAuditNotCommitted
         expr: |-
@@ -302,7 +302,7 @@ groups:
           description: >-
             Changes to its newest records would go unnoticed. Check that the node reaches the leader: `keyward cluster
             status --check`.
-          manual: audit.md#the-chain
+          manual: govern/audit.md#the-chain
 
       - alert: KeywardDeletionsNotPurged
         expr: keyward_deletions_unpurged > 0
@@ -312,7 +312,7 @@ groups:
           summary: "Deleted key material is still on the disk of {{ $labels.instance }} in {{ $labels.kms_region }}"
           description: >-
             The node must rewrite its files. Check its log, and the free space of its data directory.
-          manual: keys.md
+          manual: develop/keys.md
 
       - alert: KeywardLogLinesLost
         expr: increase(keyward_log_lines_lost_total[15m]) > 0
@@ -439,7 +439,7 @@ groups:
           summary: "Imported key material in {{ $labels.kms_region }} expires in {{ $value | humanizeDuration }}"
           description: >-
             Its key is unusable from then on. Import the same material again, with a later date: `keyward key import`.
-          manual: keys.md#importing-key-material
+          manual: develop/keys.md#importing-key-material
 
   - name: keyward-callers
     rules:
@@ -451,7 +451,7 @@ groups:
           description: >-
             `keyward break-glass status` shows who opened it, why, and what changed. End it with `keyward break-glass
             close`.
-          manual: access.md#break-glass
+          manual: govern/policies.md#break-glass
 
       - alert: KeywardPendingDeletionKeyUsed
         expr: sum by (kms_region) (increase(keyward_pending_deletion_uses_total[15m])) > 0
@@ -460,7 +460,7 @@ groups:
           summary: "Somebody in {{ $labels.kms_region }} needs a key that is pending deletion"
           description: >-
             The node's log names the key. Run `keyward key cancel-deletion` before its date.
-          manual: keys.md
+          manual: develop/keys.md
 
       - alert: KeywardAuthenticationFailing
         expr: sum by (kms_region, reason) (rate(keyward_authentication_failures_total[5m])) > 0.1
@@ -492,7 +492,7 @@ groups:
           summary: "{{ $labels.instance }} in {{ $labels.kms_region }} cannot use a custom key store"
           description: >-
             Calls on the store's keys fail. `keyward hsm list` and the node's log name the store and the cause.
-          manual: key-stores.md
+          manual: operate/key-stores.md
 
       - alert: KeywardKeyStoreDiffers
         expr: max by (kms_region) (keyward_key_store_orphans + keyward_key_store_missing_keys) > 0
@@ -503,7 +503,7 @@ groups:
           description: >-
             `keyward hsm list` names the keys. Restore a missing key from a backup of the HSM. Keyward never destroys
             an orphan, because data may need it.
-          manual: key-stores.md
+          manual: operate/key-stores.md
 
       - alert: KeywardCertificatesRejected
         expr: |-
@@ -573,7 +573,7 @@ groups:
           summary: "An account in {{ $labels.kms_region }} has used up its audit budget, and its calls are throttled"
           description: >-
             The log names the account. Stop the caller that floods the trail, or raise `audit.permitted_budget_bytes`.
-          manual: audit.md#permitted-calls
+          manual: govern/audit.md#permitted-calls
 
       - alert: KeywardAuditSummarizing
         expr: sum by (kms_region) (rate(keyward_audit_summarized_calls_total[5m])) > 0
@@ -584,4 +584,4 @@ groups:
           description: >-
             `keyward audit query --event SummarizeCalls` shows who floods it. Stop that caller, or raise
             `audit.budget_bytes`.
-          manual: audit.md#summaries
+          manual: govern/audit.md#summaries

@@ -40,7 +40,7 @@ const SECONDS: u64 = 90;
 /// Maximum time after the last fault until everything works again.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// The kinds of faults, as in `docs/faults.md`.
+/// The kinds of faults, as in `docs/internals/tested-faults.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     LeaderKilled,

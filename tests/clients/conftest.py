@@ -15,7 +15,7 @@ from support import OTHER_REGION, REGION, ROOT, Regions, ignore_aws_configuratio
 
 def pytest_addoption(parser):
     parser.addoption("--keyward", default=ROOT / "target/debug/keyward", help="the binary to test")
-    parser.addoption("--write-parity", action="store_true", help="rewrite docs/parity.md")
+    parser.addoption("--write-parity", action="store_true", help="rewrite docs/reference/parity.md")
 
 
 def pytest_configure():

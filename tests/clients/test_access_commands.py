@@ -1,4 +1,4 @@
-"""The commands of docs/access.md."""
+"""The commands of docs/govern/policies.md."""
 import base64
 import hashlib
 import itertools
@@ -117,7 +117,7 @@ def key(dev):
 
 def test_try_it_works_in_a_second_region_after_a_restart(regions):
     regions.restart()
-    script = find(r"## Try it.*?```sh\n(.*?)```", (ROOT / "docs/access.md").read_text())
+    script = find(r"## Try it.*?```sh\n(.*?)```", (ROOT / "docs/govern/policies.md").read_text())
     script = script.replace("dev env", f"dev env --data {regions.data} --region {OTHER_REGION}")
     prelude = f"""keyward() {{ '{regions.binary}' "$@"; }}; aws() {{ '{AWS_CLI}' "$@"; }}\n"""
     result = subprocess.run(["sh", "-c", prelude + script], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)

@@ -1,4 +1,4 @@
-"""The commands and scripts of docs/audit.md, and forgeries on real nodes."""
+"""The commands and scripts of docs/govern/audit.md, and forgeries on real nodes."""
 import base64
 import contextlib
 import datetime
@@ -26,7 +26,7 @@ LINE = re.compile(rb'(.{44}).{8}(","sequence":\d+,"nodeId":\d+),"chain":"(\w+)"(
 
 def documented(text):
     """Returns the block of code in the page that contains a text."""
-    blocks = re.findall(r"```\w+\n(.*?)```", (ROOT / "docs/audit.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```\w+\n(.*?)```", (ROOT / "docs/govern/audit.md").read_text(), re.DOTALL)
     return next(block for block in blocks if text in block)
 
 

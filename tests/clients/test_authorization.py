@@ -1,4 +1,4 @@
-"""Who may use a key (docs/access.md). The expected results follow AWS's documentation."""
+"""Who may use a key (docs/govern/policies.md). The expected results follow AWS's documentation."""
 import json
 import re
 import uuid

@@ -1,4 +1,4 @@
-"""Queries that people write for CloudTrail find Keyward's records (docs/audit.md)."""
+"""Queries that people write for CloudTrail find Keyward's records (docs/govern/audit.md)."""
 
 import datetime
 import gzip

@@ -1,4 +1,4 @@
-"""Every report says what it does not cover (docs/audit.md, docs/usage.md)."""
+"""Every report says what it does not cover (docs/govern/audit.md, docs/govern/usage.md)."""
 
 import csv
 import datetime

@@ -85,7 +85,7 @@ def test_installing_starts_nothing_and_brings_all_files(machine):
         "/usr/share/man/man1/keyward-cluster-init.1.gz",
         "/usr/share/zsh/vendor-completions/_keyward",
         "/usr/share/fish/vendor_completions.d/keyward.fish",
-        "/usr/share/doc/keyward/docs/install.md",
+        "/usr/share/doc/keyward/docs/start/install.md",
     } <= installed
     assert "_keyward" in machine.run("source /usr/share/bash-completion/completions/keyward; complete -p keyward")
     assert machine.shell(f"dpkg --listfiles keyward | xargs grep -d skip -Il {ROOT}/").stdout == ""
@@ -164,7 +164,7 @@ def test_a_region_forms_by_itself_under_the_unit(machine):
 
 
 def test_the_steps_of_the_kubernetes_page_end_with_a_healthy_plugin(machine):
-    page = (ROOT / "docs/kubernetes-secrets.md").read_text()
+    page = (ROOT / "docs/develop/kubernetes-secrets.md").read_text()
     create_key, create_user, start = re.findall(r"(?s)```sh\n(.*?)```", page)[:3]
     machine.run(f"keyward cluster init --address localhost:7100; systemctl start keyward\n{USER}{CREATE_KEY}")
     key = re.search(r"key/([\w-]+)", machine.run(USER + create_key))[1]

@@ -1,4 +1,4 @@
-"""Sessions, the sessions of services, and break-glass end with their source (docs/access.md)."""
+"""Sessions, the sessions of services, and break-glass end with their source (docs/govern/policies.md)."""
 
 import datetime
 import hashlib

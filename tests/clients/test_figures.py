@@ -1,4 +1,4 @@
-"""The writer of docs/figures.md, with small programs in place of benchmarks."""
+"""The writer of docs/reference/figures.md, with small programs in place of benchmarks."""
 
 import importlib.util
 import sys

@@ -1,4 +1,4 @@
-"""The files of docs/files.md, as editors, shells and mail programs save them."""
+"""The files of docs/reference/input-files.md, as editors, shells and mail programs save them."""
 
 import base64
 import datetime

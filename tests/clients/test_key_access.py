@@ -1,4 +1,4 @@
-"""`keyward key access` and `keyward policy preview`, compared with real calls (docs/access.md)."""
+"""`keyward key access` and `keyward policy preview`, compared with real calls (docs/govern/policies.md)."""
 
 import json
 

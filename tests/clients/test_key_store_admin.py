@@ -1,4 +1,4 @@
-"""Operators register tokens, accounts manage their stores, and a restore keeps both safe (docs/key-stores.md)."""
+"""Operators register tokens, accounts manage their stores, and a restore keeps both safe."""
 
 import base64
 import itertools

@@ -1,4 +1,4 @@
-"""External key stores, against the proxy of `xks_proxy.py` (docs/key-stores.md)."""
+"""External key stores, against the proxy of `xks_proxy.py` (docs/operate/key-stores.md)."""
 
 import base64
 import contextlib

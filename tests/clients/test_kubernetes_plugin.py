@@ -1,4 +1,4 @@
-"""`keyward kubernetes-plugin`, with a caller of our own on its socket (docs/kubernetes-secrets.md)."""
+"""`keyward kubernetes-plugin`, with a caller of our own on its socket (docs/develop/kubernetes-secrets.md)."""
 
 import base64
 import contextlib

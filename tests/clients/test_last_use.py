@@ -1,4 +1,4 @@
-"""kms:TrailingDaysWithoutKeyUsage as a guard against disabling or deleting a key in use (docs/access.md)."""
+"""kms:TrailingDaysWithoutKeyUsage as a guard against disabling or deleting a key in use (docs/govern/policies.md)."""
 
 import json
 

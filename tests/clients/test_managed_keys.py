@@ -1,4 +1,4 @@
-"""AWS managed keys (docs/keys.md)."""
+"""AWS managed keys (docs/develop/keys.md)."""
 import itertools
 import json
 from concurrent.futures import ThreadPoolExecutor

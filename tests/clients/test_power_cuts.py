@@ -1,4 +1,4 @@
-"""Power cuts of real nodes and of the S3 server: everything that was not synced is damaged (docs/faults.md)."""
+"""Power cuts of real nodes and of the S3 server: everything that was not synced is damaged."""
 
 import itertools
 import json

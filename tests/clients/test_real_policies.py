@@ -1,4 +1,4 @@
-"""Policies as people write them for AWS (docs/access.md): its services, its managed policies, and its grammar."""
+"""Policies as people write them for AWS: its services, its managed policies, and its grammar."""
 
 import json
 import os

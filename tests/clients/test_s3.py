@@ -1,4 +1,4 @@
-"""Objects in keyward-s3 (docs/s3.md): encryption, ranges, multipart uploads, checksums and the aws CLI."""
+"""Objects in keyward-s3 (docs/develop/s3.md): encryption, ranges, multipart uploads, checksums and the aws CLI."""
 import base64
 import functools
 import hashlib

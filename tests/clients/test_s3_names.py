@@ -1,4 +1,4 @@
-"""Names, headers and settings as keyward-s3 reads and writes them (docs/s3.md)."""
+"""Names, headers and settings as keyward-s3 reads and writes them (docs/develop/s3.md)."""
 
 import urllib.parse
 from xml.etree import ElementTree

@@ -1,4 +1,4 @@
-"""pyarrow, s5cmd, rclone and Terraform's backend with keyward-s3, configured as docs/s3.md shows; and a rollback."""
+"""pyarrow, s5cmd, rclone and Terraform's backend with keyward-s3, configured as the manual shows; and a rollback."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""AES256, and the settings `encrypt_new_buckets` and `account_bytes` of keyward-s3 (docs/s3.md)."""
+"""AES256, and the settings `encrypt_new_buckets` and `account_bytes` of keyward-s3 (docs/develop/s3.md)."""
 
 import base64
 import hashlib

@@ -1,4 +1,4 @@
-"""Runs the pages of docs/scenarios, one after the other in the same Regions.
+"""Runs the pages of docs/govern/scenarios, one after the other in the same Regions.
 
 Every command in an `sh` block must succeed, unless it ends with `# fails`. If a `text` block follows, the output must
 have its lines, in their order. `...` matches anything within a line, and the amount of white space does not matter.
@@ -11,7 +11,7 @@ import pytest
 
 from support import AWS_CLI, ROOT, TIMEOUT_SECONDS, Regions
 
-INDEX = ROOT / "docs/scenarios/README.md"
+INDEX = ROOT / "docs/govern/scenarios/README.md"
 PAGES = sorted(set(INDEX.parent.glob("*.md")) - {INDEX})
 END = "=== end of block"
 

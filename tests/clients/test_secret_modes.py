@@ -1,4 +1,4 @@
-"""Who may have access to a file with a secret (docs/files.md)."""
+"""Who may have access to a file with a secret (docs/reference/input-files.md)."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""Over a narrow link, a Region gets signing keys for its own name, and no secrets (docs/security.md)."""
+"""Over a narrow link, a Region gets signing keys for its own name, and no secrets (docs/govern/threat-model.md)."""
 
 import json
 from unittest import mock

@@ -1,4 +1,4 @@
-"""Clients with TLS, and with the variables that docs/clients.md names."""
+"""Clients with TLS, and with the variables that docs/develop/sdks.md names."""
 import pytest
 
 from support import AWS_CLI, JAVASCRIPT, REGION, Regions, run

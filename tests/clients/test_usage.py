@@ -1,4 +1,4 @@
-"""docs/usage.md, and the service events of the audit trail."""
+"""docs/govern/usage.md, and the service events of the audit trail."""
 import csv
 import io
 import os
@@ -29,7 +29,7 @@ def rows(person, options):
 
 
 def test_the_page_works(dev_env, binary, tmp_path):
-    script = find(r"```sh\neval[^\n]*(.*?)```", (ROOT / "docs/usage.md").read_text())
+    script = find(r"```sh\neval[^\n]*(.*?)```", (ROOT / "docs/govern/usage.md").read_text())
     path = f"{os.path.dirname(binary)}:{os.environ['PATH']}"
     output = run("bash", "-ec", script, cwd=tmp_path, env={**os.environ, "PATH": path})
     assert f"{IAM}:user/dev" in output and "(alias/invoices)" in output

@@ -283,7 +283,7 @@ async fn a_passphrase_root_opens_only_with_its_passphrase() {
     assert!(shown.contains("argon2id") && !shown.contains("passphrase\n"), "{shown}");
 }
 
-/// Exit status and errors are as described in docs/operate.md, "Scripts".
+/// Exit status and errors are as described in docs/operate/README.md, "Scripts".
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_return_the_documented_exit_status_and_errors() {
     let mut region = Region::start(1);

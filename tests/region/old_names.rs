@@ -1,5 +1,5 @@
-//! Programs from before version 0.1.0 keep working (`docs/old-names.md`). Each test uses the old
-//! forms as such a program does.
+//! Programs from before version 0.1.0 keep working (`docs/reference/earlier-versions.md`). Each
+//! test uses the old forms as such a program does.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The hash chain. `docs/audit.md` specifies it, with a script that checks it.
+//! The hash chain. `docs/govern/audit.md` specifies it, with a script that checks it.
 //!
 //! ```text
 //! {"additionalEventData":{"keyward":{"crc32":"...","sequence":42,"nodeId":1,"chain":"..."},...}

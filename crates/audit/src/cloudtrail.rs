@@ -1,4 +1,5 @@
-//! The events that CloudTrail would have for a record (`docs/audit.md`, "CloudTrail's shape").
+//! The events that CloudTrail would have for a record (`docs/govern/audit.md`, "CloudTrail's
+//! shape").
 //!
 //! A record stores each fact once, in the form that all versions can read. What follows from these
 //! facts is added here, when a record is read. So it costs calls nothing, and old records get it too.

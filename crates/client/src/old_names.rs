@@ -1,4 +1,4 @@
-//! The names that items had before version 0.1.0 (`docs/old-names.md`).
+//! The names that items had before version 0.1.0 (`docs/reference/earlier-versions.md`).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The commands of `docs/access.md`, and their calls of actions.
+//! The commands of `docs/govern/policies.md`, and their calls of actions.
 
 mod approvals;
 mod break_glass;

@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-/// The exit status of a failed command. Scripts rely on it: see "Scripts" in `docs/operate.md`.
+/// The exit status of a failed command. Scripts rely on it: see "Scripts" in
+/// `docs/operate/README.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
@@ -328,7 +329,7 @@ mod tests {
 
     use super::*;
 
-    /// As in the table in docs/operate.md, "Scripts".
+    /// As in the table in docs/operate/README.md, "Scripts".
     #[test]
     fn an_invalid_argument_is_a_usage_error_and_an_expired_certificate_is_not() {
         let expired = Failure::from(ConfigError::Expired("1 May".to_owned()));

@@ -1,5 +1,5 @@
-//! The names that JSON fields had before version 0.1.0 (`docs/old-names.md`). The output has both
-//! names, so that scripts for either work.
+//! The names that JSON fields had before version 0.1.0 (`docs/reference/earlier-versions.md`). The
+//! output has both names, so that scripts for either work.
 
 use serde_json::Value;
 

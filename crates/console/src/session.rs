@@ -1,4 +1,4 @@
-//! The options with which a command calls without a certificate (`docs/web-identity.md`).
+//! The options with which a command calls without a certificate (`docs/develop/web-identity.md`).
 //!
 //! The SDKs' variables are not options of the parser. A pod may have them for AWS itself, so they
 //! count only if no certificate is named, and no value of theirs can fail such a command.

@@ -1,4 +1,4 @@
-//! Drills from before version 0.1.0 (`docs/old-names.md`).
+//! Drills from before version 0.1.0 (`docs/reference/earlier-versions.md`).
 //!
 //! Some values in a report were renamed, and a report has room for only one text. So the drill's
 //! file decides: if it has the old key `lasts`, its report has the old texts.

@@ -1,5 +1,5 @@
 //! Known bugs. Each one breaks a rule on purpose, to show that the simulator detects it
-//! (`docs/simulation.md`).
+//! (`docs/internals/simulation.md`).
 //!
 //! In a release build, [`on`] is a constant `false`, and the program contains no code of any bug.
 //! Builds with debug assertions contain all bugs, so that the simulator shares the build of the

@@ -1,6 +1,7 @@
 //! The one reader of the files that people give to Keyward. A file gives the same result however an
 //! editor, a shell or a mail program has saved it. An error names the file, the position and the
-//! cause, and never quotes the file, which may hold a secret. `docs/files.md` has the rules.
+//! cause, and never quotes the file, which may hold a secret. `docs/reference/input-files.md` has
+//! the rules.
 //!
 //! # Files
 //! * `input.rs`: reads a file or standard input, up to the limit of its kind (`kind.rs`).

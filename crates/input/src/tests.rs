@@ -90,7 +90,7 @@ fn a_file_that_is_no_text_is_rejected_with_the_position() {
 
 #[test]
 fn each_kind_has_the_limit_that_the_manual_states() {
-    let manual = include_str!("../../../docs/files.md");
+    let manual = include_str!("../../../docs/reference/input-files.md");
     for kind in Kind::ALL {
         assert!(manual.contains(&format!("| {} | {} |", kind.name, kind.limit())), "{kind:?}");
     }

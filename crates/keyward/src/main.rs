@@ -110,7 +110,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         }
         Command::Drill(command) => keyward_drill::drill(format, command).await,
         Command::Parity => {
-            let page = include_str!("../../../docs/parity.md");
+            let page = include_str!("../../../docs/reference/parity.md");
             match format {
                 Format::Table => {
                     output::write(page.as_bytes()).map_err(|e| output::write_error(&e))?

@@ -1,4 +1,5 @@
-//! The KMS v2 plugin for the API server of Kubernetes. `docs/kubernetes-secrets.md` is its manual.
+//! The KMS v2 plugin for the API server of Kubernetes. `docs/develop/kubernetes-secrets.md` is its
+//! manual.
 //!
 //! **Invariant:** the plugin is an ordinary client of a Region. It keeps no plaintext, and never
 //! issues a `key_id` again after it has issued another one.

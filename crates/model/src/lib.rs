@@ -14,7 +14,7 @@
 //! * `limits.rs`: the limits and defaults of calls and of stored objects.
 //! * `schema.rs`: declares what later schemas have added to stored records.
 //! * `access.rs`: what another node, another Region or a joining machine may request
-//!   (`docs/security.md`).
+//!   (`docs/govern/threat-model.md`).
 
 mod access;
 mod causes;

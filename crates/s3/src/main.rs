@@ -1,4 +1,4 @@
-//! An S3 server that encrypts objects with Keyward (`docs/s3.md`).
+//! An S3 server that encrypts objects with Keyward (`docs/develop/s3.md`).
 //!
 //! `front.rs` shows every step of a request, `operations.rs` declares the operations, and `api/`
 //! has their handlers. `store/` owns the data directory, and `format.rs` defines its encryption.
@@ -53,7 +53,7 @@ Examples:
   keyward-s3 --config /etc/keyward-s3/keyward-s3.toml
   keyward dev up --s3    # starts Keyward and this server on one machine
 
-docs/s3.md describes the setup, and deploy/keyward-s3.toml each setting.";
+docs/develop/s3.md describes the setup, and deploy/keyward-s3.toml each setting.";
 
 /// An S3 server that encrypts objects with Keyward
 #[derive(Parser)]

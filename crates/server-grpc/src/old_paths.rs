@@ -1,4 +1,4 @@
-//! The paths that RPCs had before version 0.1.0 (`docs/old-names.md`).
+//! The paths that RPCs had before version 0.1.0 (`docs/reference/earlier-versions.md`).
 
 use http::Uri;
 use keyward_api::Rpc;

@@ -1,5 +1,5 @@
-//! Usage (`docs/usage.md`). Each node counts its calls in memory, and adds them to the replicated
-//! totals every minute. So no call writes a Raft entry.
+//! Usage (`docs/govern/usage.md`). Each node counts its calls in memory, and adds them to the
+//! replicated totals every minute. So no call writes a Raft entry.
 
 mod series;
 

@@ -5,7 +5,7 @@
 //!
 //! The simulation covers everything from `service` down to the key-value store, over a network that
 //! delivers whole messages. It leaves out gRPC, TLS and RocksDB, which tests on real processes
-//! cover. `docs/simulation.md` has the details.
+//! cover. `docs/internals/simulation.md` has the details.
 //!
 //! **Invariant:** the same seed gives the same run, step by step, in any process. No code here or
 //! below reads a real clock, takes randomness from the operating system or iterates in a random

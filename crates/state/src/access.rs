@@ -1,4 +1,5 @@
-//! The rows that decide who may do what (`docs/access.md`), with their indexes and queries.
+//! The rows that decide who may do what (`docs/govern/policies.md`), with their indexes and
+//! queries.
 
 mod ancestor;
 mod approval;

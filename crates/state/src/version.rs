@@ -18,7 +18,7 @@ impl RegionVersion {
     pub const OLDEST: Self = Self(3);
     /// Added certificate families, and versions of Regions and links.
     pub const CERTIFICATE_FAMILIES: Self = Self(4);
-    /// Added what the guards of `docs/security.md` store.
+    /// Added what the guards of `docs/govern/threat-model.md` store.
     pub const GUARDS: Self = Self(5);
     /// Added the results of changes that an SDK may retry.
     pub const SAFE_RETRIES: Self = Self(6);

@@ -1,4 +1,4 @@
-//! `keyward ui`: the web console (`docs/console.md`).
+//! `keyward ui`: the web console (`docs/govern/console.md`).
 //!
 //! **Invariant:** the console is an ordinary client. Only the Region decides, and it records every
 //! call under the name of the person who runs the console.

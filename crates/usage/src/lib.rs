@@ -1,4 +1,4 @@
-//! Hourly totals of calls and keys, and what AWS would charge for them (`docs/usage.md`).
+//! Hourly totals of calls and keys, and what AWS would charge for them (`docs/govern/usage.md`).
 //!
 //! A node counts each call in a [`Series`]. The replicated state stores the [`Counts`] of each series
 //! and [`Hour`]. A [`ReportBuilder`] adds them up, and applies the [`prices`].

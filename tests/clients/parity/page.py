@@ -1,4 +1,4 @@
-"""Formats the parity table as docs/parity.md. `keyward parity` prints the page, so it must read well as plain text."""
+"""Formats the parity table as docs/reference/parity.md. `keyward parity` prints the page, so it must read well as plain text."""
 import collections
 import textwrap
 
@@ -30,7 +30,7 @@ documentation; nobody has run them against AWS. Error names omit the suffix `Exc
 ## Differences in custom key stores
 
 * A store of the type AWS_CLOUDHSM is any PKCS#11 token that an operator has registered under a
-  cluster id ([custom key stores](key-stores.md)). KeyStorePassword is the PIN of the token's user.
+  cluster id ([custom key stores](../operate/key-stores.md)). KeyStorePassword is the PIN of the token's user.
   TrustAnchorCertificate is required only if the registration has one.
 * Such a store can also have RSA and ECDSA keys that sign. GetPublicKey works while they are
   Unavailable; Sign and Verify do not.
@@ -59,7 +59,7 @@ documentation; nobody has run them against AWS. Error names omit the suffix `Exc
 The named test calls the action over AWS's protocol and over gRPC, and checks each response against
 botocore's model. (Only AWS's protocol has AssumeRoleWithWebIdentity.)
 The tests do not cause every error that an action declares. Keyward has no other
-actions of IAM or STS. [Who may use a key](access.md) lists the differences from AWS.
+actions of IAM or STS. [Who may use a key](../govern/policies.md) lists the differences from AWS.
 
 {actions}
 

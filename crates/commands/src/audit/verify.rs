@@ -111,7 +111,8 @@ pub async fn verify(connect: &ConnectArgs, args: VerifyArgs) -> Result<(), Failu
     if failed.is_empty() {
         return complete;
     }
-    Err(Failure::new(failed.join("; ")).next("see \"If verification fails\" in docs/audit.md"))
+    Err(Failure::new(failed.join("; "))
+        .next("see \"If verification fails\" in docs/govern/audit.md"))
 }
 
 /// A node, and what its verification has found.

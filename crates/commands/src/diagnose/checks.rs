@@ -121,7 +121,7 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
         for name in ["recovery-key", "backup"] {
             findings.extend(Check::run(name, &Ok(()), |c, ()| {
                 let detail = format!("needs Region version {}", RegionVersion::RECOVERY_KEYS);
-                c.add(Severity::Problem, detail, "upgrade, and finalize (docs/upgrade.md)");
+                c.add(Severity::Problem, detail, "upgrade, and finalize (docs/operate/upgrade.md)");
                 String::new()
             }));
         }

@@ -120,7 +120,7 @@ impl Binary {
             let problem = "is older than the release 0.1.0, where rolling upgrades begin";
             return Err(invalid(
                 problem,
-                "use 0.1.0 or later; see docs/upgrade.md for older builds",
+                "use 0.1.0 or later; see docs/operate/upgrade.md for older builds",
             ));
         }
         let help = print(&path, &["cluster", "upgrade", "--help"]).await.unwrap_or_default();

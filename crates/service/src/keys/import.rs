@@ -1,4 +1,4 @@
-//! Imported key material: import, deletion and expiry (`docs/keys.md`).
+//! Imported key material: import, deletion and expiry (`docs/develop/keys.md`).
 
 use std::sync::Arc;
 

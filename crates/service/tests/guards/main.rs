@@ -1,5 +1,5 @@
-//! Seeded random sequences of calls against rules 1 and 2 of `docs/security.md`. This is an executable
-//! of its own, because it switches known bugs on for the whole process.
+//! Seeded random sequences of calls against rules 1 and 2 of `docs/govern/threat-model.md`. This is
+//! an executable of its own, because it switches known bugs on for the whole process.
 
 #![allow(clippy::unwrap_used, reason = "helpers of a test")]
 

@@ -118,7 +118,7 @@ pub async fn break_links(sim: &Arc<Simulation>, mut rng: SimRng) {
 
 /// Checks that the others serve after a start of all nodes, while `faulty` can open no connection.
 /// Before Region version 5 they cannot fetch its log. If that is the longest one, an operator must
-/// stop it (`docs/faults.md`).
+/// stop it (`docs/internals/tested-faults.md`).
 pub(crate) async fn must_serve_after_cold_start(
     sim: &Arc<Simulation>,
     faulty: usize,

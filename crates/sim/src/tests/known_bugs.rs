@@ -1,5 +1,5 @@
 //! Proof that the simulator finds bugs. Each known bug must violate the expected invariant
-//! (docs/simulation.md, "Known bugs"). `make test-sim` runs this test.
+//! (docs/internals/simulation.md, "Known bugs"). `make test-sim` runs this test.
 //!
 //! Any change of the code gives every seed another run. So no case names a seed: the search starts
 //! at seed 0, and a bug that random faults rarely find has a scene.

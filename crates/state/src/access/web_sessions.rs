@@ -1,4 +1,4 @@
-//! The room for sessions that began with a web identity (`docs/access.md`, "Limits").
+//! The room for sessions that began with a web identity (`docs/govern/policies.md`, "Limits").
 //!
 //! Thousands of workloads can share a role, or even a subject. So these sessions are not counted
 //! like others. They share a part of their account's budget, and no subject gets all of it.

@@ -1,8 +1,8 @@
 //! Checks the updates that linked Regions send, before they are merged.
 //!
-//! A linked Region may be malicious (`docs/security.md`), so each value that it sends is bounded.
-//! The limits are far above what Regions need. The leader leaves invalid updates out of the command
-//! that it proposes, and [`apply`](crate::apply) rejects a command that contains one.
+//! A linked Region may be malicious (`docs/govern/threat-model.md`), so each value that it sends is
+//! bounded. The limits are far above what Regions need. The leader leaves invalid updates out of
+//! the command that it proposes, and [`apply`](crate::apply) rejects a command that contains one.
 
 use std::collections::BTreeSet;
 

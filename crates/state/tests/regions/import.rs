@@ -248,7 +248,7 @@ fn a_promoted_region_learns_of_a_replica_that_the_lost_primary_created() {
     test.check_agreement();
 }
 
-/// These are the steps in `docs/keys.md`.
+/// These are the steps in `docs/develop/keys.md`.
 #[test]
 fn operators_can_connect_replicas_that_only_the_lost_primary_knew_of() {
     let mut test = symmetric();

@@ -1,5 +1,5 @@
 //! The values of condition keys. Each is looked up only if a policy tests it. A key exists for
-//! exactly the actions for which AWS supplies it: `docs/parity.md` has the list.
+//! exactly the actions for which AWS supplies it: `docs/reference/parity.md` has the list.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

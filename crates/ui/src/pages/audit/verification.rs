@@ -171,7 +171,7 @@ fn findings(found: &Verification) -> Markup {
         p {
             strong { "What to do: " } "Keep the evidence first: copy the node's audit directory, and run "
             code { "keyward audit heads --out heads.json --signing-key audit.key" }
-            ". Then see “If verification fails” in docs/audit.md."
+            ". Then see “If verification fails” in docs/govern/audit.md."
         }
         @if found.omitted_findings > 0 { p.muted { "Not listed: " (plural(found.omitted_findings, "further finding")) "." } }
         (table(&["Problem", "File", ">Byte", ">Record"], rows))
