@@ -451,7 +451,7 @@ groups:
           description: >-
             `keyward break-glass status` shows who opened it, why, and what changed. End it with `keyward break-glass
             close`.
-          manual: govern/policies.md#break-glass
+          manual: govern/break-glass.md#close-it
 
       - alert: KeywardPendingDeletionKeyUsed
         expr: sum by (kms_region) (increase(keyward_pending_deletion_uses_total[15m])) > 0
@@ -573,7 +573,7 @@ groups:
           summary: "An account in {{ $labels.kms_region }} has used up its audit budget, and its calls are throttled"
           description: >-
             The log names the account. Stop the caller that floods the trail, or raise `audit.permitted_budget_bytes`.
-          manual: govern/audit.md#permitted-calls
+          manual: reference/audit-records.md#permitted-calls
 
       - alert: KeywardAuditSummarizing
         expr: sum by (kms_region) (rate(keyward_audit_summarized_calls_total[5m])) > 0
@@ -584,4 +584,4 @@ groups:
           description: >-
             `keyward audit query --event SummarizeCalls` shows who floods it. Stop that caller, or raise
             `audit.budget_bytes`.
-          manual: govern/audit.md#summaries
+          manual: reference/audit-records.md#summaries

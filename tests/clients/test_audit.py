@@ -24,9 +24,9 @@ from support import REGION, ROOT, TIMEOUT_SECONDS, Regions, run, wait_until
 LINE = re.compile(rb'(.{44}).{8}(","sequence":\d+,"nodeId":\d+),"chain":"(\w+)"(.*)')
 
 
-def documented(text):
+def documented(text, page="docs/reference/audit-integrity.md"):
     """Returns the block of code in the page that contains a text."""
-    blocks = re.findall(r"```\w+\n(.*?)```", (ROOT / "docs/govern/audit.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```\w+\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
     return next(block for block in blocks if text in block)
 
 
@@ -61,7 +61,7 @@ class Region:
         self.regions, self.work = regions, regions.data.parent
         self.endpoints = regions.env[REGION]["KEYWARD_ENDPOINTS"].split(",")
         self.key = json.loads(self.run("key create").stdout)["KeyId"]
-        run("sh", "-ec", documented("genrsa"), cwd=self.work)
+        run("sh", "-ec", documented("genrsa", "docs/govern/audit.md"), cwd=self.work)
 
     def run(self, words, status=0, node=1, offline=False):
         env = {} if offline else {**self.regions.env[REGION], "KEYWARD_ENDPOINTS": self.endpoints[node - 1]}

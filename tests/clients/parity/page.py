@@ -59,7 +59,7 @@ documentation; nobody has run them against AWS. Error names omit the suffix `Exc
 The named test calls the action over AWS's protocol and over gRPC, and checks each response against
 botocore's model. (Only AWS's protocol has AssumeRoleWithWebIdentity.)
 The tests do not cause every error that an action declares. Keyward has no other
-actions of IAM or STS. [Who may use a key](../govern/policies.md) lists the differences from AWS.
+actions of IAM or STS. [Differences from AWS](differences-from-aws.md) lists what else differs.
 
 {actions}
 
