@@ -46,13 +46,13 @@ def test_each_rule_has_a_case_in_which_it_fires_and_one_in_which_it_does_not():
 
 
 def test_each_rule_says_what_to_do_with_commands_and_pages_that_exist(binary):
-    manual = (ROOT / "docs/operate/monitoring.md").read_text()
+    manual = (ROOT / "docs/reference/alerts.md").read_text()
     commands = set()
     for rule in RULES:
         name, notes = rule["alert"], rule["annotations"]
         assert rule["labels"]["severity"] in ("critical", "warning"), name
         assert notes["summary"] and notes["description"], name
-        assert f"`{name.removeprefix('Keyward')}`" in manual
+        assert f"[`{name}`]" in manual and f"### {name}\n" in manual
         page, _, anchor = notes["manual"].partition("#")
         headings = re.findall(r"^#+ (.*)", (ROOT / "docs" / page).read_text().lower(), re.MULTILINE)
         assert not anchor or anchor in [heading.replace(" ", "-") for heading in headings], name

@@ -14,8 +14,13 @@ import pages
 
 # Other people's documents, which the code cites.
 FOREIGN = {"PROTOCOL-HTTP2.md"}
-# The tests of this file name missing pages on purpose.
-EXEMPT = {"tests/manual/test_links.py"}
+# These files make up pages and headings.
+EXEMPT = {
+    "deploy/book_links.py",
+    "tests/manual/test_index.py",
+    "tests/manual/test_links.py",
+    "tests/clients/test_figures.py",
+}
 INSTALLED = "/usr/share/doc/keyward/"
 MENTION = re.compile(r"(?<![\w./*{}$:-])(?:file:)?([\w./-]*\w\.md)\b(?:#([\w-]+))?")
 # A space, or the break of a line in a comment or a string.
