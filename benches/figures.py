@@ -1,4 +1,4 @@
-"""Runs benchmarks, and rewrites their sections of docs/reference/figures.md.
+"""Runs benchmarks, and rewrites their parts of docs/reference/figures.md and docs/internals/targets.md.
 
 A benchmark appends its figures to the file that the variable BENCH_FIGURES names: one line for each, with the name,
 the value and the limit, separated by tabs. Its last line is "end". Without that line, its section stays as it is.
@@ -18,13 +18,30 @@ from typing import NamedTuple
 import derived
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGE = ROOT / "docs/reference/figures.md"
+FIGURES = "docs/reference/figures.md"
+TARGETS = "docs/internals/targets.md"
 VARIABLE = "BENCH_FIGURES"
 END = "end"
 HEADER = """# Figures
 
-`make bench` writes this page, and `make bench ONLY=NAME` one section. Unless stated otherwise, calls use gRPC,
-with 64 in flight. Parentheses hold the 96 % interval. [Performance](../internals/performance.md) explains the method.
+These are the results of Keyward's own benchmarks. [Sizing](../test/sizing.md) turns them into advice, and
+[`keyward bench`](../test/benchmarks.md) measures your own deployment.
+
+* Unless a section says otherwise, calls use gRPC, with 64 in flight.
+* A value with "x" is a ratio, and parentheses hold its 96 % interval.
+* An *echo* is a server with the same TLS and protocol that only returns a prepared response. A *floor* is an echo that also
+  does the cryptography and the disk writes that no implementation could leave out.
+
+`make bench` writes this page, by [this method](../internals/performance.md). The following applies to each section that names
+no hardware of its own.
+"""
+TARGETS_HEADER = """# Performance targets
+
+These are the targets that the benchmarks set for Keyward's developers, with the verdict of the last run. They are not promises to
+users. Each link leads to the measured values, and `make bench` writes both pages.
+
+A target is an upper limit, unless it says otherwise. One with "median" judges only the median of the
+[rounds](performance.md#how-the-figures-are-measured). A target is *undecided* if it lies within the interval by which it is judged.
 """
 
 
@@ -70,22 +87,29 @@ BENCHMARKS = [
     ),
     region("signatures", "Signatures", "CPU time of Sign, compared with aws-lc-rs."),
     region(
-        "failover", "Compared with OpenBao", "Encrypt on three nodes each. Values: Keyward; OpenBao 2.7.2; their ratio."
+        "failover",
+        "Compared with OpenBao",
+        "Encrypt on three nodes each. A row has the value of Keyward, that of OpenBao 2.7.2, and their ratio.",
     ),
     region(
         "keys",
         "A million keys",
-        "The node then also gets 100,000 grants, 10,000 principals and 11,000 connections. It is compared with a "
-        "node\nthat has a tenth of everything, by Encrypt with TLS and SigV4. A load uses its keys and connections in turn.",
+        "One node gets a million keys, and then also 100,000 grants, 10,000 principals and 11,000 connections.\n"
+        'The rows with "ten times the size" compare it with a node that has a tenth of everything.\n'
+        "Their load is Encrypt with TLS and SigV4, and uses its keys and connections in turn.",
         "--keys",
         "1000000",
     ),
     region("churn", "A million changes", "Descriptions are replaced, and aliases and grants come and go."),
     region("budget", "A full budget", "The memory that one account adds to a node with the default budget."),
     region("nodes", "Three nodes", "CPU time of all nodes for a call, compared with a single node."),
-    region("control", "Changes", "One node, compared with its disk."),
-    region("interference", "Calls during changes", "Other keys change 100 times a second."),
-    region("access", "Policies and grants", "Encrypt compared with default policies, then a node with 100,000 grants."),
+    region("control", "Changes", "The rate of changes on one node, compared with the rate at which its disk can sync."),
+    region("interference", "Calls during changes", "The latency of calls while other keys change 100 times a second."),
+    region(
+        "access",
+        "Policies and grants",
+        "The first rows compare Encrypt with one under the default policies. The others are for a node with 100,000 grants.",
+    ),
     Benchmark(
         "policy",
         "Policy decisions",
@@ -96,7 +120,7 @@ BENCHMARKS = [
         "pods",
         "Sessions for 10,000 pods",
         "AssumeRoleWithWebIdentity, 200 a second on three nodes, over HTTP with a new connection each. The key set is "
-        "pasted.\nValues: measured; compared with AssumeRole.",
+        "pasted.\nA row has the measured value, and its ratio to that of AssumeRole.",
         ["make", "bench-pods"],
     ),
     Benchmark(
@@ -122,14 +146,18 @@ BENCHMARKS = [
         "One node and SoftHSM, which share the cores with the load. Direct calls only encrypt, and have all cores.\n"
         "For the p99, an ordinary key gets 2,000 calls a second, and the store 500.",
     ),
-    region("regions", "Regions", "Three on one machine. Shared pages count once. About 1,000 keys fail over."),
+    region(
+        "regions",
+        "Regions",
+        "Three Regions on one machine. Memory that their processes share counts once. About 1,000 keys fail over.",
+    ),
     Benchmark("s3", "S3 with SSE-KMS", "Throughput is compared with no encryption.", ["make", "bench-s3"]),
     region("kubernetes", "Kubernetes plugin", "Decrypt on three nodes, 1,000 calls a second at random times."),
     Benchmark(
         "console",
         "The web console",
         "One node. The time until the HTML of a first page has arrived: the slowest of three requests, with an "
-        "operator\nand without. Values: measured; compared with a Region that has one key; for a page that goes "
+        "operator\nand without. A row has that time, its ratio to a Region with one key, and, for a page that goes "
         "on loading,\nthe time until the third request's page is complete.",
         ["make", "bench-console"],
     ),
@@ -150,31 +178,64 @@ def finish() -> None:
     append(END)
 
 
-def render(benchmarks: Sequence[Benchmark], runs: dict[str, Run]) -> str:
-    """Returns the page. `runs` has the last run of each benchmark, by name."""
-    lines = [HEADER]
+def table(*rows: Sequence[str]) -> str:
+    """Returns a table whose first row is its head."""
+    return "".join(f"| {' | '.join(row)} |\n" for row in [rows[0], ["---"] * len(rows[0]), *rows[1:]])
+
+
+def render_figures(benchmarks: Sequence[Benchmark], runs: dict[str, Run]) -> str:
+    """The header has the setup of most runs. A section names its own only if that differs."""
+    setups = {name: f"Hardware: {run.hardware}. Build: {run.build}." for name, run in runs.items()}
+    usual = max(sorted(setups.values()), key=list(setups.values()).count, default="No run is recorded.")
+    parts = [HEADER, f"{usual}\n"]
     for benchmark in benchmarks:
-        lines += [f"## {benchmark.title}", "", benchmark.description, ""]
+        parts.append(f"## {benchmark.title}\n\n{benchmark.description}\n")
         command = f"`make bench ONLY={benchmark.name}`."
         if run := runs.get(benchmark.name):
-            lines += [f"{command} Hardware: {run.hardware}. Build: {run.build}.", ""]
-            columns = 3 if any(figure.limit for figure in run.figures) else 2
-            rows = [("figure", "measured", "limit"), ("---", "---", "---"), *run.figures]
-            lines += ["| " + " | ".join(row[:columns]) + " |" for row in rows]
+            parts.append(f"{command}\n" if setups[benchmark.name] == usual else f"{command} {setups[benchmark.name]}\n")
+            parts.append(table(("figure", "measured"), *((figure.name, figure.value) for figure in run.figures)))
         else:
-            lines.append(f"{command} No run is recorded.")
-        lines.append("")
-    return "\n".join(lines)
+            parts.append(f"{command} No run is recorded.\n")
+    return "\n".join(parts)
 
 
-def parse(page: str) -> dict[str, Run]:
-    """Returns the runs on a page that `render` has written."""
+def render_targets(benchmarks: Sequence[Benchmark], runs: dict[str, Run]) -> str:
+    rows = []
+    for benchmark in benchmarks:
+        anchor = re.sub(r"[^\w -]", "", benchmark.title).lower().replace(" ", "-")
+        link = f"[{benchmark.name}](../reference/figures.md#{anchor})"
+        figures = runs[benchmark.name].figures if benchmark.name in runs else []
+        rows += [(link, figure.name, figure.limit) for figure in figures if figure.limit]
+    return f"{TARGETS_HEADER}\n{table(('benchmark', 'figure', 'target'), *rows)}"
+
+
+def render(benchmarks: Sequence[Benchmark], runs: dict[str, Run]) -> dict[str, str]:
+    """Returns the text of both pages, by path. `runs` has the last run of each benchmark, by name."""
+    return {FIGURES: render_figures(benchmarks, runs), TARGETS: render_targets(benchmarks, runs)}
+
+
+def read_runs(root: Path) -> dict[str, Run]:
+    """Returns the runs on the pages that `render` has made."""
+    page, targets = ((root / path).read_text(encoding="utf-8") for path in (FIGURES, TARGETS))
+    target = r"^\| \[(\S+)\]\(\S+\) \| (.+) \| (.+) \|$"
+    limits = {(name, figure): limit for name, figure, limit in re.findall(target, targets, re.MULTILINE)}
+    setup = r"Hardware: (.+)\. Build: (.+)\."
+    usual = re.findall(rf"^{setup}$", page, re.MULTILINE)
+    section = rf"^`make bench ONLY=(\S+)`\.(?: {setup})?\n\n\|.*\n\|.*\n((?:\|.*\n)+)"
     runs = {}
-    section = r"^`make bench ONLY=(\S+)`\. Hardware: (.+)\. Build: (.+)\.\n\n\|.*\n\|.*\n((?:\|.*\n)+)"
-    for name, hardware, build, table in re.findall(section, page, re.MULTILINE):
-        rows = [line[2:-2].split(" | ") + [""] for line in table.splitlines()]
-        runs[name] = Run(hardware, build, [Figure(*row[:3]) for row in rows])
+    for name, hardware, build, lines in re.findall(section, page, re.MULTILINE):
+        rows = [line[2:-2].split(" | ") for line in lines.splitlines()]
+        figures = [Figure(figure, value, limits.get((name, figure), "")) for figure, value in rows]
+        runs[name] = Run(hardware or usual[0][0], build or usual[0][1], figures)
     return runs
+
+
+def write_runs(root: Path, benchmarks: Sequence[Benchmark], runs: dict[str, Run]) -> None:
+    for path, text in render(benchmarks, runs).items():
+        # A rename is atomic, so an interruption cannot leave half a page.
+        draft = (root / path).with_suffix(".tmp")
+        draft.write_text(text, encoding="utf-8")
+        draft.replace(root / path)
 
 
 def describe_hardware(cpuinfo: str, cores: int) -> str:
@@ -204,8 +265,8 @@ def measure(benchmark: Benchmark) -> tuple[list[Figure], bool]:
     return [Figure(*line.split("\t")) for line in lines[:-1]], process.returncode == 0
 
 
-def update(page: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], hardware: str, build: str) -> list[str]:
-    """Runs the named benchmarks, and rewrites the page after each one. Returns the names of those that failed."""
+def update(root: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], hardware: str, build: str) -> list[str]:
+    """Runs the named benchmarks, and rewrites the pages after each one. Returns the names of those that failed."""
     failed = []
     for benchmark in benchmarks:
         if benchmark.name not in names:
@@ -217,18 +278,13 @@ def update(page: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], ha
         if not figures:
             print(f"{benchmark.name} has no complete figures, so its section stays as it is", flush=True)
             continue
-        runs = parse(page.read_text(encoding="utf-8"))
-        runs[benchmark.name] = Run(hardware, build, figures)
-        # A rename is atomic, so an interruption cannot leave half a page.
-        draft = page.with_suffix(".tmp")
-        draft.write_text(render(benchmarks, runs), encoding="utf-8")
-        draft.replace(page)
+        write_runs(root, benchmarks, read_runs(root) | {benchmark.name: Run(hardware, build, figures)})
     return failed
 
 
 def derived_pages() -> dict[Path, str]:
     """Returns the pages that depend on the figures, as they must be."""
-    runs = parse(PAGE.read_text(encoding="utf-8"))
+    runs = read_runs(ROOT)
     values = {name: {figure.name: figure.value for figure in run.figures} for name, run in runs.items()}
     pages = [ROOT / name for name in derived.PAGES]
     return {page: derived.recalculate(page.read_text(encoding="utf-8"), values) for page in pages}
@@ -242,7 +298,7 @@ def main() -> None:
     if unknown := [name for name in names if name not in known]:
         parser.error(f"no benchmark is named {', '.join(unknown)}: choose from {', '.join(known)}")
     hardware = describe_hardware(Path("/proc/cpuinfo").read_text(), len(os.sched_getaffinity(0)))
-    failed = update(PAGE, BENCHMARKS, names, hardware, describe_build())
+    failed = update(ROOT, BENCHMARKS, names, hardware, describe_build())
     for page, text in derived_pages().items():
         page.write_text(text, encoding="utf-8")
     if failed:

@@ -1,4 +1,4 @@
-"""The writer of docs/reference/figures.md, with small programs in place of benchmarks."""
+"""The writer of docs/reference/figures.md and docs/internals/targets.md, with small programs in place of benchmarks."""
 
 import importlib.util
 import sys
@@ -14,7 +14,7 @@ figures = importlib.util.module_from_spec(SPEC)
 SPEC.loader.exec_module(figures)
 
 REPORT = "figures.append('Encrypt', '1.6 x', '1.5: NOT MET'); figures.append('echo', '36 µs', '')"
-OLD_RUN = figures.Run("old CPU", "old build", [figures.Figure("old row", "1 s", "")])
+OLD_RUN = figures.Run("old CPU", "old build", [figures.Figure("old row", "1 s", "2 s: met")])
 
 
 def benchmarks(program: str) -> list[object]:
@@ -28,15 +28,26 @@ def benchmarks(program: str) -> list[object]:
 
 
 @pytest.fixture
-def page(tmp_path: Path) -> Path:
-    path = tmp_path / "figures.md"
-    path.write_text(figures.render(benchmarks(""), {"first": OLD_RUN, "second": OLD_RUN}), encoding="utf-8")
-    return path
+def root(tmp_path: Path) -> Path:
+    for path in [figures.FIGURES, figures.TARGETS]:
+        (tmp_path / path).parent.mkdir(parents=True)
+    figures.write_runs(tmp_path, benchmarks(""), {"first": OLD_RUN, "second": OLD_RUN})
+    return tmp_path
 
 
-def test_the_committed_page_is_in_the_format_of_the_writer() -> None:
-    committed = figures.PAGE.read_text(encoding="utf-8")
-    assert figures.render(figures.BENCHMARKS, figures.parse(committed)) == committed
+def test_the_committed_pages_are_in_the_format_of_the_writer() -> None:
+    for path, text in figures.render(figures.BENCHMARKS, figures.read_runs(ROOT)).items():
+        assert (ROOT / path).read_text(encoding="utf-8") == text
+
+
+def test_the_figures_state_each_setup_once_and_have_no_targets() -> None:
+    names = ["first", "second", "third"]
+    three = [figures.Benchmark(name, name.title(), "What it measures.", []) for name in names]
+    new_run = figures.Run("new CPU", "release", [figures.Figure("Encrypt", "1.6 x", "1.5: NOT MET")])
+    page = figures.render(three, {"first": new_run, "second": OLD_RUN, "third": OLD_RUN})[figures.FIGURES]
+    assert page.startswith(f"{figures.HEADER}\nHardware: old CPU. Build: old build.\n")
+    assert "`make bench ONLY=first`. Hardware: new CPU. Build: release.\n" in page
+    assert page.count("Hardware:") == 2 and "NOT MET" not in page
 
 
 def test_the_readme_and_the_sizes_follow_from_the_committed_figures() -> None:
@@ -59,16 +70,20 @@ def test_sizes_are_calculated_for_the_loss_of_a_node() -> None:
 
 
 @pytest.mark.parametrize(("exit_code", "failed"), [(0, []), (1, ["first"])])
-def test_a_complete_run_replaces_its_own_section_only(page: Path, exit_code: int, failed: list[str]) -> None:
-    before = page.read_text(encoding="utf-8")
+def test_a_complete_run_replaces_its_own_section_only(root: Path, exit_code: int, failed: list[str]) -> None:
     program = f"{REPORT}; figures.finish(); sys.exit({exit_code})"
-    assert figures.update(page, benchmarks(program), ["first"], "new CPU", "release") == failed
+    assert figures.update(root, benchmarks(program), ["first"], "new CPU", "release") == failed
+    rows = [figures.Figure("Encrypt", "1.6 x", "1.5: NOT MET"), figures.Figure("echo", "36 µs", "")]
+    assert figures.read_runs(root) == {"first": figures.Run("new CPU", "release", rows), "second": OLD_RUN}
     section = (
-        "## First\n\nWhat it measures.\n\n`make bench ONLY=first`. Hardware: new CPU. Build: release.\n\n"
-        "| figure | measured | limit |\n| --- | --- | --- |\n| Encrypt | 1.6 x | 1.5: NOT MET |\n| echo | 36 µs |  |\n"
+        "## First\n\nWhat it measures.\n\n`make bench ONLY=first`.\n\n"
+        "| figure | measured |\n| --- | --- |\n| Encrypt | 1.6 x |\n| echo | 36 µs |\n\n## Second"
     )
-    assert page.read_text(encoding="utf-8") == f"{figures.HEADER}\n{section}\n{before[before.index('## Second') :]}"
-    assert list(page.parent.iterdir()) == [page]
+    assert section in (root / figures.FIGURES).read_text(encoding="utf-8")
+    targets = "| --- | --- | --- |\n| [first](../reference/figures.md#first) | Encrypt | 1.5: NOT MET |\n"
+    targets += "| [second](../reference/figures.md#second) | old row | 2 s: met |\n"
+    assert (root / figures.TARGETS).read_text(encoding="utf-8").endswith(targets)
+    assert set(root.glob("docs/*/*")) == {root / figures.FIGURES, root / figures.TARGETS}
 
 
 @pytest.mark.parametrize(
@@ -80,9 +95,9 @@ def test_a_complete_run_replaces_its_own_section_only(page: Path, exit_code: int
         pytest.param("figures.finish()", [], id="skipped"),
     ],
 )
-def test_a_run_without_complete_figures_keeps_its_section(page: Path, program: str, failed: list[str]) -> None:
-    assert figures.update(page, benchmarks(program), ["first", "second"], "new CPU", "release") == failed
-    runs = figures.parse(page.read_text(encoding="utf-8"))
+def test_a_run_without_complete_figures_keeps_its_section(root: Path, program: str, failed: list[str]) -> None:
+    assert figures.update(root, benchmarks(program), ["first", "second"], "new CPU", "release") == failed
+    runs = figures.read_runs(root)
     assert runs["first"] == OLD_RUN
     assert runs["second"].hardware == "new CPU"
 
