@@ -71,8 +71,8 @@ pub fn warnings(ended: &EndedAccess, later: &[State], restored: &State) -> Vec<S
     if !ended.spared_keys.is_empty() {
         warnings.push(
             "The keys in KeyDeletionsCancelled were pending deletion, and are disabled. Their \
-             deletion may have been cancelled after the backup, and would destroy them in their \
-             token. Schedule it again if it is still wanted."
+             deletion may have been cancelled after the backup. Schedule it again if it is \
+             still wanted."
                 .to_owned(),
         );
     }

@@ -452,6 +452,7 @@ fn print_summary(
         .pending_deletion
         .iter()
         .filter(|key| state.key(key).is_some_and(|key| key.deletion_date.is_none()))
+        .filter(|key| !restored.ended.spared_keys.contains(key))
         .collect();
     let mut fields = vec![
         ("Region", json!(header.region)),

@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyward_model::{
-    DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KmsError, NodeId, PrincipalArn, Timestamp,
+    DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, NodeId, PrincipalArn,
+    Timestamp,
 };
 use keyward_sealed::{RootCopy, RootId};
 
@@ -41,7 +42,8 @@ pub struct RestorePlan {
 }
 
 /// Changes `state` as the plan says, and adds the changed rows to `batch`. Sessions, approvals,
-/// invitations and break-glass seals always end, and custom key stores are disconnected.
+/// invitations and break-glass seals always end, scheduled deletions are cancelled, and custom key
+/// stores are disconnected.
 ///
 /// # Errors
 /// There is a domain key that none of the node's roots can open.
@@ -80,7 +82,7 @@ pub fn restore(
     let mut ended = EndedAccess::default();
     tx.end_temporary_access(&mut ended)?;
     tx.disconnect_restored_stores(&mut ended);
-    tx.spare_keys_in_tokens(&mut ended)?;
+    tx.cancel_restored_deletions(&mut ended)?;
     for later in &plan.later {
         tx.keep_revoked(later, &mut ended);
         tx.keep_store_restrictions(later, &certainly_deleted);
@@ -117,6 +119,16 @@ impl Tx<'_> {
         let number = self.state.deletion_count() + 1;
         self.put_tombstone(Tombstone { number, materials, ..tombstone.clone() });
         Ok(())
+    }
+
+    /// Cancels all scheduled deletions. Each may have been cancelled since the backup, and its date
+    /// may have passed.
+    fn cancel_restored_deletions(&mut self, ended: &mut EndedAccess) -> Result<(), KmsError> {
+        let scheduled = self.state.keys().filter(|key| {
+            matches!(key.state, KeyState::PendingDeletion | KeyState::PendingReplicaDeletion)
+        });
+        ended.spared_keys = scheduled.map(|key| key.id).collect();
+        ended.spared_keys.iter().try_for_each(|key| self.cancel_deletion(*key).map(drop))
     }
 
     /// Makes the new node's roots the only roots of the Region.

@@ -40,7 +40,7 @@ pub struct EndedAccess {
     pub providers: BTreeSet<String>,
     /// The custom key stores, which are all disconnected.
     pub key_stores: BTreeSet<keyward_model::CustomKeyStoreId>,
-    /// Keys in tokens whose deletion was scheduled, and is cancelled.
+    /// Keys whose deletion was scheduled, and is cancelled.
     pub spared_keys: BTreeSet<KeyId>,
     /// Not taken over: keys that were disabled later, or whose policy or tags changed.
     pub changed_keys: BTreeSet<KeyId>,

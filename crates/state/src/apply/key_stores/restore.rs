@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use keyward_model::{ConnectionState, KeyId, KmsError, Origin};
+use keyward_model::{ConnectionState, KeyId};
 
 use crate::apply::{EndedAccess, Tx};
 use crate::key_store::{HsmRegistration, KeyStore, PendingKey, PinStatus, StoreRow, TokenTask};
@@ -19,18 +19,6 @@ impl Tx<'_> {
             ended.key_stores.insert(store.id);
             self.put_key_store(store);
         }
-    }
-
-    /// Cancels the scheduled deletions of keys in tokens. Each may have been cancelled since the
-    /// backup, and no backup brings back a key that is destroyed in its token.
-    pub(in crate::apply) fn spare_keys_in_tokens(
-        &mut self,
-        ended: &mut EndedAccess,
-    ) -> Result<(), KmsError> {
-        let scheduled = self.state.deletions_due.keys().filter_map(|(_, id)| self.state.key(id));
-        let in_tokens = scheduled.filter(|key| key.key_type.origin == Origin::CloudHsm);
-        ended.spared_keys = in_tokens.map(|key| key.id).collect();
-        ended.spared_keys.iter().try_for_each(|key| self.cancel_deletion(*key).map(drop))
     }
 
     /// Leaves a key in its token as an orphan. Only the log of a lost node has its deletion, which may
