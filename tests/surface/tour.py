@@ -450,6 +450,7 @@ def cluster(k: Shell) -> None:
         k.script(f"""
             cluster readdress {config}
             cluster readdress {config} 1={first} 2={third}
+            cluster resume {config} --yes
             cluster recover {config} --lost 2
             cluster recover-operator {config} --out rescue
         """)

@@ -10,7 +10,7 @@ use keyward_console::output::{
 use keyward_console::{ConnectArgs, Failure};
 use keyward_node::{
     ClaimArgs, InitArgs, JoinArgs, PrepareArgs, ReaddressArgs, RecoverArgs, RecoverOperatorArgs,
-    claim, init, invite, join, prepare, readdress, recover, recover_operator,
+    ResumeArgs, claim, init, invite, join, prepare, readdress, recover, recover_operator, resume,
 };
 use keyward_proto::v1;
 use serde_json::{Value, json};
@@ -56,6 +56,12 @@ of the certificate's lifetime is over. Then it renews the certificate.")]
                       --lost 2,3"
     )]
     Recover(RecoverArgs),
+    /// Let a node take part again that is suspended because the Region was recovered or restored
+    /// without it. Run this as root on its host, with the node stopped
+    #[command(after_help = "Example:
+  keyward cluster resume --config /etc/keyward/keyward.toml --yes
+  systemctl start keyward")]
+    Resume(ResumeArgs),
     /// Issue an operator certificate when no existing one is accepted any more. Run this as root on
     /// the host of a member, with its node stopped
     #[command(after_help = "Example:
@@ -135,6 +141,7 @@ pub async fn cluster(
         ClusterCommand::Prepare(args) => prepare(&args, format)?,
         ClusterCommand::Claim(args) => claim(args, connect, format).await?,
         ClusterCommand::Recover(args) => recover(args, format).await?,
+        ClusterCommand::Resume(args) => resume(args, format).await?,
         ClusterCommand::Readdress(args) => readdress(args, format).await?,
         ClusterCommand::RecoverOperator(args) => recover_operator(args, format).await?,
         ClusterCommand::Join(args) => join(args, format).await?,

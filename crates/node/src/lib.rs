@@ -3,7 +3,8 @@
 //! * [`Config`] is its configuration, from a file and variables (`config/`), and [`RootSpec`] one of its root keys.
 //! * [`run`] starts it, and runs it until shutdown.
 //! * [`init`] creates a Region, and [`join`] adds a node to one.
-//! * [`recover`], [`recover_operator`], [`readdress`] and [`SnapshotCommand`] are for disasters.
+//! * [`recover`], [`resume`], [`recover_operator`], [`readdress`] and [`SnapshotCommand`] are for
+//!   disasters.
 //!
 //! **Invariant:** this crate reads files and starts the layers below. Those layers decide what a
 //! Region does.
@@ -43,6 +44,7 @@ mod readdress;
 mod recover;
 mod recover_operator;
 pub mod recovery_key;
+mod resume;
 mod roots;
 mod server;
 mod setup;
@@ -67,6 +69,7 @@ pub use observe::{start_log, start_metrics};
 pub use readdress::{ReaddressArgs, readdress};
 pub use recover::{RecoverArgs, recover};
 pub use recover_operator::{RecoverOperatorArgs, recover_operator};
+pub use resume::{ResumeArgs, resume};
 pub use roots::{AwsKmsOptions, TpmOptions};
 pub use roots::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirOptions};
 pub use server::{RunMode, check, run, run_for_development};

@@ -73,8 +73,9 @@ pub async fn recover(args: RecoverArgs, format: Format) -> Result<(), Failure> {
     if format == Format::Table {
         outln!(
             "\nNode {me} is now the only member. Start it (systemctl start keyward), then invite new \
-             nodes (keyward cluster invite).\nNodes {expected} are rejected if they come back. To \
-             use them again, empty their data directories and join them as new nodes."
+             nodes (keyward cluster invite).\nNodes {expected} suspend if they come back. Their data \
+             directories may hold keys that this node lacks. To use their machines again, move \
+             these directories aside, and join them as new nodes."
         );
     }
     Ok(())

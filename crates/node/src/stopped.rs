@@ -9,7 +9,9 @@ use keyward_connection::Terminator;
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{NodeId, Timestamp};
-use keyward_raft::{NodeStatus, RocksStore, StoresSummary, fetch_status, summarize_stores};
+use keyward_raft::{
+    Exclusion, NodeStatus, RocksStore, StoresSummary, fetch_status, summarize_stores,
+};
 use keyward_server_grpc::GrpcTransport;
 use keyward_state::Table;
 
@@ -28,6 +30,7 @@ pub struct StoppedNode {
     pub found: StoresSummary,
     /// The other members that respond at the addresses that this node knows.
     pub reachable: Vec<NodeStatus>,
+    exclusion: Option<Exclusion>,
 }
 
 impl StoppedNode {
@@ -45,9 +48,10 @@ impl StoppedNode {
             let log = RocksStore::open(&data.join("log"), &Table::LOG)?;
             let state = RocksStore::open(&data.join("state"), &Table::STATE)?;
             let found = summarize_stores::<RealEnv>(&log, &state)?;
-            Ok((log, found))
+            let exclusion = Exclusion::read(&log)?;
+            Ok((log, found, exclusion))
         };
-        let (log, found) = RealEnv.blocking(open).await.map_err(|e| {
+        let (log, found, exclusion) = RealEnv.blocking(open).await.map_err(|e| {
             Failure::new(format!("cannot open the data directory: {e}"))
                 .next("stop this node first: systemctl stop keyward")
         })?;
@@ -60,18 +64,35 @@ impl StoppedNode {
             let result = fetch_status::<RealEnv>(&transport, *node, address, STATUS_TIMEOUT).await;
             reachable.extend(result);
         }
-        Ok(Self { config, id, log, found, reachable })
+        Ok(Self { config, id, log, found, reachable, exclusion })
+    }
+
+    /// Returns whether the node is suspended. Fails if it may never take part again.
+    pub fn is_suspended(&self) -> Result<bool, Failure> {
+        match &self.exclusion {
+            None => Ok(false),
+            Some(Exclusion::Suspended(_)) => Ok(true),
+            Some(Exclusion::Rejected(reason)) => Err(Failure::new(format!(
+                "node {} may never vote again, so nothing was changed: {reason}",
+                self.id
+            ))),
+        }
     }
 
     /// Fails if this node and the members that respond form a majority: then the Region works again
-    /// once this node is started.
+    /// once this node is started. Also fails if this node may never take part again.
     pub fn check_lost_majority(&self) -> Result<(), Failure> {
+        let is_suspended = self.is_suspended()?;
         let votes = |node: &NodeId| self.found.members.get(node).is_some_and(|(_, voter)| *voter);
         let voters = self.found.members.keys().filter(|node| votes(node)).count();
         let available = self.reachable.iter().map(|status| status.node).chain([self.id]).collect();
         if !self.found.is_majority(&available) {
             return Ok(());
         }
+        let next = match is_suspended {
+            true => "end this node's suspension: keyward cluster resume",
+            false => "start this node: systemctl start keyward",
+        };
         let available: Vec<String> =
             available.iter().filter(|node| votes(node)).map(ToString::to_string).collect();
         Err(Failure::new(format!(
@@ -80,7 +101,7 @@ impl StoppedNode {
             available.len(),
             available.join(", ")
         ))
-        .next("start this node: systemctl start keyward"))
+        .next(next))
     }
 
     /// Writes an audit record. Commands call this before they change anything.

@@ -37,6 +37,7 @@ use keyward_state::DiskCounter;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::exclusion::Exclusion;
 use crate::types::LogId;
 
 /// A node's verdict on the disk of another node.
@@ -57,6 +58,14 @@ pub struct DiskVerdict {
     pub last_log: Option<LogId>,
 }
 
+impl DiskVerdict {
+    /// Returns whether the responding node belongs to a running majority of the asking node's
+    /// Region.
+    pub(crate) fn continues_region(&self) -> bool {
+        !self.is_lost && (self.contested || self.has_leader)
+    }
+}
+
 /// The state behind [`DiskVerifier`]'s lock.
 #[derive(Debug, Default)]
 struct DiskState {
@@ -70,7 +79,7 @@ struct DiskState {
     /// helps to elect candidates whose log is at least as long.
     min_last_log: Option<LogId>,
     /// Why this node is excluded, if it is.
-    exclusion: Option<String>,
+    exclusion: Option<Exclusion>,
 }
 
 /// Verifies this node's disk and those of other nodes by their counters.
@@ -180,14 +189,14 @@ impl DiskVerifier {
     }
 
     /// Excludes this node. The first reason stays.
-    pub(crate) fn exclude(&self, reason: &str) {
+    pub(crate) fn exclude(&self, exclusion: Exclusion) {
         let mut inner = self.inner.lock();
-        inner.exclusion.get_or_insert_with(|| reason.to_owned());
+        inner.exclusion.get_or_insert(exclusion);
         self.verified.store(false, Ordering::SeqCst);
     }
 
     /// Returns why this node is excluded, if it is.
-    pub(crate) fn exclusion(&self) -> Option<String> {
+    pub(crate) fn exclusion(&self) -> Option<Exclusion> {
         self.inner.lock().exclusion.clone()
     }
 
@@ -210,9 +219,9 @@ impl DiskVerifier {
 
     /// Decides on this node's disk by the other voters' verdicts:
     ///
-    /// 1. A single rejection excludes this node. One kind of rejection does not count: if another
-    ///    node was recovered without this one while the rest of the Region continues, the Region
-    ///    exists twice, and the recovered node does not decide.
+    /// 1. A single rejection excludes this node. If the Region was recovered without this node, the
+    ///    node is only suspended. It is not even that while the rest of the Region continues: then
+    ///    the Region exists twice, and the recovered node does not decide.
     /// 2. If a voter has heard from a leader, nothing is decided here. The leader will accept or
     ///    reject the disk.
     /// 3. Otherwise the disk is accepted once a majority of each voter set accepts it. This node
@@ -223,11 +232,12 @@ impl DiskVerifier {
         verdicts: &BTreeMap<NodeId, DiskVerdict>,
     ) {
         let others = || verdicts.values().filter(|verdict| !verdict.is_lost);
-        let others_continue = others().any(|verdict| verdict.contested || verdict.has_leader);
-        let mut counted = verdicts.values().filter(|verdict| !(verdict.is_lost && others_continue));
-        if let Some(reason) = counted.find_map(|verdict| verdict.rejection.as_deref()) {
-            self.exclude(reason);
-            return;
+        if let Some(reason) = others().find_map(|verdict| verdict.rejection.clone()) {
+            return self.exclude(Exclusion::Rejected(reason));
+        }
+        let is_given_up = verdicts.values().any(|verdict| verdict.is_lost);
+        if is_given_up && !verdicts.values().any(DiskVerdict::continues_region) {
+            return self.exclude(Exclusion::Suspended(self.me));
         }
         if others().any(|verdict| verdict.has_leader) {
             return;
@@ -309,7 +319,7 @@ mod tests {
         assert_eq!(decide(BTreeMap::from([(1, verdict(true))])), (false, None));
         let rejection = DiskVerdict { rejection: Some("no".to_owned()), ..verdict(false) };
         let verdicts = BTreeMap::from([(1, verdict(false)), (3, rejection)]);
-        assert_eq!(decide(verdicts), (false, Some("no".to_owned())));
+        assert_eq!(decide(verdicts), (false, Some(Exclusion::Rejected("no".to_owned()))));
     }
 
     #[test]
@@ -322,18 +332,18 @@ mod tests {
                 &[BTreeSet::from([1, 2, 3])],
                 &BTreeMap::from([(1, survivor.clone()), (3, other)]),
             );
-            (disks.exclusion().is_some(), disks.is_verified())
+            (disks.exclusion(), disks.is_verified())
         };
         assert_eq!(
             decide(verdict(false)),
-            (true, false),
-            "no other node continues the Region, so this one is excluded"
+            (Some(Exclusion::Suspended(2)), false),
+            "no other node continues the Region, so this one is suspended"
         );
-        assert_eq!(decide(verdict(true)), (false, false), "a leader will accept the disk");
+        assert_eq!(decide(verdict(true)), (None, false), "a leader will accept the disk");
         let contested = DiskVerdict { contested: true, ..verdict(false) };
         assert_eq!(
             decide(contested),
-            (false, true),
+            (None, true),
             "the restarting node was the majority's leader"
         );
     }
@@ -367,10 +377,10 @@ mod tests {
     fn exclusion_is_permanent() {
         let disks = disks(2, BTreeMap::new());
         disks.accept_by_leader(0);
-        disks.exclude("old");
+        disks.exclude(Exclusion::Rejected("old".to_owned()));
         disks.accept_by_leader(0);
         disks.accept_by_majority(None);
         assert!(!disks.is_verified() && !disks.may_vote(100));
-        assert_eq!(disks.exclusion().as_deref(), Some("old"));
+        assert_eq!(disks.exclusion(), Some(Exclusion::Rejected("old".to_owned())));
     }
 }

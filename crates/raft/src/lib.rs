@@ -21,6 +21,7 @@
 mod addresses;
 mod data_version;
 mod disk;
+mod exclusion;
 #[cfg(test)]
 mod formats;
 mod lease;
@@ -44,6 +45,7 @@ mod atomic {
 
 pub use addresses::readdress;
 pub use data_version::data_version;
+pub use exclusion::{Exclusion, resume};
 pub use lease::CLOCK_DRIFT_MAX_PERCENT;
 pub use messages::{BoxFuture, Member, NodeStatus, ProposeError, Transport, TransportError};
 pub use node::{

@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::addresses::AddressChange;
+use crate::exclusion::Exclusion;
 use crate::lease::LeaseManager;
 use crate::recover::Recovery;
 use crate::types::{LeaderId, LogEntry, LogId, Membership, StoredMembership, TypeConfig, Vote};
@@ -47,7 +48,7 @@ const COUNTER: &[u8] = b"counter";
 /// Key of the disk counters of all nodes that this node knows.
 const KNOWN_COUNTERS: &[u8] = b"known_counters";
 /// Key of the reason why this node is excluded.
-const EXCLUSION: &[u8] = b"condemned";
+pub(crate) const EXCLUSION: &[u8] = b"condemned";
 /// Key of a recovery (`recover.rs`) that the replicated state may not contain yet.
 pub(crate) const RECOVERY: &[u8] = b"recovery";
 /// Key of the new addresses that an operator set and that the membership may not contain yet.
@@ -320,9 +321,9 @@ impl<E: Env> LogStore<E> {
     }
 
     /// Saves that this node is excluded, and why.
-    pub(crate) async fn save_exclusion(&self, reason: &str) -> io::Result<()> {
+    pub(crate) async fn save_exclusion(&self, exclusion: &Exclusion) -> io::Result<()> {
         let mut batch = Batch::default();
-        batch.put(Table::LogMeta, EXCLUSION, codec::encode(&reason.to_owned()));
+        batch.put(Table::LogMeta, EXCLUSION, codec::encode(&exclusion.to_string()));
         self.write_synced(batch).await
     }
 
@@ -407,7 +408,7 @@ pub(crate) struct NodeRecord {
     /// The disk counters of all nodes.
     pub(crate) counters: BTreeMap<NodeId, DiskCounter>,
     /// Why this node is excluded, if it is.
-    pub(crate) exclusion: Option<String>,
+    pub(crate) exclusion: Option<Exclusion>,
     /// A recovery that the replicated state may not contain yet.
     pub(crate) recovery: Option<Recovery>,
     /// The new addresses that an operator set.
@@ -421,7 +422,10 @@ pub(crate) fn read_node_record(store: &dyn Store) -> io::Result<NodeRecord> {
         None => BTreeMap::new(),
     };
     let exclusion = match store.get(Table::LogMeta, EXCLUSION)? {
-        Some(bytes) => Some(codec::decode(&bytes).map_err(|e| corrupt("exclusion", e))?),
+        Some(bytes) => {
+            let text = codec::decode(&bytes).map_err(|e| corrupt("exclusion", e))?;
+            Some(Exclusion::from_stored(text))
+        }
         None => None,
     };
     let recovery = match store.get(Table::LogMeta, RECOVERY)? {

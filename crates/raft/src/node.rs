@@ -8,6 +8,7 @@ mod config;
 mod disk_verification;
 mod elections;
 mod log_fetch;
+mod lost_nodes;
 mod membership;
 mod peers;
 mod purge;
@@ -41,6 +42,7 @@ pub use peers::LeaderCallError;
 
 use crate::addresses::{AddressChange, RedirectingTransport, are_registered};
 use crate::disk::{DiskVerdict, DiskVerifier};
+use crate::exclusion::Exclusion;
 use crate::lease::{FenceStatus, LeaseManager, PendingFence};
 use crate::log_store::{self, IDENTITY, LogStore};
 use crate::messages::{
@@ -121,12 +123,13 @@ pub struct Node<E: Env> {
     /// Set if this node was recovered as the single member of its Region (`recover.rs`). The
     /// replicated state may not contain the recovery yet.
     recovery: Option<Recovery>,
-    /// Whether the Region exists twice: another node was recovered as a single member, although
-    /// this node belongs to a running majority.
+    /// Whether the Region exists twice: it was recovered or restored on another node, although this
+    /// node belongs to a running majority.
     contested: AtomicBool,
-    /// How often such a recovered node has asked this node to exclude itself, and this node
-    /// declined.
+    /// How often such a node has said that this node is lost, and this node continued.
     rejected_exclusions: AtomicU64,
+    /// Such a node, if it has said so while this node had no leader.
+    given_up_by: Mutex<Option<NodeId>>,
     /// Notified when a change requests a fence.
     fence_requested: Notify,
     /// Notified when a node has acknowledged a fence.
@@ -168,7 +171,7 @@ impl<E: Env> Node<E> {
         let store = Arc::clone(&log_store);
         let record = env.blocking(move || log_store::read_node_record(&*store)).await?;
         if let Some(why) = record.exclusion {
-            return Err(StartError::Excluded(why));
+            return Err(StartError::Excluded(why.to_string()));
         }
         let transport = Arc::new(RedirectingTransport::new(transport, &record.address_changes));
         let store = Arc::clone(&state_store);
@@ -253,6 +256,7 @@ impl<E: Env> Node<E> {
             recovery: record.recovery,
             contested: AtomicBool::new(false),
             rejected_exclusions: AtomicU64::new(0),
+            given_up_by: Mutex::new(None),
             fence_requested: Notify::new(),
             fence_acknowledged: Notify::new(),
             fences_in_flight: Mutex::default(),
@@ -264,6 +268,7 @@ impl<E: Env> Node<E> {
         node.spawn(Self::fetch_longer_logs);
         node.spawn(Self::maintain_disk_counters);
         node.spawn(Self::reject_lost_nodes);
+        node.spawn(Self::suspend_if_given_up);
         node.spawn(Self::enable_elections);
         node.spawn(Self::renew_leases);
         node.spawn(Self::send_fences);
@@ -756,11 +761,11 @@ impl<E: Env> Node<E> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let stopped = metrics.running_state.as_ref().err().map(ToString::to_string);
-        self.disks.exclusion().or(stopped)
+        self.disks.exclusion().map(|exclusion| exclusion.to_string()).or(stopped)
     }
 
-    /// Returns whether the Region has excluded this node for good. [`Self::fatal_error`] then says
-    /// what to do.
+    /// Returns whether the Region has excluded this node. [`Self::fatal_error`] then says what to
+    /// do.
     #[must_use]
     pub fn is_excluded(&self) -> bool {
         self.disks.exclusion().is_some()

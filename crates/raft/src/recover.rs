@@ -13,6 +13,7 @@ use openraft::entry::RaftEntry;
 use openraft::impls::{BasicNode, EntryPayload};
 use serde::{Deserialize, Serialize};
 
+use crate::exclusion::end_suspension;
 use crate::log_store::{LAST_VOTE, RECOVERY, log_key};
 use crate::messages::{NodeStatus, PeerRequest, PeerResponse, Transport};
 use crate::state_machine;
@@ -114,7 +115,7 @@ pub fn summarize_stores<E: Env>(log: &dyn Store, state: &dyn Store) -> io::Resul
 }
 
 /// Makes `me` the only member, in one write. All entries in the node's log take effect, even those
-/// that may not have been committed.
+/// that may not have been committed. A suspension of the node ends.
 pub fn force_single_member<E: Env>(
     log: &dyn Store,
     summary: &StoresSummary,
@@ -139,6 +140,7 @@ pub fn force_single_member<E: Env>(
         .map(|(node, (address, _))| (*node, address.clone()))
         .collect();
     let mut batch = Batch::default();
+    end_suspension(log, &mut batch)?;
     batch.put(Table::Log, log_key(index), wire::encode(&entry));
     batch.put(Table::LogMeta, LAST_VOTE, wire::encode(&Vote::new(leader.term, me)));
     batch.put(Table::LogMeta, RECOVERY, codec::encode(&Recovery { history, lost }));

@@ -1,6 +1,5 @@
 //! Verifies this node's disk after each start, before the node takes part in consensus (`disk.rs`).
-//! Excludes nodes whose disk is stale, and nodes whose Region was recovered without them
-//! (`recover.rs`).
+//! Excludes this node if its disk is stale, or if it was removed.
 
 use super::*;
 
@@ -8,7 +7,7 @@ use super::*;
 const VERIFY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a voter may take to respond. Each round waits for all voters, since only one of them
 /// may know the latest counter of this disk.
-const PEER_TIMEOUT: Duration = Duration::from_millis(300);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often a node without a leader asks whether it was removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the counter is raised when nothing else is written.
@@ -38,8 +37,8 @@ impl<E: Env> Node<E> {
                     self.contested.store(true, Ordering::Relaxed);
                 }
                 self.disks.decide(&voters, &verdicts);
-                if let Some(reason) = self.disks.exclusion() {
-                    self.exclude(&reason).await;
+                if let Some(exclusion) = self.disks.exclusion() {
+                    self.exclude(exclusion).await;
                     return;
                 }
             }
@@ -64,15 +63,15 @@ impl<E: Env> Node<E> {
             let mut counted = verdicts
                 .values()
                 .filter(|verdict| !verdict.is_lost && verdict.last_log >= last_log);
-            if let Some(reason) = counted.find_map(|verdict| verdict.rejection.as_deref()) {
-                self.exclude(reason).await;
+            if let Some(reason) = counted.find_map(|verdict| verdict.rejection.clone()) {
+                self.exclude(Exclusion::Rejected(reason)).await;
                 return;
             }
         }
     }
 
     /// Asks the other nodes among `voters` about this node's disk.
-    async fn request_disk_verdicts(
+    pub(super) async fn request_disk_verdicts(
         &self,
         voters: &BTreeSet<NodeId>,
     ) -> BTreeMap<NodeId, DiskVerdict> {
@@ -94,11 +93,13 @@ impl<E: Env> Node<E> {
     }
 
     /// Excludes this node from consensus. The exclusion survives a restart.
-    pub(super) async fn exclude(&self, reason: &str) {
-        tracing::error!(reason, "this node is excluded from its Region");
-        self.disks.exclude(reason);
+    pub(super) async fn exclude(&self, exclusion: Exclusion) {
+        tracing::error!(reason = exclusion.to_string(), "this node is excluded from its Region");
+        self.disks.exclude(exclusion.clone());
         self.leases.disable();
-        if let Err(error) = self.log.save_exclusion(reason).await {
+        // The first reason stays, so a suspension never replaces a rejection.
+        let exclusion = self.disks.exclusion().unwrap_or(exclusion);
+        if let Err(error) = self.log.save_exclusion(&exclusion).await {
             tracing::error!(%error, "failed to persist this node's exclusion");
         }
     }
@@ -129,109 +130,6 @@ impl<E: Env> Node<E> {
                 }
             }
             self.env.sleep(COUNTER_INTERVAL).await;
-        }
-    }
-
-    /// Returns why the Region rejects `node`, if the Region was recovered without it. A recovery
-    /// counts even before the replicated state contains it: the lost nodes may still run, and would
-    /// overwrite what has changed since the recovery.
-    pub(super) fn lost_node_error(&self, node: NodeId) -> Option<String> {
-        let is_lost = self.recovery.as_ref().is_some_and(|own| own.lost.contains_key(&node));
-        (is_lost || self.visible.load().lost.contains_key(&node)).then(|| {
-            format!(
-                "node {node} was given up when the Region was recovered without it (`keyward \
-                 cluster recover`, or `keyward snapshot restore`): its data is from before the \
-                 recovery. Empty its data directory, and have it join under a new id (`keyward \
-                 cluster invite`)"
-            )
-        })
-    }
-
-    /// Handles the message that the Region was recovered on node `from` and without this node. This
-    /// node excludes itself, unless it belongs to a running majority. In that case the Region
-    /// exists twice, and each side has acknowledged changes that the other one lacks. So an
-    /// operator must choose one.
-    pub(super) async fn exclude_as_lost(&self, from: NodeId, reason: &str) -> Result<(), String> {
-        let is_member = self.has_member(from);
-        if !is_member && !self.is_superseded_by(from) {
-            return Err(format!("node {from} is not a member here"));
-        }
-        if self.has_leader() || self.contested.load(Ordering::Relaxed) {
-            self.rejected_exclusions.fetch_add(1, Ordering::Relaxed);
-            if !self.contested.swap(true, Ordering::Relaxed) {
-                tracing::error!(
-                    survivor = from,
-                    "the Region exists twice: node {from} was recovered as a single member \
-                     (`keyward cluster recover`), and this node belongs to a running majority. \
-                     Keep one of the two. To keep this majority, stop node {from} and remove it \
-                     (`keyward cluster remove {from}`). To keep node {from}, stop all other nodes: \
-                     they are rejected when they start again"
-                );
-            }
-            return Err("this node belongs to a running majority".to_owned());
-        }
-        // A node that has just started still asks the others, including `from`, whether it may take
-        // part.
-        if is_member && !self.disks.is_verified() {
-            return Err("this node has just started".to_owned());
-        }
-        self.exclude(reason).await;
-        Ok(())
-    }
-
-    /// Returns how often this node has rejected the request of a recovered node to exclude itself.
-    #[must_use]
-    pub fn rejected_exclusions(&self) -> u64 {
-        self.rejected_exclusions.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether `from` belongs to a restored copy of the Region that replaces this node's.
-    /// The evidence: `from` has a node certificate of this Region's authority, but this node's
-    /// state does not know `from`. Always false while this node has a leader, because an operator
-    /// may have restored an old backup only to inspect it.
-    pub(super) fn is_superseded_by(&self, from: NodeId) -> bool {
-        let state = self.visible.load();
-        let known = state.counters.contains_key(&from)
-            || state.lost.contains_key(&from)
-            || state.roots_of(from).next().is_some()
-            || state.invitations.values().any(|invitation| invitation.node == from);
-        !known && state.region.is_some() && !self.has_leader()
-    }
-
-    /// Returns whether this node was recovered as a single member, and its replicated state does
-    /// not contain the recovery yet.
-    #[must_use]
-    pub fn is_recovering(&self) -> bool {
-        let history = self.state().history;
-        self.recovery.as_ref().is_some_and(|recovery| history != Some(recovery.history))
-    }
-
-    /// Writes a recovery to the replicated state, and excludes the lost nodes as soon as they can
-    /// be reached.
-    pub(super) async fn reject_lost_nodes(self: Arc<Self>) {
-        let mut is_recorded = self.recovery.is_none();
-        while !self.is_stopped() {
-            if let Some(recovery) = self.recovery.as_ref().filter(|_| !is_recorded)
-                && self.leads()
-            {
-                let Recovery { history, lost } = recovery.clone();
-                let command = Command::Recover { history, lost };
-                // The command has the id of the recovery. So it takes effect only once, even if it
-                // is proposed again.
-                let envelope = Envelope { id: history, time: Timestamp(0), command, call: None };
-                let timeout = Duration::from_millis(self.config.timers.lease_ttl_ms);
-                is_recorded = self.propose(envelope, timeout).await.is_ok();
-            }
-            if self.leads() {
-                let lost = Arc::clone(&self.visible.load().lost);
-                for (node, address) in lost.iter() {
-                    let Some(reason) = self.lost_node_error(*node) else { continue };
-                    let target = BasicNode::new(address.clone());
-                    let request = PeerRequest::RejectLostNode { reason };
-                    drop(self.call_peer(*node, &target, &request, PEER_TIMEOUT).await);
-                }
-            }
-            self.env.sleep(COUNTER_INTERVAL * 2).await;
         }
     }
 

@@ -180,7 +180,7 @@ impl<E: Env> Node<E> {
                 if !self.disks.is_verified() =>
             {
                 return match self.disks.exclusion() {
-                    Some(reason) => PeerResponse::Failed(reason),
+                    Some(exclusion) => PeerResponse::Failed(exclusion.to_string()),
                     None => PeerResponse::Unverified { disk: self.disks.counter_at_start() },
                 };
             }
@@ -289,11 +289,11 @@ impl<E: Env> Node<E> {
                 PeerResponse::Ok
             }
             PeerRequest::RejectDisk { reason, .. } => {
-                self.exclude(&reason).await;
+                self.exclude(Exclusion::Rejected(reason)).await;
                 PeerResponse::Ok
             }
-            PeerRequest::RejectLostNode { reason } => {
-                or_failed(self.exclude_as_lost(from, &reason).await, |()| PeerResponse::Ok)
+            PeerRequest::RejectLostNode { .. } => {
+                or_failed(self.handle_given_up(from), |()| PeerResponse::Ok)
             }
             PeerRequest::CheckDisk { disk } => {
                 let rejection = self.disks.check(from, disk).err();
