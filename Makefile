@@ -1,12 +1,13 @@
 # Two commands on a fresh machine with Rust:
 #   make demo   starts a Region of three nodes and shows the main features with a real file
-#   make test   runs all tests
+#   make test   runs the tests of every crate, and each main journey on real processes
 # Both install missing packages, and compile RocksDB once per machine (deploy/rocksdb.sh).
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-release setup-tests demo demo-regions demo-s3 build package test-residue test-package
-.PHONY: test test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
+.PHONY: help setup setup-release setup-tests setup-long demo demo-regions demo-s3 build package test-residue test-package
+.PHONY: test test-long test-timing long-binaries reference book
+.PHONY: test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
 .PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console hot-code screenshot chaos fuzz sim clean
 
@@ -14,10 +15,13 @@ VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
 LINT_VENV ?= target/venv-lint
 NODE_MODULES = tests/clients/javascript/node_modules
-PYTHON = PYTHONDONTWRITEBYTECODE=1 $(VENV)/bin/python
+PYTHON = PYTHONPYCACHEPREFIX=$(abspath target/pycache) $(VENV)/bin/python
+TIER = PYTHONPATH=tests $(PYTHON) -m tiers.run
 # Builds name the whole workspace, so that libraries have the same features as in tests and benchmarks.
 BUILD = cargo build --locked --workspace
-BUILT = --no-print-directory --keep-going --old-file=setup --old-file=setup-tests --old-file=test-binaries
+# The tests of `make test-long` use a partly optimised build, in target/long.
+LONG_TEST = cargo test --locked --profile long
+LONG_PYTEST = $(PYTHON) -m pytest -n4 --keyward=target/long/keyward
 OPERATIONS = $(wildcard $(patsubst %,tests/clients/test_%.py,addresses backup* bootstrap deploy_* dev first_moments readiness watch))
 export AWS_EC2_METADATA_DISABLED = true
 # Link-time optimisation: `LTO=fat` or `LTO=false` (docs/decisions/0035-link-time-optimisation.md).
@@ -37,6 +41,9 @@ setup-release:
 
 setup-tests: setup
 	@deploy/setup.sh test
+
+setup-long: setup-tests
+	@deploy/setup.sh long
 
 demo: setup ## Start a Region of three nodes, and show the main features
 	$(BUILD) --bin keyward
@@ -73,46 +80,56 @@ package: $(BINARIES_BUILT) ## Build the Debian package and the image, in target/
 test-residue: setup-release
 	cargo test --release --locked -p keyward-hsm -p keyward-crypto --test residue --test algorithms
 
-test-package: $(BINARIES_BUILT) $(if $(BINARIES_BUILT),test-residue) $(VENV)/ready target/programs/ready ## Test the package under systemd, and the image under runc; needs root
+test-package: $(BINARIES_BUILT) $(if $(BINARIES_BUILT),test-residue) setup-long $(VENV)/long-ready target/programs/ready ## Test the package under systemd, and the image under runc; needs root
 	@deploy/setup.sh containers
 	$(PYTHON) -m pytest tests/clients/test_deploy_package.py tests/clients/test_deploy_image.py -m integration \
 		--keyward=$(BINARIES)/keyward
 
-# Tests of crates, Regions and operations check deadlines and rates, so nothing else runs beside them. The client tests
-# mostly wait, and the simulator only computes, so these run side by side.
-test: test-binaries $(VENV)/ready $(NODE_MODULES)/ready ## Run all tests, except for test-integrations
-	@$(MAKE) $(BUILT) --jobs=1 test-crates test-region test-operations
-	@echo "running the simulator and the client tests side by side; each prints its output when it ends"
-	@$(MAKE) $(BUILT) --jobs --output-sync=target test-surface test-sim test-parity test-other-clients test-stored-data
+# The tiers of tests (CONTRIBUTING.md). tests/tiers/selection.py says which test is in which.
+test: test-binaries $(VENV)/ready ## Test every crate, the formats, the surface, parity, and each main journey
+	@$(TIER) quick
+
+test-long: long-binaries $(VENV)/long-ready $(NODE_MODULES)/ready ## Run all other functional tests: sweeps, faults, drills, clients, the browser
+	@$(TIER) long
+
+test-timing: build setup-long $(VENV)/long-ready ## Check rates and latencies with an optimised build; needs a quiet machine
+	@$(TIER) timing
 
 test-binaries: setup-tests
-	cargo test --locked --workspace --no-run
-	$(BUILD) --profile test --bin keyward-s3
+	$(BUILD) --bin keyward --bin keyward-s3
 
+long-binaries: setup-long
+	$(BUILD) --profile long --bin keyward --bin keyward-s3 --example esdk_local
+
+# Parts of the tiers.
 test-rust: test-crates test-region
 
 test-crates: setup-tests ## Test each crate by itself
-	cargo test --locked --workspace --no-fail-fast --exclude keyward --exclude keyward-sim
+	cargo test --locked --workspace --no-fail-fast --exclude keyward --exclude keyward-sim -- --skip timing::
 
-test-region: setup-tests ## Test Regions of real processes, with real faults
-	cargo test --locked -p keyward --no-fail-fast -- --test-threads 4
+test-region: setup-long ## Test Regions of real processes, with real faults
+	$(LONG_TEST) -p keyward --no-fail-fast -- --test-threads 4 --skip timing::
 
-costs: setup-tests ## Count the instructions and allocations of each kind of call, and rewrite tests/costs/expected.tsv
-	KEYWARD_NEW_COSTS=1 cargo test --locked -p keyward --test costs -- --nocapture
+costs: setup-long ## Count the instructions and allocations of each kind of call, and rewrite tests/costs/expected.tsv
+	KEYWARD_NEW_COSTS=1 $(LONG_TEST) -p keyward --test costs -- --nocapture
 
 test-loom: setup
 	cargo test --locked --workspace --test loom
 
 test-sim: setup ## Run the simulator, and check that it finds each known bug
-	chrt --idle 0 cargo test --locked -p keyward-sim
-	chrt --idle 0 cargo test --locked -p keyward-sim -- --ignored
+	$(LONG_TEST) -p keyward-sim
+	$(LONG_TEST) -p keyward-sim -- --ignored
 
 $(VENV)/ready: tests/clients/requirements.txt tests/esdk/requirements.txt | setup-tests
 	python3 -m venv $(VENV)
 	$(VENV)/bin/pip install --quiet -r tests/clients/requirements.txt
 	touch $@
 
-$(NODE_MODULES)/ready: tests/clients/javascript/package-lock.json | setup-tests
+$(VENV)/long-ready: tests/clients/browser.txt $(VENV)/ready
+	$(VENV)/bin/pip install --quiet -r $<
+	touch $@
+
+$(NODE_MODULES)/ready: tests/clients/javascript/package-lock.json | setup-long
 	cd tests/clients/javascript && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	touch $@
 
@@ -121,15 +138,14 @@ test-clients: test-parity test-other-clients ## Test unmodified clients, and che
 test-parity: test-binaries $(VENV)/ready
 	$(PYTHON) -m pytest tests/clients/parity
 
-test-other-clients: test-binaries $(VENV)/ready $(NODE_MODULES)/ready
-	$(PYTHON) tests/esdk/local.py --rust target/debug/examples/esdk_local
-	$(PYTHON) -m pytest tests/clients --ignore tests/clients/parity $(addprefix --ignore ,$(OPERATIONS))
+test-other-clients: long-binaries $(VENV)/long-ready $(NODE_MODULES)/ready
+	$(LONG_PYTEST) tests/clients --ignore tests/clients/parity $(addprefix --ignore ,$(OPERATIONS))
 
-test-operations: test-binaries $(VENV)/ready ## Test founding, load balancers, alerts and backups
-	$(PYTHON) -m pytest $(OPERATIONS)
+test-operations: long-binaries $(VENV)/long-ready ## Test bootstrap, load balancers, alerts and backups
+	$(LONG_PYTEST) $(OPERATIONS)
 
-test-stored-data: test-binaries $(VENV)/ready ## Open the data that earlier versions have written
-	$(PYTHON) -m pytest tests/upgrade/test_stored_data.py tests/upgrade/test_certificates.py tests/upgrade/test_later_roots.py
+test-stored-data: long-binaries $(VENV)/ready ## Open the data that earlier versions have written
+	$(LONG_PYTEST) tests/upgrade
 
 test-surface: test-binaries $(VENV)/ready ## Check that no command, field, RPC, setting or metric has gone or changed
 	$(PYTHON) -m pytest tests/surface
@@ -137,7 +153,7 @@ test-surface: test-binaries $(VENV)/ready ## Check that no command, field, RPC, 
 surface: test-binaries $(VENV)/ready ## Append new commands, fields, RPCs, settings and metrics to tests/surface
 	$(PYTHON) -m pytest tests/surface --append
 
-$(VENV)/integrations-ready: tests/clients/integrations.txt $(VENV)/ready
+$(VENV)/integrations-ready: tests/clients/integrations.txt $(VENV)/long-ready
 	$(VENV)/bin/pip install --quiet -r $<
 	touch $@
 
@@ -145,15 +161,19 @@ $(VENV)/integrations-ready: tests/clients/integrations.txt $(VENV)/ready
 target/programs/ready: tests/clients/programs.txt
 	if command -v micromamba >/dev/null; then micromamba create --quiet --yes --prefix $(abspath $(@D)) --channel conda-forge --file $< && touch $@; fi
 
-test-integrations: setup-tests $(VENV)/integrations-ready target/programs/ready ## Test with third parties' programs, AWS's SDK for Rust, and version 0.1.0
-	$(BUILD) --profile test --bin keyward --bin keyward-s3
+test-integrations: long-binaries $(VENV)/integrations-ready target/programs/ready ## Test with third parties' programs, AWS's SDK for Rust, and earlier releases
 	cargo build --locked --manifest-path tests/clients/rust/Cargo.toml --target-dir target/clients/rust
 	@deploy/setup.sh containers
-	$(PYTHON) -m pytest tests/clients -m integration
-	$(PYTHON) -m pytest tests/upgrade -m integration
+	$(PYTHON) -m pytest tests -m integration --keyward=target/long/keyward
 
 parity: test-binaries $(VENV)/ready ## Run the conformance suite, and rewrite docs/reference/parity.md
 	$(PYTHON) -m pytest tests/clients/parity --write-parity
+
+reference: test-binaries $(VENV)/ready ## Rewrite the pages of docs/reference that are generated from the code
+	$(PYTHON) -m pytest tests/manual --write-reference
+
+book: ## Build the manual with mdBook, in target/book
+	deploy/book.sh
 
 check: fmt scripts clippy docs deny ## Check formatting, lints, docs and licenses
 
@@ -176,12 +196,12 @@ docs: setup
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 
 deny:
-	.ci/cargo-deny --locked check licenses bans sources
+	deploy/tool.sh cargo-deny --locked check licenses bans sources
 
 advisories: ## Check the dependencies for known vulnerabilities (needs the network)
-	.ci/cargo-deny --locked check advisories
+	deploy/tool.sh cargo-deny --locked check advisories
 
-bench: setup-release setup-tests ## Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
+bench: setup-release setup-long ## Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
 	python3 -B benches/figures.py $(ONLY)
 
 bench-quick: setup-release ## Compare the cost of calls with an echo server, in under two minutes; fails if a limit is exceeded
@@ -193,19 +213,19 @@ bench-s3: build $(BOTO3_VENV)/ready ## Measure what SSE-KMS costs and what Bucke
 bench-pods: build $(VENV)/ready ## Measure what 10,000 web identity sessions in a minute cost the leader; fails if one is refused
 	$(PYTHON) benches/pods.py target/release/keyward
 
-bench-console: build $(VENV)/ready ## Measure the web console with 100,000 keys; fails above 1 s for a page, or 100 MB
+bench-console: build $(VENV)/long-ready ## Measure the web console with 100,000 keys; fails above 1 s for a page, or 100 MB
 	$(PYTHON) benches/console.py target/release/keyward
 
 hot-code: build ## Profile a node with perf, and rewrite the list of functions that the linker keeps together
 	python3 -B benches/hot_code.py target/release/keyward
 
-screenshot: test-binaries $(VENV)/ready ## Rewrite docs/govern/console.png from sample data
+screenshot: test-binaries setup-long $(VENV)/long-ready ## Rewrite docs/govern/console.png from sample data
 	$(PYTHON) tests/clients/console_sample.py target/debug/keyward
 
-chaos: setup-tests ## Ten minutes of random faults on three machines made of network namespaces
-	KEYWARD_CHAOS_SECONDS=600 cargo test --locked -p keyward --test region random_faults -- --nocapture
+chaos: setup-long ## Ten minutes of random faults on three machines made of network namespaces
+	KEYWARD_CHAOS_SECONDS=600 $(LONG_TEST) -p keyward --test region random_faults -- --nocapture
 
-fuzz: setup ## Test every parser of untrusted input with mutated samples until stopped; `make test` does so for a minute
+fuzz: setup ## Give the parsers that have a fuzz_ test mutated samples until stopped; `make test` replays a fixed set
 	while KEYWARD_FUZZ_SECONDS=60 cargo test --locked --workspace --quiet fuzz_; do :; done
 
 sim: setup-release ## Simulate seeds until stopped

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installs missing Debian packages. `setup.sh build` installs those that a build needs, `setup.sh test` also those that
-# the tests need. `setup.sh s3` adds only the clients of the S3 demo and benchmark, `setup.sh lint` the linters.
+# `make test` needs, and `setup.sh long` adds those of the other tests.
+# `setup.sh s3` adds only the clients of the S3 demo and benchmark, `setup.sh lint` the linters.
 # `setup.sh package` adds the tools that build the package and the image, `setup.sh containers` also those that run them.
 set -eu
 
@@ -50,29 +51,35 @@ if [ "${1:-build}" = lint ]; then
     need shellcheck shellcheck --version
 fi
 if [ "${1:-build}" = test ]; then
-    # Clients in JavaScript. They also run on Debian 12's Node.js 18.
-    need nodejs node --version
-    need npm npm --version
     # A PKCS#11 token in software, and a tool that inspects it.
     need softhsm2 softhsm2-util --version
     need opensc command -v pkcs11-tool
     # A TPM in software, and tools that inspect it.
     need swtpm command -v swtpm
     need tpm2-tools command -v tpm2_pcrextend
-    # Wrong clocks, and network namespaces.
+    # Wrong clocks.
     need libfaketime has_faketime
-    need iproute2 command -v ip
-    # The commands in docs/govern/audit.md.
-    need jq jq --version
+    # Checks signatures and certificates independently.
     need openssl openssl version
-    need xxd command -v xxd
     # Finds processes that a test has left behind.
     need procps command -v pgrep
+    # Counts instructions.
+    need valgrind command -v valgrind
+    # Lists the files of the checkout.
+    need git git --version
+fi
+if [ "${1:-build}" = long ]; then
+    # Clients in JavaScript. They also run on Debian 12's Node.js 18.
+    need nodejs node --version
+    need npm npm --version
+    # Network namespaces.
+    need iproute2 command -v ip
+    # The commands in the manual.
+    need jq jq --version
+    need xxd command -v xxd
     # The configurations in deploy/.
     need haproxy test -x /usr/sbin/haproxy
     need prometheus command -v promtool
-    # Counts the instructions of calls.
-    need valgrind command -v valgrind
     # .ci/run copies the sources.
     need rsync command -v rsync
     # Opens the report of a drill.

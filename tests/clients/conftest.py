@@ -1,41 +1,11 @@
-"""Options and fixtures of the client tests. `make test-clients` runs all tests. To run some of them:
-
-    target/venv/bin/pytest tests/clients -k rotation
-"""
+"""Fixtures of the client tests."""
 import json
 import os
 
 import boto3
 import pytest
 
-pytest.register_assert_rewrite("support", "s3_support", "console_support", "parity")
-
-from support import OTHER_REGION, REGION, ROOT, Regions, ignore_aws_configuration
-
-
-def pytest_addoption(parser):
-    parser.addoption("--keyward", default=ROOT / "target/debug/keyward", help="the binary to test")
-    parser.addoption("--write-parity", action="store_true", help="rewrite docs/reference/parity.md")
-
-
-def pytest_configure():
-    ignore_aws_configuration()
-
-
-def pytest_collection_modifyitems(items):
-    # The parity table needs the calls of all other tests.
-    items.sort(key=lambda item: item.path.name == "test_table.py")
-
-
-def pytest_unconfigure(config):
-    if reporter := config.pluginmanager.get_plugin("terminalreporter"):
-        passed, failed, errors = (len(reporter.stats.get(name, [])) for name in ["passed", "failed", "error"])
-        print(f"{passed} passed, {failed + errors} failed")
-
-
-@pytest.fixture(scope="session")
-def binary(pytestconfig):
-    return os.path.abspath(pytestconfig.getoption("keyward"))
+from support import OTHER_REGION, REGION, Regions
 
 
 @pytest.fixture(scope="session")

@@ -54,6 +54,8 @@ def accepts_connections(port):
 
 def is_free(port):
     with socket.socket() as probe:
+        # As servers do, so that the connections of an earlier test in TIME_WAIT do not count.
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind(("127.0.0.1", port))
         except OSError:
@@ -66,7 +68,6 @@ def reserve_ports():
     # Above the ports of tests/region, and below the ephemeral ports of Linux.
     bases = list(range(22_000, 32_000, PORTS))
     random.shuffle(bases)
-    # A range stays in use for a minute after its test, while its connections are in TIME_WAIT.
     return wait_until(lambda: next(filter(None, map(reserve_range, bases)), None))
 
 

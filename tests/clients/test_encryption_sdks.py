@@ -1,4 +1,5 @@
 """The AWS Encryption SDKs for Python and JavaScript, with their own KMS keyrings."""
+import pathlib
 import sys
 
 import aws_encryption_sdk
@@ -97,3 +98,8 @@ def test_python_caches_data_keys(key):
 
 def test_javascript_caches_data_keys(key):
     run("node", JAVASCRIPT / "esdk.js", "cache", "single-region", key)
+
+
+def test_messages_cross_between_python_and_rust_without_a_region(binary):
+    example = pathlib.Path(binary).with_name("examples") / "esdk_local"
+    run(sys.executable, ROOT / "tests/esdk/local.py", "--rust", example)

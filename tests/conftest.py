@@ -1,0 +1,51 @@
+"""Options of all Python tests, and how they share a machine. To run some of them:
+
+target/venv/bin/pytest tests/clients -k rotation
+"""
+
+import os
+
+import pytest
+from xdist.scheduler import LoadScopeScheduling
+
+pytest.register_assert_rewrite("support", "s3_support", "console_support", "parity")
+
+from support import ROOT, ignore_aws_configuration
+from tiers.selection import python_tier
+
+PARITY = "clients/parity/"
+
+
+def pytest_addoption(parser):
+    parser.addoption("--keyward", default=str(ROOT / "target/debug/keyward"), help="the binary to test")
+    parser.addoption("--write-parity", action="store_true", help="rewrite docs/reference/parity.md")
+    parser.addoption("--write-reference", action="store_true", help="rewrite the generated pages of the manual")
+    parser.addoption("--append", action="store_true", help="add new entries to the lists in tests/surface")
+
+
+def pytest_configure():
+    ignore_aws_configuration()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    for item in items:
+        item.add_marker(python_tier(item.nodeid, {marker.name for marker in item.iter_markers()}))
+    # The parity table needs the calls of all other tests of its directory.
+    items.sort(key=lambda item: item.nodeid.startswith(f"{PARITY}test_table.py"))
+
+
+class FilesInOrder(LoadScopeScheduling):
+    """Gives each file to one worker, because its tests share Regions. The parity suite counts as one file."""
+
+    def _split_scope(self, nodeid):
+        return PARITY if nodeid.startswith(PARITY) else nodeid.split("::")[0]
+
+
+def pytest_xdist_make_scheduler(config, log):
+    return FilesInOrder(config, log)
+
+
+@pytest.fixture(scope="session")
+def binary(pytestconfig):
+    return os.path.abspath(pytestconfig.getoption("keyward"))
