@@ -1,16 +1,19 @@
 //! Fuzzes parsers of untrusted bytes with mutated samples. A parser may reject its input, but must
 //! not panic or take long.
 //!
-//! `KEYWARD_FUZZ_SECONDS` sets the duration (`make fuzz` repeats the tests until it is stopped). A
-//! failure prints the input.
+//! A test replays a fixed number of inputs from a fixed seed. With `KEYWARD_FUZZ_SECONDS`, it draws
+//! a seed, runs for that long, and bounds the time of each input (`make fuzz` repeats that until it
+//! is stopped). A failure prints the input.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use keyward_env::{Entropy, Env, OsEntropy, RealEnv};
 
-/// Duration for one parser. The ten parsers together take a minute.
-const SECONDS_DEFAULT: u64 = 6;
+/// The number of mutated samples that a test replays.
+const REPLAYED: usize = 5000;
+/// The seed of these samples.
+const SEED: u64 = 0x6b65_7977_6172_6421;
 /// Maximum length of an input. Longer inputs are truncated.
 const BYTES_MAX: usize = 256 * 1024;
 /// Maximum time to parse one input.
@@ -52,10 +55,17 @@ impl FuzzRng {
     }
 }
 
+fn fuzzing_time() -> Option<Duration> {
+    let seconds = std::env::var("KEYWARD_FUZZ_SECONDS").ok()?;
+    Some(Duration::from_secs(seconds.parse().expect("KEYWARD_FUZZ_SECONDS is a number")))
+}
+
 /// Returns mutated samples without end.
 pub fn mutations(samples: &[Vec<u8>]) -> impl Iterator<Item = Vec<u8>> {
-    let mut seed = [0; 8];
-    OsEntropy.fill(&mut seed);
+    let mut seed = SEED.to_le_bytes();
+    if fuzzing_time().is_some() {
+        OsEntropy.fill(&mut seed);
+    }
     let mut rng = FuzzRng(u64::from_le_bytes(seed) | 1);
     std::iter::repeat_with(move || {
         let mut input = samples[rng.below(samples.len())].clone();
@@ -69,18 +79,20 @@ pub fn mutations(samples: &[Vec<u8>]) -> impl Iterator<Item = Vec<u8>> {
 
 /// Runs `parse` on the samples, then on mutated samples.
 pub fn fuzz(samples: &[Vec<u8>], mut parse: impl FnMut(&[u8])) {
-    let seconds = std::env::var("KEYWARD_FUZZ_SECONDS").ok().and_then(|text| text.parse().ok());
-    let end = RealEnv.boot_now() + Duration::from_secs(seconds.unwrap_or(SECONDS_DEFAULT));
     for sample in samples {
         parse(sample);
     }
-    for input in mutations(samples) {
+    let mut check = |input: &[u8]| {
+        let parsed = catch_unwind(AssertUnwindSafe(|| parse(input)));
+        assert!(parsed.is_ok(), "the parser panics on {}", hex::encode(input));
+    };
+    let Some(time) = fuzzing_time() else {
+        return mutations(samples).take(REPLAYED).for_each(|input| check(&input));
+    };
+    let end = RealEnv.boot_now() + time;
+    for input in mutations(samples).take_while(|_| RealEnv.boot_now() < end) {
         let began = RealEnv.boot_now();
-        if began >= end {
-            return;
-        }
-        let parsed = catch_unwind(AssertUnwindSafe(|| parse(&input)));
-        assert!(parsed.is_ok(), "the parser panics on {}", hex::encode(&input));
+        check(&input);
         let took = RealEnv.boot_now() - began;
         assert!(took < PARSE_TIME_MAX, "the parser takes {took:?} for {}", hex::encode(&input));
     }
