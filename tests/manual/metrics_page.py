@@ -56,13 +56,14 @@ def generate() -> dict[str, str]:
         meaning = [sentence(prose(helps[name])), notes.get(name), alerts and f"Alerts: {', '.join(alerts)}."]
         unexplained = [label for label in labels[name] if f"`{label}`" not in f"{notes.get(name)} {about}"]
         assert not unexplained, f"explain the labels {unexplained} of {name} in descriptions.toml"
-        return f"`{name}`", kinds[name], codes(labels[name]), " ".join(filter(None, meaning))
+        kind = " by ".join(filter(None, [kinds[name], codes(labels[name])]))
+        return f"`{name}`", kind, " ".join(filter(None, meaning))
 
     blocks, left = [INTRODUCTION], sorted(helps)
     for group in sources.table_of("metric_groups"):
         names = [name for name in left if re.match(group["names"], name.removeprefix("keyward_"))]
         left = [name for name in left if name not in names]
-        rows = table(["metric", "kind", "labels", "meaning"], [row(name, group["about"]) for name in names])
+        rows = table(["metric", "kind and labels", "meaning"], [row(name, group["about"]) for name in names])
         blocks += [f"## {group['title']}", group["about"], rows]
     assert not left, f"add these metrics to one of the metric_groups of descriptions.toml: {left}"
     old = table(["old name", "current name"], [(f"`{old}`", f"`{new}`") for new, old in renamed.items()])
