@@ -1,4 +1,4 @@
-"""Third parties' programs that use AWS KMS, with the settings that docs/develop/sdks.md names."""
+"""Third parties' programs that use AWS KMS, with the settings that docs/develop/other-programs.md names."""
 
 import base64
 import contextlib

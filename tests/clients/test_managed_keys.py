@@ -1,4 +1,4 @@
-"""AWS managed keys (docs/develop/keys.md)."""
+"""AWS managed keys (docs/reference/keys.md)."""
 import itertools
 import json
 from concurrent.futures import ThreadPoolExecutor
