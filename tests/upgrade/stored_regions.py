@@ -55,7 +55,7 @@ class Clock:
 class Server:
     """A process that logs to a file."""
 
-    def __init__(self, command: list[Argument], log: Path, clock: Clock) -> None:
+    def __init__(self, command: list[Argument], log: Path, deployment: "Deployment") -> None:
         self.log = log
         with log.open("w") as output:
             self.process = subprocess.Popen(
@@ -63,7 +63,8 @@ class Server:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                env=clock.environment(),
+                cwd=deployment.directory,
+                env=deployment.environment(),
             )
 
     def is_running(self) -> bool:
@@ -110,7 +111,7 @@ class Node:
             capture_output=True,
             text=True,
             cwd=self.deployment.directory,
-            env=self.deployment.clock.environment() | variables,
+            env=self.deployment.environment() | variables,
             timeout=TIMEOUT_SECONDS,
             # Without a terminal, a prompt for a secret reads standard input.
             start_new_session=True,
@@ -183,12 +184,17 @@ class Deployment:
         for server in self._servers:
             server.kill()
 
+    def environment(self) -> dict[str, str]:
+        """Returns the environment of a process that starts now, in the fixture's directory."""
+        token = self.directory / "stores/softhsm2.conf"
+        return self.clock.environment() | ({"SOFTHSM2_CONF": str(token)} if token.exists() else {})
+
     def further_node(self, region: str, name: str) -> Node:
         """Returns a third node. Only one of them can run at a time."""
         return Node(self, region, name, self.port + 6)
 
     def spawn(self, command: list[Argument], log: Path) -> Server:
-        self._servers.append(Server(command, log, self.clock))
+        self._servers.append(Server(command, log, self))
         return self._servers[-1]
 
     def start(self) -> None:

@@ -8,6 +8,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
+import stored_key_stores as stores
 from stored_calls import differences, error_code, load_calls
 from stored_future import set_region_schema, set_snapshot_schema
 from stored_objects import OPENED, PLAINTEXT, user
@@ -16,7 +17,17 @@ from support import ACCOUNT, REGION, reserve_ports, wait_until
 
 FIXTURES = Path(__file__).with_name("fixtures")
 # The Region version at which each fixture opens.
-VERSIONS = {"7133692": 3, "ac50cd6": 3, "66e5591": 4, "9065a7b": 5, "728f2db": 6, "dc87631": 7, "62cb4af": 8}
+VERSIONS = {
+    "7133692": 3,
+    "ac50cd6": 3,
+    "66e5591": 4,
+    "9065a7b": 5,
+    "728f2db": 6,
+    "dc87631": 7,
+    "62cb4af": 8,
+    "b3a7e88": 9,
+}
+NEWEST_VERSION = 9
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -45,7 +56,13 @@ def old(empty, commit):
         for offset in range(4):
             text = text.replace(f'{HOST}:{WRITTEN_PORT + offset}"', f'{HOST}:{empty.port + offset}"')
         path.write_text(text)
+    if has_key_stores(commit):
+        stores.link_module(empty)
     return empty
+
+
+def has_key_stores(commit):
+    return VERSIONS[commit] >= 9
 
 
 def calls_of(commit):
@@ -74,9 +91,12 @@ def assert_same_audit_trails(old):
 
 
 def assert_waits_for_finalizing(old, commit):
+    is_pending = VERSIONS[commit] < NEWEST_VERSION
     for node in old.nodes.values():
         status = node("cluster", "upgrade", "status")
-        assert (status["RegionVersion"], status["UpgradePending"]) == (VERSIONS[commit], True)
+        assert (status["RegionVersion"], status["UpgradePending"]) == (VERSIONS[commit], is_pending)
+    if not is_pending:
+        return
     # Each of these needs the next version.
     command = {
         3: ["principal", "certificates", user("revoked")],
@@ -116,7 +136,7 @@ def test_data_directories_keep_their_contents_before_and_after_finalizing(old, c
     old.wait_until_replicated()
     for node in old.nodes.values():
         status = node("cluster", "upgrade", "status")
-        assert status["RegionVersion"] == status["AvailableRegionVersion"] > VERSIONS[commit]
+        assert status["RegionVersion"] == status["AvailableRegionVersion"] == NEWEST_VERSION
     calls, newest = calls_of(commit), status["RegionVersion"]
     for call in calls:
         # The links rise with their Regions.
@@ -138,13 +158,18 @@ def test_data_directories_keep_their_contents_before_and_after_finalizing(old, c
 
 
 def after_restore(call):
-    """Returns the call with the response that it has once sessions, approvals and seals have ended."""
-    if call.caller in ["session", "break-glass"]:
+    """Returns the call with the response that it has once sessions, approvals, seals and deletions have ended."""
+    if call.caller in ["session", "web-session", "break-glass"]:
         call.response = {"Error": "InvalidClientTokenId"}
     elif call.arguments[:2] == ["key", "last-usage"]:
         # A restored Region cannot know the uses since its snapshot, and says so.
         call.ignored = [*call.ignored, "NotCovered"]
         call.response.pop("NotCovered", None)
+    elif call.arguments[:2] == ["key", "describe"] and call.response.get("KeyState") == "PendingDeletion":
+        call.response["KeyState"] = "Disabled"
+        del call.response["DeletionDate"]
+    elif call.arguments == ["key", "decrypt", "files/pending-deletion.ciphertext"]:
+        call.response = {"Error": "DisabledException"}
     elif call.arguments == ["approval", "list"]:
         call.response["Approvals"] = []
     elif call.arguments == ["break-glass", "status"]:
@@ -174,6 +199,8 @@ def test_restored_snapshots_have_the_same_contents_and_region_version(old, commi
         node("snapshot", "restore", f"{node.region}.snapshot", "--config", node.config)
     old.start()
     old.link()
+    if has_key_stores(commit):
+        stores.connect(old.eu, "token")
     assert_same_responses(old, [after_restore(call) for call in calls_of(commit) if call.in_snapshot])
     assert_same_files(old)
     assert_waits_for_finalizing(old, commit)

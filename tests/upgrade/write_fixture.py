@@ -7,7 +7,7 @@ Never write a fixture again to make a test pass. For a new release, add a subcla
 
 | file | contents |
 |---|---|
-| `files.tar.xz` | two linked Regions, their snapshots, roots and audit trails, the callers' files, the S3 store |
+| `files.tar.xz` | two linked Regions, their snapshots, roots and audit trails, the callers' files, all stores |
 | `calls.jsonl` | calls, and the responses of the old binaries |
 """
 
@@ -21,12 +21,15 @@ from pathlib import Path
 from stored_calls import save_calls
 from stored_objects import CREATED, OPENED, Objects
 from stored_objects_0_1 import Objects01
+from stored_objects_0_9 import Objects09
 from stored_regions import WRITTEN_IN, WRITTEN_PORT, Clock, Deployment
 from support import ROOT, ignore_aws_configuration
 
-RELEASES = {"7133692": Objects} | dict.fromkeys(
-    ["ac50cd6", "66e5591", "9065a7b", "728f2db", "dc87631", "62cb4af"], Objects01
-)
+RELEASES = {
+    "7133692": Objects,
+    **dict.fromkeys(["ac50cd6", "66e5591", "9065a7b", "728f2db", "dc87631", "62cb4af"], Objects01),
+    "b3a7e88": Objects09,
+}
 HERE = Path(__file__).resolve().parent
 
 
@@ -50,10 +53,10 @@ def write(commit: str, binaries: Path) -> None:
 
 
 def without_leftovers(file: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    """Leaves out logs, because RocksDB's describe the machine, and the random bytes that reserve space for S3."""
+    """Leaves out what describes the machine (logs and links), and the random bytes that reserve space for S3."""
     path = Path(file.name)
     is_temporary = len(path.parts) == 1 and path.suffix in [".log", ".bundle"]
-    if is_temporary or path.name.startswith("LOG") or path == Path("s3/data/reserve"):
+    if is_temporary or file.issym() or path.name.startswith("LOG") or path == Path("s3/data/reserve"):
         return None
     file.uname = file.gname = ""
     file.mtime = int(Clock(OPENED).now().timestamp())
