@@ -142,10 +142,22 @@ class Site:
 
         wait_until(lambda: self.status() == 0 and balanced())
 
-    def repair(self, title):
+    def paste(self, title):
+        """Runs a section of the repairs in an ordinary shell, which goes on after an error."""
         sections = commands(REPAIRS)
-        self.machines[FIRST].run(sections["Replace lost machines"] + sections[title])
+        return self.machines[FIRST].shell(f"set +eu +o pipefail\n{sections['Replace lost machines']}{sections[title]}")
+
+    def repair(self, title):
+        result = self.paste(title)
+        assert result.returncode == 0, result.stdout + result.stderr
         self.wait_for_balancer()
+
+    def members(self):
+        nodes = json.loads(self.operator("keyward cluster status --output json"))["Nodes"]
+        return [node["Node"] for node in nodes]
+
+    def private_keys_on_first_node(self):
+        return self.machines[NODES[0]].run("find /root /etc/keyward -name recovery.key -o -name operator.key")
 
 
 class ControlGroups:
@@ -224,14 +236,26 @@ def aws(site, application):
     return aws
 
 
-@pytest.fixture
-def decrypts(aws, tmp_path):
-    """Encrypts with a new key, and returns a function that tells whether the result still decrypts."""
+def encrypt_with_new_key(aws, file):
+    """Returns a function that tells whether the ciphertext still decrypts."""
     key = aws("kms", "create-key")["KeyMetadata"]["KeyId"]
     blob = aws("kms", "encrypt", "--key-id", key, "--plaintext", "secret")["CiphertextBlob"]
-    (tmp_path / "blob").write_bytes(base64.b64decode(blob))
-    decrypt = ["kms", "decrypt", "--ciphertext-blob", f"fileb://{tmp_path}/blob"]
+    file.write_bytes(base64.b64decode(blob))
+    decrypt = ["kms", "decrypt", "--ciphertext-blob", f"fileb://{file}"]
     return lambda: base64.b64decode(aws(*decrypt)["Plaintext"]) == b"secret"
+
+
+@pytest.fixture
+def decrypts(aws, tmp_path):
+    return encrypt_with_new_key(aws, tmp_path / "blob")
+
+
+@pytest.fixture
+def backups(site, printed):
+    """Pauses the hourly backup, and returns a function that lists the files of the store."""
+    site.operator("systemctl stop keyward-backup.timer keyward-backup")
+    yield lambda: site.operator("find /var/backups/keyward -type f | sort")
+    site.operator("systemctl start keyward-backup.timer")
 
 
 def findings(diagnosis):
@@ -310,10 +334,41 @@ def test_a_lost_node_is_replaced(site, decrypts):
     assert ("warning", "recovery-key") in findings(site.operator("keyward diagnose"))
 
 
-def test_the_backup_and_the_recovery_key_replace_all_nodes(site, decrypts):
+def test_the_backup_and_the_recovery_key_replace_all_nodes(site, aws, tmp_path):
+    """The second time, the Region must also have the key that was made after the first."""
+    checks = []
+    for loss in ["first", "second"]:
+        checks.append(encrypt_with_new_key(aws, tmp_path / loss))
+        site.operator("systemctl start keyward-backup")
+        site.replace(*NODES)
+        site.repair("All nodes")
+        assert all(decrypts() for decrypts in checks)
+        site.operator("keyward diagnose; test -s region/new-operator/operator.key")
+        assert site.private_keys_on_first_node() == ""
+
+
+@pytest.mark.parametrize("title", ["All nodes", "One node"])
+def test_a_repair_that_is_pasted_again_leaves_the_working_region_alone(site, decrypts, backups, title):
+    before = site.members(), backups()
+    result = site.paste(title)
+    assert result.returncode != 0, result.stdout + result.stderr
+    assert (site.members(), backups()) == before
+    assert site.private_keys_on_first_node() == ""
+    site.wait_for_balancer()
+    assert decrypts()
+
+
+def test_a_restore_stops_at_a_failed_step_and_can_be_pasted_again(site, decrypts, backups):
     site.operator("systemctl start keyward-backup")
     site.replace(*NODES)
+    before = backups()
+    site.operator("keyward cluster prepare other; mv region/recovery.key right.key; mv other/recovery.key region/")
+    result = site.paste("All nodes")
+    site.operator("mv right.key region/recovery.key")
+    assert result.returncode != 0, result.stdout + result.stderr
+    assert backups() == before
+    assert site.private_keys_on_first_node() == ""
+    assert [site.machines[name].shell("systemctl is-enabled keyward").stdout for name in NODES] == ["disabled\n"] * 3
+
     site.repair("All nodes")
     assert decrypts()
-    site.operator("keyward diagnose; test -s region/new-operator/operator.key")
-    assert site.machines[NODES[0]].run("find /root /etc/keyward -name recovery.key -o -name operator.key") == ""
