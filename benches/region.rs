@@ -69,7 +69,7 @@ use std::time::Duration;
 
 use keyward_env::{AsyncRuntime, Env, RealEnv};
 use report::{Verdict, figure, figure_with_limit};
-use support::{KEYWARD, Load, MachineShare, Region, create_key, encrypt, resident_mb, set_enabled};
+use support::{KEYWARD, Load, Ports, Region, create_key, encrypt, resident_mb, set_enabled};
 
 #[tokio::main]
 async fn main() {
@@ -185,8 +185,8 @@ fn median_and_max_ms(mut samples: Vec<Duration>) -> (u128, u128) {
 /// Measures how long `keyward dev up` takes until the Region is ready.
 fn measure_dev_up(nodes: u16) -> Duration {
     let dir = tempfile::tempdir().expect("a directory");
-    let share = MachineShare::acquire(nodes);
-    let port_base = share.port_base();
+    let ports = Ports::reserve();
+    let port_base = ports.base();
     let began = RealEnv.boot_now();
     let mut up = Command::new(KEYWARD)
         .args(["dev", "up", "--nodes", &nodes.to_string(), "--port-base", &port_base.to_string()])

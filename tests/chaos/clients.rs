@@ -12,8 +12,9 @@ use tokio::sync::Mutex;
 
 use super::history::{SharedHistory, outcome_of, step};
 use super::rng::{RngStream, SimRng};
+use crate::patient;
 use crate::support::machines::Machines;
-use crate::support::{create_key, decrypt, set_enabled};
+use crate::support::{PATIENCE, create_key, decrypt, set_enabled};
 
 type JoinHandle = <<RealEnv as Env>::Runtime as AsyncRuntime>::JoinHandle<()>;
 
@@ -93,7 +94,7 @@ impl Clients {
 
     /// Creates the first keys, and starts all clients.
     pub async fn start(self: &Arc<Self>) {
-        let end = RealEnv.boot_now() + Duration::from_secs(20);
+        let end = RealEnv.boot_now() + PATIENCE;
         while self.history.lock().keys.len() < KEYS {
             assert!(RealEnv.boot_now() < end, "no key can be created before the first fault");
             let began = step();
@@ -102,7 +103,7 @@ impl Clients {
                 Err(_) => RealEnv.sleep(Duration::from_millis(100)).await,
             }
         }
-        let watched = create_key(&self.nodes[0]).await.expect("one more key");
+        let watched = patient::create_key(&self.nodes[0]).await.expect("one more key");
         *self.last_change.lock().unwrap_or_else(PoisonError::into_inner) = step();
         let mut tasks = self.tasks.lock().await;
         for node in 0..3 {
@@ -290,12 +291,12 @@ impl Clients {
             };
             let write =
                 self.history.lock().keys[key].state.begin(ObservedKeyState::Enabled, step());
-            let enabled = set_enabled(&self.nodes[key % 3], &id, true).await;
+            let enabled = patient::set_enabled(&self.nodes[key % 3], &id, true).await;
             let outcome = outcome_of(&enabled);
             self.history.lock().state_changed(key, write, outcome);
             for (node, client) in self.nodes.iter().enumerate() {
                 for (blob, plaintext) in &samples {
-                    let opened = decrypt(client, blob).await;
+                    let opened = patient::decrypt(client, blob).await;
                     if !opened.as_ref().is_ok_and(|opened| opened.plaintext == *plaintext) {
                         let what = format!(
                             "A CIPHERTEXT IS LOST on node {}: {}",

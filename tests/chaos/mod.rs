@@ -4,9 +4,8 @@
 //! acknowledged change is lost, no quota is exceeded, and everything works again after the last
 //! fault.
 //!
-//! `make test` runs this for 90 s, `make chaos` for ten minutes (`KEYWARD_CHAOS_SECONDS`). The
-//! faults are drawn from a seed, which the test prints. `KEYWARD_CHAOS_SEED` repeats them, as far
-//! as real processes allow.
+//! This runs for 90 s, or for `KEYWARD_CHAOS_SECONDS`. The faults are drawn from a fixed seed, or
+//! from `KEYWARD_CHAOS_SEED`. A seed repeats them as far as real processes allow.
 
 pub mod clients;
 mod history;
@@ -28,8 +27,10 @@ use keyward_dev::LinkCondition;
 use keyward_env::{Env, RealEnv};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::clocks::faketime_environment;
+use crate::bounds::{either, limit, scenarios};
+use crate::clocks::{faketime_environment, has_faketime};
 use crate::support::machines::Machines;
+use crate::support::skip::skip;
 use clients::Clients;
 use history::SharedHistory;
 use proxy::LinkProxy;
@@ -37,6 +38,7 @@ use quota_load::QuotaLoad;
 use rng::{RngStream, SimRng};
 
 const SECONDS: u64 = 90;
+const SEED: u64 = 1;
 /// Maximum time after the last fault until everything works again.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(20);
 
@@ -81,8 +83,11 @@ fn env_number(name: &str) -> Option<u64> {
 }
 
 impl Chaos {
-    /// Returns None if network namespaces or small disks cannot be created.
+    /// Returns None, and skips the test, if this machine cannot inject all faults.
     async fn new(seed: u64) -> Option<Self> {
+        if !has_faketime() {
+            return None;
+        }
         let machines = Machines::new()?;
         let links = LinkProxy::between(&machines).await;
         for node in 1..=3 {
@@ -95,7 +100,7 @@ impl Chaos {
         let mut chaos = Self { machines, links, rng, history: Arc::default() };
         for node in 1..=3 {
             if !chaos.mount_data_disk(node) {
-                eprintln!("skipped: a small disk cannot be mounted here");
+                skip("a small file system cannot be mounted here: that needs root");
                 return None;
             }
         }
@@ -234,10 +239,8 @@ impl Drop for Chaos {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_faults_lose_no_acknowledged_change() {
-    let seed =
-        env_number("KEYWARD_CHAOS_SEED").unwrap_or_else(|| RealEnv.wall_now_ms().cast_unsigned());
+    let seed = env_number("KEYWARD_CHAOS_SEED").unwrap_or(SEED);
     let duration = Duration::from_secs(env_number("KEYWARD_CHAOS_SECONDS").unwrap_or(SECONDS));
     println!("KEYWARD_CHAOS_SEED={seed}");
     let Some(mut chaos) = Chaos::new(seed).await else { return };
@@ -257,13 +260,10 @@ async fn random_faults_lose_no_acknowledged_change() {
     }
     chaos.links.heal();
 
-    let healed = RealEnv.boot_now();
+    let (healed, time_max) = (RealEnv.boot_now(), limit(RECOVERY_TIME_MAX));
     while !clients.all_nodes_work().await {
         let took = RealEnv.boot_now() - healed;
-        assert!(
-            took < RECOVERY_TIME_MAX,
-            "seed {seed}: the cluster did not recover within {RECOVERY_TIME_MAX:?}"
-        );
+        assert!(took < time_max, "seed {seed}: the cluster did not recover within {time_max:?}");
     }
     println!("recovered in {:?}", RealEnv.boot_now() - healed);
     clients.stop().await;
@@ -274,7 +274,13 @@ async fn random_faults_lose_no_acknowledged_change() {
     let totals = &history.totals;
     assert!(totals.violations.is_empty(), "seed {seed}:\n{}", totals.violations.join("\n"));
     assert!(
-        totals.acknowledged > 20 && history.succeeded() > 500,
+        totals.acknowledged > either(20, 5) && history.succeeded() > either(500, 50),
         "too few calls were made: {totals:?}"
     );
+}
+
+scenarios! {
+    both: [
+        random_faults_lose_no_acknowledged_change,
+    ],
 }

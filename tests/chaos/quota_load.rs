@@ -6,6 +6,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 
 use super::clients::client_of;
+use crate::quotas::check_rate;
 use crate::support::load::OpenLoopLoad;
 use crate::support::machines::Machines;
 
@@ -42,15 +43,14 @@ impl QuotaLoad {
     /// Checks that the quota and its burst were never exceeded in any time window, and that nearly
     /// all of the quota is admitted now that no fault is active.
     pub async fn check(self) {
-        let rate = OpenLoopLoad::admitted_rate(&[&self.load], 3).await;
+        check_rate("without faults", &[&self.load], 3, RATE).await;
         let admitted = self.load.admitted();
         let took = (RealEnv.boot_now() - self.began).as_secs_f64();
         let most = RATE as f64 * took + BURST as f64;
         let burst = OpenLoopLoad::worst_burst(&[&self.load], RATE);
         println!(
             "quota: {admitted} calls admitted in {took:.0} s, of at most {most:.0}; {} throttled, \
-             {} failed; at most {burst:.1} calls beyond the rate, with a burst of {BURST}; now \
-             {rate:.0} calls a second, of {RATE}",
+             {} failed; at most {burst:.1} calls beyond the rate, with a burst of {BURST}",
             self.load.throttled(),
             self.load.failed()
         );
@@ -59,6 +59,5 @@ impl QuotaLoad {
             burst <= BURST as f64,
             "{burst:.1} calls beyond the rate, more than the burst of {BURST}"
         );
-        assert!(rate >= RATE as f64 * 0.95, "only {rate:.1} calls a second of {RATE} are admitted");
     }
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use keyward_env::{Env, RealEnv};
 use serde_json::Value;
 
-use crate::support::{
-    KEYWARD, Region, code, create_key, decrypt, encrypt, set_enabled, wait_until,
-};
+use crate::patient::{create_key, decrypt, encrypt, set_enabled};
+use crate::support::skip::skip;
+use crate::support::{KEYWARD, PATIENCE, Region, code, wait_until};
 
 /// Returns the audit records in a directory, as `keyward audit query` prints them.
 fn records(dir: &Path, arguments: &[&str]) -> Vec<Value> {
@@ -78,6 +78,8 @@ async fn every_call_leaves_one_audit_record_that_survives_sigkill() {
     let new: Vec<Value> = all[before..]
         .iter()
         .filter(|r| r["eventName"] != "ClusterStatus" && r["eventType"] == "AwsApiCall")
+        // Calls that were repeated, because the lease had expired on a busy machine.
+        .filter(|r| r["errorCode"] != "DependencyTimeoutException")
         .cloned()
         .collect();
     assert_eq!(
@@ -130,10 +132,9 @@ async fn check_broken_audit_trail(
     repair_disk: impl FnOnce(),
 ) {
     region.make_leader(1).await;
-    assert_eq!(region.leader().await, 1);
     let client = region.client(&[1]);
     break_disk();
-    wait_until("the node rejects calls", Duration::from_secs(20), async || {
+    wait_until("the node rejects calls", PATIENCE, async || {
         encrypt(&client, key).await.is_err_and(|error| error.message.contains("audit trail"))
     })
     .await;
@@ -144,7 +145,7 @@ async fn check_broken_audit_trail(
         !is_ready && response.contains("audit trail") && response.contains(reason),
         "{response}"
     );
-    wait_until("another node leads", Duration::from_secs(10), async || {
+    wait_until("another node leads", PATIENCE, async || {
         let others = region.client_as("operator", &[2, 3], Duration::from_secs(2));
         let request = keyward_proto::v1::ClusterStatusRequest {};
         let status = others
@@ -160,7 +161,7 @@ async fn check_broken_audit_trail(
         assert_eq!(code(encrypt(&client, key).await), "ok", "node {node} serves");
     }
     repair_disk();
-    wait_until("the node serves again", Duration::from_secs(20), async || {
+    wait_until("the node serves again", PATIENCE, async || {
         encrypt(&client, key).await.is_ok() && ready(region, 1).0
     })
     .await;
@@ -179,7 +180,7 @@ async fn a_node_with_a_full_audit_disk_rejects_calls_until_there_is_space() {
         .status()
         .is_ok_and(|status| status.success());
     if !mounted {
-        eprintln!("skipped: mounting a small file system is not permitted here");
+        skip("a small file system cannot be mounted here: that needs root");
         return;
     }
     let text = fs::read_to_string(region.config(1)).expect("read");

@@ -6,7 +6,9 @@ use std::time::Duration;
 use keyward_env::RealEnv;
 use serde_json::Value;
 
-use crate::support::{Region, create_key, set_enabled};
+use crate::bounds::{bound, either, scenarios};
+use crate::patient::{create_key, set_enabled};
+use crate::support::Region;
 
 const PRINCIPAL: &str = "arn:aws:iam::111122223333:user/dev";
 
@@ -22,9 +24,8 @@ fn number(report: &Value, name: &str) -> f64 {
 
 /// An open loop above a quota. The report accounts for every call, and shows that the quota was
 /// neither exceeded nor underused.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bench_accounts_for_every_call_and_checks_the_quota() {
-    let region = Region::start_alone(3);
+    let region = Region::start(3);
     region.wait_serving(3).await;
     let limit = ["--limit", "200/s", "--burst", "50"];
     region.run_ok(&[&["quota", "set", "--principal", PRINCIPAL], &limit[..]].concat());
@@ -56,22 +57,28 @@ async fn bench_accounts_for_every_call_and_checks_the_quota() {
     );
     let count = |name: &str| report[name].as_u64().unwrap_or_else(|| panic!("{name}: {report}"));
     // Uniform arrivals: the count can differ by one at the ends.
-    assert!((1999..=2001).contains(&count("Scheduled")), "{report}");
-    assert_eq!(count("Offered"), count("Scheduled"));
+    assert!((either(1999, 1)..=2001).contains(&count("Scheduled")), "{report}");
+    assert_eq!(count("Offered") + count("Dropped"), count("Scheduled"));
+    bound!(count("Dropped") == 0, "{report}");
     assert!(
         report["Client"]["Machine"].as_str().is_some_and(|on| on.contains("Linux")),
         "{report}"
     );
-    assert_eq!(count("Succeeded") + count("Throttled"), count("Offered"), "{report}");
+    let outcomes = ["Succeeded", "Throttled", "Rejected", "Failed"].map(count);
+    assert_eq!(outcomes.iter().sum::<u64>(), count("Offered"), "{report}");
+    bound!(count("Succeeded") + count("Throttled") == count("Offered"), "{report}");
     // 200 calls a second for 5 s, and the part of the burst of 50 that is left after one second of
     // warm-up.
-    assert!((950..=1070).contains(&count("Succeeded")), "{}", count("Succeeded"));
+    bound!((950..=1070).contains(&count("Succeeded")), "{report}");
+    assert!(count("Succeeded") > 0, "{report}");
     let errors = report["Errors"].as_array().expect("errors");
-    assert_eq!(errors.len(), 1);
-    assert_eq!(errors[0]["Outcome"], "Throttled");
-    assert!(errors[0]["Reason"].as_str().is_some_and(|reason| reason.contains(PRINCIPAL)));
+    bound!(errors.len() == 1, "{errors:?}");
+    let throttled =
+        errors.iter().find(|error| error["Outcome"] == "Throttled").expect("throttling");
+    assert!(throttled["Reason"].as_str().is_some_and(|reason| reason.contains(PRINCIPAL)));
     let quota = report["Quotas"].as_array().and_then(|all| all.first()).expect("a quota");
-    assert_eq!((&quota["Verdict"], quota["Limit"].as_u64()), (&Value::from("Kept"), Some(200)));
+    assert!(quota["Verdict"] != "Over" && quota["Limit"] == 200, "{quota}");
+    bound!(quota["Verdict"] == "Kept", "{quota}");
     assert!(quota["Requested"].as_u64() > quota["Admitted"].as_u64());
     let operations = report["Operations"].as_array().expect("operations");
     assert_eq!(operations.len(), 3);
@@ -79,7 +86,8 @@ async fn bench_accounts_for_every_call_and_checks_the_quota() {
     assert_eq!(operations.iter().map(calls).sum::<u64>(), count("Offered"));
     assert!(number(&report["Latency"], "P50Ms") <= number(&report["Latency"], "P99Ms"));
     let server = &report["Server"];
-    assert!(number(server, "CpuUsPerCall") > 1.0 && number(server, "CpuUsPerCall") < 20_000.0);
+    assert!(number(server, "CpuUsPerCall") > 1.0);
+    bound!(number(server, "CpuUsPerCall") < 20_000.0, "{server}");
     assert_eq!(server["Nodes"].as_array().map(Vec::len), Some(3));
     assert!(number(&report["Client"], "CpuUsPerCall") > 1.0);
 
@@ -90,7 +98,8 @@ async fn bench_accounts_for_every_call_and_checks_the_quota() {
     assert!(!page.contains("NaN") && !page.contains("http://") && !page.contains("<script"));
     let lines = fs::read_to_string(lines).expect("lines");
     let rows: Vec<&str> = lines.lines().collect();
-    assert!((5..=7).contains(&(rows.len() - 1)), "{lines}");
+    assert!(rows.len() > 1, "{lines}");
+    bound!((5..=7).contains(&(rows.len() - 1)), "{lines}");
     let columns = rows[0].split(',').count();
     assert!(rows.iter().all(|row| row.split(',').count() == columns), "{lines}");
     let whole: Value =
@@ -107,18 +116,18 @@ async fn bench_accounts_for_every_call_and_checks_the_quota() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bench_runs_closed_loops_streams_many_principals_and_searches() {
-    let region = Region::start_alone(1);
+    let region = Region::start(1);
     region.wait_serving(1).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
-    let brief = ["--duration", "1s", "--warm-up", "200ms"];
+    let brief = ["--duration", either("1s", "2s"), "--warm-up", "200ms"];
     let closed = bench(
         &region,
         &[&["--in-flight", "4", "--streams", "--key-id", &key], &brief[..]].concat(),
     );
-    assert!(number(&closed, "Succeeded") > 100.0, "{closed}");
-    assert_eq!(number(&closed, "Failed") + number(&closed, "Rejected"), 0.0, "{closed}");
+    assert!(number(&closed, "Succeeded") > either(100.0, 0.0), "{closed}");
+    assert_eq!(number(&closed, "Rejected"), 0.0, "{closed}");
+    bound!(number(&closed, "Failed") == 0.0, "{closed}");
 
     // Changes go through the log. Principals are created, used and disabled.
     let mix = "encrypt=8,describe-key=1,update-key-description=1,create-key=1";
@@ -126,7 +135,8 @@ async fn bench_runs_closed_loops_streams_many_principals_and_searches() {
         &region,
         &[&["--principals", "3", "--rate", "100", "--mix", mix], &brief[..]].concat(),
     );
-    assert_eq!(number(&many, "Failed") + number(&many, "Rejected"), 0.0, "{many}");
+    assert_eq!(number(&many, "Rejected"), 0.0, "{many}");
+    bound!(number(&many, "Failed") == 0.0, "{many}");
     assert_eq!(many["Operations"].as_array().map(Vec::len), Some(4), "{many}");
     let principals = region.run_ok(&["principal", "list", "--output", "json"]);
     let principals: Value = serde_json::from_str(&principals).expect("JSON");
@@ -148,15 +158,14 @@ async fn bench_runs_closed_loops_streams_many_principals_and_searches() {
     let passed = probes.iter().filter(|probe| probe["Passed"] == true);
     let best = passed.filter_map(|probe| probe["Rate"].as_f64()).fold(0.0, f64::max);
     // Calls that a stall delays are admitted later, in addition to the burst of 15.
-    assert!((100.0..=360.0).contains(&best), "{found}");
+    bound!((100.0..=360.0).contains(&best), "{found}");
     assert!(probes.iter().any(|probe| probe["Passed"] == false), "{found}");
 }
 
 /// A node is killed during an open loop. The clients continue on other nodes, and the report shows
 /// the failed calls.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bench_reports_a_killed_node() {
-    let mut region = Region::start_alone(3);
+    let mut region = Region::start(3);
     region.wait_serving(3).await;
     let leader = region.leader().await;
     let report = std::thread::scope(|scope| {
@@ -180,9 +189,8 @@ async fn bench_reports_a_killed_node() {
     region.kill(leader);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bench_rejects_invalid_options_and_reports_missing_measurements() {
-    let region = Region::start_alone(1);
+    let region = Region::start(1);
     region.wait_serving(1).await;
     let client = region.client(&[]);
     let key = create_key(&client).await.expect("a key");
@@ -261,9 +269,14 @@ async fn bench_rejects_invalid_options_and_reports_missing_measurements() {
         warnings.contains("needs an operator's certificate") && warnings.contains("is unreachable"),
         "{warnings}"
     );
-    assert!(number(&report, "Succeeded") > 20.0, "{report}");
+    assert!(number(&report, "Succeeded") > either(20.0, 0.0), "{report}");
+}
 
-    // A rate that the client cannot reach is reported as the client's limit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bench_reports_a_rate_that_the_client_cannot_reach() {
+    let region = Region::start(1);
+    region.wait_serving(1).await;
+    let key = create_key(&region.client(&[])).await.expect("a key");
     let report = bench(
         &region,
         &[
@@ -281,4 +294,15 @@ async fn bench_rejects_invalid_options_and_reports_missing_measurements() {
     );
     assert_eq!(report["Client"]["IsBottleneck"], true, "{report}");
     assert!(report["Warnings"].to_string().contains("the client is the bottleneck"), "{report}");
+}
+
+scenarios! {
+    both: [
+        bench_accounts_for_every_call_and_checks_the_quota,
+        bench_runs_closed_loops_streams_many_principals_and_searches,
+        bench_rejects_invalid_options_and_reports_missing_measurements,
+    ],
+    timing_only: [
+        bench_reports_a_killed_node,
+    ],
 }

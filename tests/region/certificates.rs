@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 
-use crate::support::{KEYWARD, Region, create_key, encrypt, wait_until};
+use crate::bounds::{bound, limit, scenarios};
+use crate::patient::{create_key, encrypt};
+use crate::support::{KEYWARD, Region, wait_until};
 
 /// Lifetime of certificates in these tests, in seconds.
 const LIFETIME_SECONDS: u64 = 10;
@@ -43,9 +45,8 @@ async fn expiry_times(region: &Region) -> Vec<i64> {
     nodes.map(|node| node.certificate_not_after.map_or(0, |at| at.seconds)).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_succeed_while_all_certificates_are_renewed_several_times() {
-    let mut region = Region::start_alone(3);
+    let mut region = Region::start(3);
     with_short_certificates(&mut region).await;
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
@@ -55,7 +56,7 @@ async fn calls_succeed_while_all_certificates_are_renewed_several_times() {
         let latest = RealEnv.wall_now_ms() / 1000 + LIFETIME_SECONDS as i64;
         expiry_times(&region).await.into_iter().all(|end| end <= latest)
     };
-    wait_until("every node has a short certificate", Duration::from_secs(10), short).await;
+    wait_until("every node has a short certificate", limit(Duration::from_secs(10)), short).await;
     let first = expiry_times(&region).await;
     let (mut calls, mut renewed) = (0, Duration::ZERO);
     let end = RealEnv.boot_now() + Duration::from_secs(LIFETIME_SECONDS * 4);
@@ -71,7 +72,7 @@ async fn calls_succeed_while_all_certificates_are_renewed_several_times() {
         }
         RealEnv.sleep(Duration::from_millis(20)).await;
     }
-    assert!(calls > 300, "{calls} calls");
+    bound!(calls > 300, "{calls} calls");
     let last = expiry_times(&region).await;
     let renewed =
         first.iter().zip(&last).all(|(first, last)| last - first >= LIFETIME_SECONDS as i64 * 2);
@@ -115,4 +116,10 @@ async fn a_region_recovers_after_all_certificates_expired() {
     let query =
         ["--output", "json", "audit", "query", "--directory", &dir, "--event", "RecoverOperator"];
     assert!(region.run_ok(&query).contains("user/rescue"), "the recovery has no audit record");
+}
+
+scenarios! {
+    both: [
+        calls_succeed_while_all_certificates_are_renewed_several_times,
+    ],
 }

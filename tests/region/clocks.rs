@@ -6,13 +6,22 @@ use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 
-use crate::support::{
-    Region, code, create_key, encrypt, schedule_deletion, set_enabled, wait_until,
-};
+use crate::patient::{create_key, encrypt, set_enabled};
+use crate::support::skip::skip;
+use crate::support::{PATIENCE, Region, code, schedule_deletion, wait_until};
 
 /// Path of libfaketime, from Debian. It shifts the wall clock that a process reads through the C
 /// library, and no other clock.
-pub const FAKETIME_LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
+const FAKETIME_LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
+
+/// Returns whether libfaketime is installed. If not, it skips the test.
+pub fn has_faketime() -> bool {
+    let installed = Path::new(FAKETIME_LIBRARY).exists();
+    if !installed {
+        skip(&format!("{FAKETIME_LIBRARY} is not installed (Debian: libfaketime)"));
+    }
+    installed
+}
 
 /// Returns the environment of a node whose wall clock is shifted by the offset in `file`.
 pub fn faketime_environment(file: &Path) -> Vec<(String, String)> {
@@ -33,8 +42,7 @@ async fn clock_offset_ms(region: &Region, node: u64) -> Option<i64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wall_clock_that_is_a_year_off_deletes_no_key_early() {
-    if !Path::new(FAKETIME_LIBRARY).exists() {
-        eprintln!("skipped: {FAKETIME_LIBRARY} is not installed (Debian: libfaketime)");
+    if !has_faketime() {
         return;
     }
     let mut region = Region::start(3);
@@ -56,7 +64,7 @@ async fn a_wall_clock_that_is_a_year_off_deletes_no_key_early() {
         region.environment.clear();
         region.wait_serving(3).await;
         std::fs::write(&file, offset).expect("written");
-        wait_until("the wrong clock is reported", Duration::from_secs(10), async || {
+        wait_until("the wrong clock is reported", PATIENCE, async || {
             clock_offset_ms(&region, u64::from(skewed))
                 .await
                 .is_some_and(|off| off.abs() > 300 * 86_400_000)
@@ -67,7 +75,7 @@ async fn a_wall_clock_that_is_a_year_off_deletes_no_key_early() {
         assert_eq!(code(encrypt(&region.client(&[skewed]), &kept).await), "ok", "{offset}");
         // If the node becomes the leader, it transfers leadership to another node by itself.
         drop(region.run(&["cluster", "transfer", "--to", &skewed.to_string()]));
-        wait_until("a node with a right clock leads", Duration::from_secs(20), async || {
+        wait_until("a node with a right clock leads", PATIENCE, async || {
             region.leader().await != skewed
         })
         .await;
@@ -96,10 +104,7 @@ async fn a_wall_clock_that_is_a_year_off_deletes_no_key_early() {
         region.start_node(skewed);
         region.environment.clear();
         if offset.starts_with('-') {
-            wait_until("the node exits", Duration::from_secs(10), async || {
-                region.has_exited(skewed)
-            })
-            .await;
+            wait_until("the node exits", PATIENCE, async || region.has_exited(skewed)).await;
             assert!(region.log(skewed).contains("the clock is wrong"), "{}", region.log(skewed));
             region.start_node(skewed);
         }

@@ -12,8 +12,11 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
 
+use crate::bounds::{either, scenarios};
+use crate::patient::create_key;
 use crate::rejections::http_get;
-use crate::support::{KEYWARD, Region, create_key, roots_of, signal, wait_until};
+use crate::support::skip::skip;
+use crate::support::{KEYWARD, PATIENCE, Region, roots_of, signal, wait_until};
 
 /// Runs a command, and expects an error that contains `words`.
 fn expect_error(command: &mut Command, words: &[&str]) {
@@ -177,7 +180,7 @@ async fn a_full_disk_is_reported_and_loses_no_acknowledged_key() {
         .status()
         .is_ok_and(|status| status.success());
     if !mounted {
-        eprintln!("skipped: mounting a small file system is not permitted here");
+        skip("a small file system cannot be mounted here: that needs root");
         return;
     }
     let copied = Command::new("cp").arg("-a").arg(moved.join(".")).arg(&data).status();
@@ -259,15 +262,11 @@ async fn a_passphrase_root_opens_only_with_its_passphrase() {
     for _ in 0..2 {
         // The first start creates the root, the second one opens it.
         let mut child = server().spawn().expect("a node");
-        crate::support::wait_until(
-            "the node is up",
-            std::time::Duration::from_secs(20),
-            async || {
-                std::net::TcpStream::connect(("127.0.0.1", region.port_base + 5)).is_ok()
-                    && region.node_dir(1).join("passphrase-node.params").exists()
-                    && dir.join("data/state").exists()
-            },
-        )
+        crate::support::wait_until("the node is up", PATIENCE, async || {
+            std::net::TcpStream::connect(("127.0.0.1", region.port_base + 5)).is_ok()
+                && region.node_dir(1).join("passphrase-node.params").exists()
+                && dir.join("data/state").exists()
+        })
         .await;
         let pid = rustix::process::Pid::from_raw(child.id().cast_signed()).expect("a process id");
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("a signal");
@@ -284,7 +283,6 @@ async fn a_passphrase_root_opens_only_with_its_passphrase() {
 }
 
 /// Exit status and errors are as described in docs/operate/README.md, "Scripts".
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_return_the_documented_exit_status_and_errors() {
     let mut region = Region::start(1);
     region.wait_serving(1).await;
@@ -363,7 +361,8 @@ async fn commands_return_the_documented_exit_status_and_errors() {
         let is_up = lines.any(|line| line.is_ok_and(|line| line.contains("is up")));
         signal(&up, rustix::process::Signal::TERM);
         assert_eq!(up.wait().expect("keyward dev up exits").success(), is_up);
-        assert!(RealEnv.boot_now() - began < Duration::from_secs(20));
+        // Either is less than the two minutes for which the command waits for a node.
+        assert!(RealEnv.boot_now() - began < Duration::from_secs(either(20, 100)));
         is_up
     };
     assert!(!up(0o644) && up(0o600));
@@ -445,7 +444,7 @@ async fn incomplete_output_is_an_error_and_control_characters_are_escaped() {
     let input = child.stdin.as_mut().expect("a standard input");
     std::io::Write::write_all(input, &whole[..whole.len() - 1]).expect("written");
     let opened = format!("/proc/{}/fd", child.id());
-    wait_until("the output is open", Duration::from_secs(10), async || {
+    wait_until("the output is open", PATIENCE, async || {
         let files = fs::read_dir(&opened).expect("/proc").flatten();
         files.filter_map(|file| fs::read_link(file.path()).ok()).any(|path| path.starts_with(&dir))
     })
@@ -536,7 +535,7 @@ async fn sighup_reloads_certificates_and_the_log_filter() {
     fs::write(&certificate, format!("{good}{authority}")).expect("written");
     region.reload(1);
     let wait_for_log = async |words: &str| {
-        wait_until(words, Duration::from_secs(10), async || region.log(1).contains(words)).await;
+        wait_until(words, PATIENCE, async || region.log(1).contains(words)).await;
     };
     wait_for_log("certificates and log filter were reloaded").await;
     assert_eq!(chain_length(&region).await, 2);
@@ -604,4 +603,10 @@ async fn commands_change_nothing_if_their_output_cannot_be_written() {
     let records =
         region.run_ok(&["audit", "query", "--config", &config, "--event", "SaveSnapshot"]);
     assert_eq!(records, "");
+}
+
+scenarios! {
+    both: [
+        commands_return_the_documented_exit_status_and_errors,
+    ],
 }

@@ -8,22 +8,26 @@ use keyward_client::{Client, Retry};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 
+use crate::bounds::{bound, limit, scenarios};
+use crate::patient::{create_key, decrypt, encrypt, retry};
 use crate::support::{
-    Region, code, create_key, decrypt, encrypt, find_file_containing, schedule_deletion,
-    sealed_token, wait_until,
+    Region, code, find_file_containing, schedule_deletion, sealed_token, wait_until,
 };
 
 async fn deletion_status(client: &Client, key_id: &str) -> v1::GetKeyDeletionStatusResponse {
     let request = v1::GetKeyDeletionStatusRequest { key_id: key_id.to_owned() };
-    client
-        .key(Retry::Safe, request, |mut c, r| async move { c.get_key_deletion_status(r).await })
-        .await
-        .expect("a status")
+    retry(|| {
+        client.key(Retry::Safe, request.clone(), |mut c, r| async move {
+            c.get_key_deletion_status(r).await
+        })
+    })
+    .await
+    .expect("a status")
 }
 
 async fn wait_until_purged(client: &Client, key_id: &str, nodes: usize) -> Duration {
     let began = RealEnv.boot_now();
-    wait_until("the key is purged from every node", Duration::from_secs(60), async || {
+    wait_until("the key is purged from every node", limit(Duration::from_secs(60)), async || {
         let status = deletion_status(client, key_id).await;
         status.key_state == "Deleted" && status.nodes.iter().filter(|n| n.purged).count() == nodes
     })
@@ -40,8 +44,7 @@ pub fn find_token(region: &Region, node: u16, token: &[u8]) -> Option<PathBuf> {
 /// A scheduled deletion rejects calls, logs a warning when the key is used, and purges the key at
 /// its date. The test then searches every byte of every node's files. One node is down during the
 /// deletion, and still has the key on its disk when it restarts.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_key_is_purged_from_every_file_for_good() {
+pub async fn a_deleted_key_is_purged_from_every_file_for_good() {
     let mut region = Region::start(3);
     region.wait_serving(3).await;
     let client = region.client(&[]);
@@ -82,7 +85,7 @@ async fn a_deleted_key_is_purged_from_every_file_for_good() {
     schedule_deletion(&client, &deleted, 7).await;
     assert_eq!(code(decrypt(&client, &blob).await), "KMSInvalidStateException");
     assert_eq!(code(encrypt(&client, "alias/deleted").await), "KMSInvalidStateException");
-    wait_until("a log has the warning", Duration::from_secs(5), async || {
+    wait_until("a log has the warning", limit(Duration::from_secs(5)), async || {
         (1..=3)
             .any(|node| region.log(node).contains("a key that is pending deletion is still used"))
     })
@@ -105,7 +108,7 @@ async fn a_deleted_key_is_purged_from_every_file_for_good() {
     );
     region.run_ok(&["dev", "clock", "advance", "25h"]);
     let took = wait_until_purged(&region.client(&others), &deleted, 2).await;
-    assert!(took < Duration::from_secs(60), "{took:?}");
+    bound!(took < Duration::from_secs(60), "{took:?}");
     for (node, token) in others.iter().flat_map(|node| tokens.iter().map(move |t| (*node, t))) {
         assert_eq!(find_token(&region, node, token), None, "node {node}");
     }
@@ -154,4 +157,10 @@ async fn a_cancelled_deletion_is_not_executed() {
     assert_eq!(status.key_state, "PendingDeletion", "the new deletion date is in 22 days");
     let output = region.run(&["dev", "clock", "advance", "-1d"]);
     assert!(!output.status.success(), "Region time was moved back");
+}
+
+scenarios! {
+    timing_only: [
+        a_deleted_key_is_purged_from_every_file_for_good,
+    ],
 }

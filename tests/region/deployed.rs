@@ -1,20 +1,11 @@
 //! A Region on three machines that are set up with the files in `deploy/`.
 
 use std::fs;
-use std::time::Duration;
 
-use keyward_env::{Env, RealEnv};
 use serde_json::Value;
 
 use crate::support::machines::Machines;
-
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = RealEnv.boot_now() + Duration::from_secs(20);
-    while !holds() {
-        assert!(RealEnv.boot_now() < end, "{what}: not within 20 s");
-        RealEnv.sleep(Duration::from_millis(100)).await;
-    }
-}
+use crate::support::{PATIENCE, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_set_up_with_the_shipped_files_survives_a_network_failure() {
@@ -54,11 +45,11 @@ async fn a_region_set_up_with_the_shipped_files_survives_a_network_failure() {
     // The link of machine 3 is down. Its node rejects calls once its lease has expired, and the
     // other nodes continue. When the link is up again, the node recovers.
     machines.set_link(3, "down");
-    until("the isolated node rejects calls", || !decrypts(3)).await;
+    wait_until("the isolated node rejects calls", PATIENCE, async || !decrypts(3)).await;
     machines.run_ok(1, &["key", "disable", &key]);
     assert!(!decrypts(1) && !decrypts(2), "disabled");
     machines.set_link(3, "up");
-    until("the node serves again", || {
+    wait_until("the node serves again", PATIENCE, async || {
         let endpoint = machines.advertised_address(3);
         let output = machines
             .run(3, &["--endpoint", &endpoint, "key", "decrypt", &sealed.display().to_string()]);

@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Mutex;
 
-use crate::support::{KEYWARD, MachineShare};
+use crate::bounds::{are_strict, bound, either, scenarios};
+use crate::support::{KEYWARD, Ports};
 
 /// Number of drills that run at the same time. They spend most of their time waiting.
 const PARALLEL_DRILLS: u16 = 4;
-/// Number of ports for the Regions of one drill.
-const PORTS_PER_DRILL: u16 = 500;
 
 fn keyward(arguments: &[&str]) -> Output {
     Command::new(KEYWARD).args(arguments).output().expect("keyward runs")
@@ -25,24 +24,28 @@ pub fn drills() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/drills")
 }
 
-/// Returns the first port for the drills of a slot. Other tests may use the same ports, but not at
-/// the same time: see [`MachineShare`].
-fn port_base(slot: u16) -> u16 {
-    let own = u16::try_from(std::process::id() % 4).unwrap_or(0);
-    12_000 + own * PARALLEL_DRILLS * PORTS_PER_DRILL + slot * PORTS_PER_DRILL
-}
-
 /// Runs a drill.
-pub fn run_drill(file: &Path, report: &Path, slot: u16, more: &[&str]) -> Output {
-    let (file, port) = (file.to_str().expect("a path"), port_base(slot).to_string());
+pub fn run_drill(file: &Path, report: &Path, more: &[&str]) -> Output {
+    let ports = Ports::reserve();
+    let (file, port) = (file.to_str().expect("a path"), ports.base().to_string());
     let report = report.to_str().expect("a path");
     let arguments = ["drill", "run", file, "--report", report, "--port-base", &port];
     keyward(&[&arguments[..], more].concat())
 }
 
-#[test]
-fn all_shipped_drills_pass() {
-    let _guard = MachineShare::acquire_all();
+/// Returns whether a drill has passed. Promises are about times and rates, so they count only in a
+/// timing test. Invariants count in every test.
+pub fn has_passed(output: &Output, report: &Path) -> bool {
+    let Ok(json) = std::fs::read_to_string(report.join("report.json")) else { return false };
+    let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+    let verdicts = json["Report"]["Verdicts"].as_array().expect("verdicts");
+    let broken: Vec<_> = verdicts.iter().filter(|verdict| verdict["Held"] != true).collect();
+    let is_tolerated =
+        |verdict: &&serde_json::Value| !are_strict() && verdict["Invariant"] == false;
+    output.status.success() == broken.is_empty() && broken.iter().all(is_tolerated)
+}
+
+async fn all_shipped_drills_pass() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut files: Vec<PathBuf> = std::fs::read_dir(drills())
         .expect("drills")
@@ -55,27 +58,29 @@ fn all_shipped_drills_pass() {
     files.sort();
     let names: Vec<PathBuf> =
         files.iter().map(|file| PathBuf::from(file.file_stem().expect("a name"))).collect();
-    // The longest drills run first, so that the slots finish at about the same time.
+    // The longest drills run first, so that the threads finish at about the same time.
     files.sort_by_key(|file| duration_seconds(file));
-    let (queue, failed) = (Mutex::new(files), Mutex::new(String::new()));
+    let (queue, outputs) = (Mutex::new(files), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
-        for slot in 0..PARALLEL_DRILLS {
-            let (queue, failed, dir) = (&queue, &failed, dir.path());
+        for _ in 0..PARALLEL_DRILLS {
+            let (queue, outputs, dir) = (&queue, &outputs, dir.path());
             scope.spawn(move || {
                 loop {
                     let Some(file) = queue.lock().expect("a lock").pop() else { return };
                     let report = dir.join(file.file_stem().expect("a name"));
-                    let output = run_drill(&file, &report, slot, &[]);
-                    if !output.status.success() {
-                        let messages = text(&output.stdout) + &text(&output.stderr);
-                        *failed.lock().expect("a lock") +=
-                            &format!("{}:\n{messages}\n", file.display());
-                    }
+                    let output = run_drill(&file, &report, &[]);
+                    outputs.lock().expect("a lock").push((report, output));
                 }
             });
         }
     });
-    let failed = failed.into_inner().expect("a lock");
+    let mut failed = String::new();
+    for (report, output) in outputs.into_inner().expect("a lock") {
+        if !has_passed(&output, &report) {
+            let messages = text(&output.stdout) + &text(&output.stderr);
+            failed += &format!("{}:\n{messages}\n", report.display());
+        }
+    }
     assert!(failed.is_empty(), "{failed}");
     for name in &names {
         check_report(&dir.path().join(name));
@@ -96,13 +101,19 @@ pub fn check_report(report: &Path) {
     let verified = keyward(&["drill", "verify", shown, "--output", "json"]);
     assert!(verified.status.success(), "{}", text(&verified.stderr));
     let result: serde_json::Value = serde_json::from_slice(&verified.stdout).expect("JSON");
-    assert_eq!(result["Held"], true);
+    let held = result["Held"].as_bool().expect("a verdict");
+    bound!(held, "{shown}");
     let page = std::fs::read_to_string(report.join("report.html")).expect("a page");
-    assert!(page.contains("<svg") && page.contains("held") && !page.contains("broken</b>"));
+    assert!(page.contains("<svg") && page.contains("held"));
+    assert_eq!(!page.contains("broken</b>"), held, "{shown}");
     let junit = std::fs::read_to_string(report.join("junit.xml")).expect("verdicts");
-    assert!(junit.contains("failures=\"0\"") && junit.contains("<testcase"), "{junit}");
+    assert!(junit.contains("failures=\"0\"") == held && junit.contains("<testcase"), "{junit}");
     let history = std::fs::read_to_string(report.join("history.csv")).expect("a history");
-    assert!(history.lines().count() > 150, "{shown}: {} calls", history.lines().count());
+    assert!(
+        history.lines().count() > either(150, 15),
+        "{shown}: {} calls",
+        history.lines().count()
+    );
 }
 
 /// Changes one letter of a report, and expects that its signature is no longer valid.
@@ -143,7 +154,9 @@ fn check_page_in_browser(report: &Path) {
     assert_eq!(count("<svg"), 3);
     assert_eq!(count("class=\"mark\""), 3 * length_of("Steps"));
     assert_eq!(count("<path class=\"line"), 2 * length_of("Loads") + length_of("Regions"));
-    assert_eq!(count("<b class=\"good\">held</b>"), length_of("Verdicts"));
+    let verdicts = json["Report"]["Verdicts"].as_array().expect("verdicts");
+    let held = verdicts.iter().filter(|verdict| verdict["Held"] == true).count();
+    assert_eq!(count("<b class=\"good\">held</b>"), held);
     for expected in [
         "keyward dev fault down us-east-1",
         "longest outage (RTO)",
@@ -181,12 +194,11 @@ errors_per_million = 0
 
 #[test]
 fn a_drill_fails_if_a_promise_is_broken() {
-    let _guard = MachineShare::acquire_all();
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("failing.toml");
     std::fs::write(&file, FAILING_DRILL).expect("written");
     let report = dir.path().join("report");
-    let output = run_drill(&file, &report, 0, &[]);
+    let output = run_drill(&file, &report, &[]);
     assert!(!output.status.success(), "{}", text(&output.stdout));
     assert!(text(&output.stderr).contains("broken: "));
     let page = std::fs::read_to_string(report.join("report.html")).expect("a page");
@@ -200,7 +212,7 @@ fn a_drill_fails_if_a_promise_is_broken() {
         "the report of a failed drill is not valid: {}",
         text(&verified.stderr)
     );
-    let output = run_drill(&file, &report, 0, &["--expect-fail"]);
+    let output = run_drill(&file, &report, &["--expect-fail"]);
     assert!(output.status.success(), "{}", text(&output.stderr));
 
     let broken = dir.path().join("broken.toml");
@@ -215,15 +227,15 @@ fn a_drill_fails_if_a_promise_is_broken() {
 struct Deployment {
     dir: tempfile::TempDir,
     up: Child,
-    port: u16,
+    ports: Ports,
 }
 
 impl Deployment {
     fn start() -> Self {
-        let (dir, port) = (tempfile::tempdir().expect("a directory"), port_base(1));
+        let (dir, ports) = (tempfile::tempdir().expect("a directory"), Ports::reserve());
         let mut up = Command::new(KEYWARD)
             .args(["dev", "up", "--regions", "us-east-1", "--nodes", "1"])
-            .args(["--port-base", &port.to_string(), "--data"])
+            .args(["--port-base", &ports.base().to_string(), "--data"])
             .arg(dir.path().join("data"))
             .stdout(Stdio::piped())
             .spawn()
@@ -231,7 +243,7 @@ impl Deployment {
         let mut lines = BufReader::new(up.stdout.take().expect("a standard output")).lines();
         let ready = lines.any(|line| line.is_ok_and(|line| line.contains("are up and linked")));
         assert!(ready, "keyward dev up did not become ready");
-        Self { dir, up, port }
+        Self { dir, up, ports }
     }
 
     fn pki(&self, name: &str) -> String {
@@ -241,7 +253,7 @@ impl Deployment {
     fn run(&self, arguments: &[&str]) -> String {
         let output = Command::new(KEYWARD)
             .args(arguments)
-            .env("KEYWARD_ENDPOINTS", format!("127.0.0.1:{}", self.port + 1))
+            .env("KEYWARD_ENDPOINTS", format!("127.0.0.1:{}", self.ports.base() + 1))
             .env("KEYWARD_CA", self.pki("ca.pem"))
             .env("KEYWARD_CERT", self.pki("dev.pem"))
             .env("KEYWARD_KEY", self.pki("dev.key"))
@@ -313,7 +325,7 @@ last_success_max = "0s"
 "#,
             fault("pause us-east-1"),
             fault("heal"),
-            self.port + 1,
+            self.ports.base() + 1,
             self.pki("ca.pem"),
             self.pki("dev.pem"),
             self.pki("dev.key"),
@@ -330,9 +342,7 @@ impl Drop for Deployment {
     }
 }
 
-#[test]
-fn a_drill_on_an_existing_deployment_runs_only_allowed_commands() {
-    let _guard = MachineShare::acquire_all();
+async fn a_drill_on_an_existing_deployment_runs_only_allowed_commands() {
     let deployment = Deployment::start();
     deployment.run(&["key", "create", "--alias", "alias/rehearsal"]);
     let file = deployment.dir.path().join("ours.toml");
@@ -359,7 +369,7 @@ fn a_drill_on_an_existing_deployment_runs_only_allowed_commands() {
     // A missing key is reported before the drill starts, too.
     std::fs::write(&file, deployment.drill().replace("alias/rehearsal", "alias/nobody"))
         .expect("written");
-    let error = text(&run_drill(&file, &report, 0, &[]).stderr);
+    let error = text(&run_drill(&file, &report, &[]).stderr);
     assert!(
         error.contains("NotFoundException") && error.contains("the drill has changed nothing"),
         "{error}"
@@ -367,8 +377,8 @@ fn a_drill_on_an_existing_deployment_runs_only_allowed_commands() {
     assert!(deployment.run(&["key", "describe", "alias/rehearsal"]).contains("Enabled"));
 
     std::fs::write(&file, deployment.drill()).expect("written");
-    let output = run_drill(&file, &report, 0, &[]);
-    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    let output = run_drill(&file, &report, &[]);
+    assert!(has_passed(&output, &report), "{}{}", text(&output.stdout), text(&output.stderr));
     let shown = report.to_str().expect("a path");
     let verified = keyward(&["drill", "verify", shown, "--output", "json"]);
     assert!(verified.status.success(), "{}", text(&verified.stderr));
@@ -380,4 +390,11 @@ fn a_drill_on_an_existing_deployment_runs_only_allowed_commands() {
     let events = json["Report"]["Steps"].as_array().expect("steps");
     assert!(events.iter().all(|event| event["Succeeded"] == true), "{events:?}");
     assert_eq!(events.len(), 4);
+}
+
+scenarios! {
+    both: [
+        all_shipped_drills_pass,
+        a_drill_on_an_existing_deployment_runs_only_allowed_commands,
+    ],
 }

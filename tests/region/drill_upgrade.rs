@@ -5,8 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use crate::drill::{check_report, drills, run_drill, text};
-use crate::support::{KEYWARD, MachineShare};
+use crate::bounds::scenarios;
+use crate::drill::{check_report, drills, has_passed, run_drill, text};
+use crate::support::KEYWARD;
 
 /// Returns the shipped drill without its second Region, which would double the time.
 fn drill_with_one_region() -> String {
@@ -16,9 +17,7 @@ fn drill_with_one_region() -> String {
     tables.collect::<Vec<_>>().join("\n\n")
 }
 
-#[test]
-fn with_equal_binaries_finalizing_has_nothing_to_do() {
-    let _guard = MachineShare::acquire_all();
+async fn with_equal_binaries_finalizing_has_nothing_to_do() {
     let dir = tempfile::tempdir().expect("a directory");
     // A copy, so that the kernel tells the two binaries apart.
     let (old, report) = (dir.path().join("keyward"), dir.path().join("report"));
@@ -28,8 +27,8 @@ fn with_equal_binaries_finalizing_has_nothing_to_do() {
     let new = std::fs::canonicalize(KEYWARD).expect("a path").display().to_string();
     let file = dir.path().join("drill.toml");
     std::fs::write(&file, drill_with_one_region()).expect("written");
-    let output = run_drill(&file, &report, 0, &["--old-binary", &old]);
-    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    let output = run_drill(&file, &report, &["--old-binary", &old]);
+    assert!(has_passed(&output, &report), "{}{}", text(&output.stdout), text(&output.stderr));
     check_report(&report);
     let page = std::fs::read_to_string(report.join("report.html")).expect("a page");
     assert!(page.contains("us-east-1: finalizing had nothing to do"), "{page}");
@@ -71,7 +70,7 @@ fn invalid_binaries_are_rejected_before_anything_starts() {
     ];
     let rejects = |drill: &str, options: &[&str], expected: &str| {
         let report = dir.path().join("report");
-        let output = run_drill(&drills().join(drill), &report, 0, options);
+        let output = run_drill(&drills().join(drill), &report, options);
         let error = text(&output.stderr);
         assert!(error.contains(expected) && error.contains("next: "), "{options:?}: {error}");
         assert_eq!(output.status.code(), Some(2), "{error}");
@@ -87,4 +86,10 @@ fn invalid_binaries_are_rejected_before_anything_starts() {
     for option in ["--old-binary", "--new-binary"] {
         rejects("leader-kill.toml", &[option, KEYWARD], "has no step that upgrades a node");
     }
+}
+
+scenarios! {
+    both: [
+        with_equal_binaries_finalizing_has_nothing_to_do,
+    ],
 }

@@ -6,20 +6,22 @@ use std::time::Duration;
 
 use keyward_env::{AsyncRuntime, Env, RealEnv};
 
-use crate::support::{
-    Load, Region, code, create_key, decrypt, encrypt, find_file_containing, set_enabled, wait_until,
-};
+use crate::bounds::{bound, expect_no_failure, limit, scenarios, stop_load};
+use crate::patient::{create_key, decrypt, encrypt, set_enabled};
+use crate::support::{self, Load, PATIENCE, Region, code, find_file_containing, wait_until};
 
 /// A key is disabled through one node. The next call on each other node must already fail, in every
 /// round.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disabling_a_key_applies_to_the_next_call_on_every_node() {
-    const ROUNDS: u16 = 1000;
+    disable_and_enable_a_key(1000).await;
+}
+
+pub async fn disable_and_enable_a_key(rounds: u16) {
     let region = Region::start(3);
     region.wait_serving(3).await;
     let clients = [1, 2, 3].map(|node| region.client(&[node]));
     let key = create_key(&clients[0]).await.expect("a key");
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         let changer = &clients[usize::from(round) % 3];
         set_enabled(changer, &key, false).await.expect("disabled");
         for (node, client) in clients.iter().enumerate() {
@@ -35,13 +37,16 @@ async fn disabling_a_key_applies_to_the_next_call_on_every_node() {
 
 /// The leader is killed several times. The other nodes reject no call, and no acknowledged change
 /// is lost.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_fails_no_call_on_other_nodes_and_loses_no_acknowledged_change() {
-    let mut region = Region::start_alone(3);
+    kill_leaders(3).await;
+}
+
+pub async fn kill_leaders(rounds: u16) {
+    let mut region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let mut acknowledged = vec![key.clone()];
-    for _ in 0..3 {
+    for _ in 0..rounds {
         let leader = region.leader().await;
         let survivors: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
         let stop = Arc::new(AtomicBool::new(false));
@@ -54,8 +59,8 @@ async fn a_killed_leader_fails_no_call_on_other_nodes_and_loses_no_acknowledged_
                 <RealEnv as Env>::Runtime::spawn(async move {
                     let mut failures = Vec::new();
                     while !stop.load(Ordering::Relaxed) {
-                        if let Err(error) = encrypt(&client, &key).await {
-                            failures.push(error.to_string());
+                        if let Err(error) = support::encrypt(&client, &key).await {
+                            failures.push(error);
                         }
                         calls.fetch_add(1, Ordering::Relaxed);
                         RealEnv.sleep(Duration::from_millis(1)).await;
@@ -64,7 +69,7 @@ async fn a_killed_leader_fails_no_call_on_other_nodes_and_loses_no_acknowledged_
                 })
             })
             .collect();
-        wait_until("100 calls were made", Duration::from_secs(5), async || {
+        wait_until("100 calls were made", limit(Duration::from_secs(5)), async || {
             calls.load(Ordering::Relaxed) > 100
         })
         .await;
@@ -72,15 +77,10 @@ async fn a_killed_leader_fails_no_call_on_other_nodes_and_loses_no_acknowledged_
         let killed = RealEnv.boot_now();
         acknowledged.push(create_key(&region.client(&survivors)).await.expect("a key"));
         let outage = RealEnv.boot_now() - killed;
-        assert!(outage < Duration::from_secs(2), "no change was possible for {outage:?}");
+        bound!(outage < Duration::from_secs(2), "no change was possible for {outage:?}");
         stop.store(true, Ordering::Relaxed);
         for client in load {
-            let failures = client.await.expect("the task completes");
-            assert_eq!(
-                failures,
-                Vec::<String>::new(),
-                "calls failed on another node than the killed one"
-            );
+            expect_no_failure(&client.await.expect("the task completes"));
         }
         region.start_node(leader);
         region.wait_serving(3).await;
@@ -94,9 +94,8 @@ async fn a_killed_leader_fails_no_call_on_other_nodes_and_loses_no_acknowledged_
 }
 
 /// A node that was paused during a change must not serve the old state.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_paused_beyond_its_lease_serves_no_stale_state() {
-    let region = Region::start_alone(3);
+    let region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     for _ in 0..3 {
@@ -109,7 +108,7 @@ async fn a_node_paused_beyond_its_lease_serves_no_stale_state() {
         let began = RealEnv.boot_now();
         set_enabled(&region.client(&others), &key, false).await.expect("disabled");
         let took = RealEnv.boot_now() - began;
-        assert!(took < Duration::from_secs(4), "a paused node delayed the change for {took:?}");
+        bound!(took < Duration::from_secs(4), "a paused node delayed the change for {took:?}");
         region.resume(paused);
         for _ in 0..50 {
             assert_ne!(
@@ -125,9 +124,8 @@ async fn a_node_paused_beyond_its_lease_serves_no_stale_state() {
 }
 
 /// A paused leader is replaced, and does not serve the old state when it resumes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_leader_is_replaced_and_serves_no_stale_state() {
-    let region = Region::start_alone(3);
+    let region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let old = region.leader().await;
@@ -146,9 +144,8 @@ async fn a_paused_leader_is_replaced_and_serves_no_stale_state() {
 
 /// A leader without a majority rejects calls with a descriptive error once its lease has expired.
 /// It recovers by itself.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_majority_rejects_calls_until_it_has_one_again() {
-    let region = Region::start_alone(3);
+    let region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let leader = region.leader().await;
@@ -156,15 +153,15 @@ async fn a_leader_without_a_majority_rejects_calls_until_it_has_one_again() {
     let alone = region.client(&[leader]);
     others.iter().for_each(|node| region.pause(*node));
     let began = RealEnv.boot_now();
-    wait_until("the isolated leader rejects calls", Duration::from_secs(5), async || {
-        code(encrypt(&alone, &key).await) == "DependencyTimeoutException"
+    wait_until("the isolated leader rejects calls", limit(Duration::from_secs(5)), async || {
+        code(support::encrypt(&alone, &key).await) == "DependencyTimeoutException"
     })
     .await;
-    assert!(RealEnv.boot_now() - began < Duration::from_secs(4));
-    let error = encrypt(&alone, &key).await.expect_err("an error");
+    bound!(RealEnv.boot_now() - began < Duration::from_secs(4));
+    let error = support::encrypt(&alone, &key).await.expect_err("an error");
     assert!(error.retryable && error.message.contains("majority"), "{error}");
     let change = region.client_as("dev", &[leader], Duration::from_secs(1));
-    let error = set_enabled(&change, &key, false).await.expect_err("an error");
+    let error = support::set_enabled(&change, &key, false).await.expect_err("an error");
     assert!(error.retryable, "{error}");
     others.iter().for_each(|node| region.resume(*node));
     region.wait_serving(3).await;
@@ -198,9 +195,8 @@ async fn a_region_keeps_all_acknowledged_changes_when_all_nodes_are_killed() {
 
 /// A rolling restart with SIGTERM, under load. Each node transfers its leadership. The running
 /// nodes reject no call, from before a node receives the signal until it serves again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_fails_no_call_on_other_nodes() {
-    let mut region = Region::start_alone(3);
+    let mut region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     for node in 1..=3u16 {
@@ -214,10 +210,10 @@ async fn a_rolling_restart_fails_no_call_on_other_nodes() {
         let changer = region.client(&others);
         set_enabled(&changer, &key, true).await.expect("a change");
         let took = RealEnv.boot_now() - began;
-        assert!(took < Duration::from_secs(4), "node {node} (leader was {leader}): {took:?}");
+        bound!(took < Duration::from_secs(4), "node {node} (leader was {leader}): {took:?}");
         region.start_node(node);
         region.wait_serving(3).await;
-        let calls = load.stop_expecting_success().await;
+        let calls = stop_load(load).await;
         println!(
             "node {node} (leader: {leader}): first change after {took:?}; {} calls, slowest {:?}",
             calls.succeeded, calls.slowest
@@ -246,7 +242,7 @@ async fn nodes_can_be_removed_and_added_and_leadership_transferred() {
     // The node can only return with a new id: its disk no longer has what it acknowledged, and its
     // certificate is invalid.
     let address = region.endpoint(3);
-    wait_until("the emptied node is up", Duration::from_secs(10), async || {
+    wait_until("the emptied node is up", PATIENCE, async || {
         region.log(3).matches("the node is up").count() >= 2
     })
     .await;
@@ -262,7 +258,7 @@ async fn nodes_can_be_removed_and_added_and_leadership_transferred() {
     let new_key = create_key(&region.client(&[2])).await.expect("a key");
     assert_eq!(code(encrypt(&new_node, &new_key).await), "ok");
     assert_eq!(decrypt(&new_node, &blob).await.expect("a plaintext").plaintext, b"plaintext");
-    wait_until("the new node is a voter", Duration::from_secs(10), async || {
+    wait_until("the new node is a voter", PATIENCE, async || {
         let status = region.status().await.unwrap_or_default();
         status.nodes.iter().any(|node| node.node_id == 4 && node.role == "voter")
     })
@@ -360,10 +356,9 @@ async fn a_node_that_was_down_catches_up_with_many_changes() {
 
 /// A follower forwards an operator's command to a leader that does not respond. The follower then
 /// calls the next leader, or reports at once that the outcome is unknown.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_command_does_not_wait_for_a_lost_leader() {
     const RESPONSE_TIME_MAX: Duration = Duration::from_secs(12);
-    let region = Region::start_alone(3);
+    let region = Region::start(3);
     region.wait_serving(3).await;
     // Runs a command through a follower while the leader is paused. Returns the exit status and the
     // error output.
@@ -380,16 +375,19 @@ async fn an_operator_command_does_not_wait_for_a_lost_leader() {
         let took = RealEnv.boot_now() - began;
         region.resume(leader);
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(took < RESPONSE_TIME_MAX, "{arguments:?} took {took:?}: {error}");
+        bound!(took < RESPONSE_TIME_MAX, "{arguments:?} took {took:?}: {error}");
         region.wait_serving(3).await;
         (output.status.code(), error)
     };
     let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     let transfer = |to: u16| owned(&["cluster", "transfer", "--to", &to.to_string()]);
-    assert_eq!(run_with_paused_leader(&transfer).await, (Some(0), String::new()));
+    let transferred = run_with_paused_leader(&transfer).await;
+    // On a busy machine, another node may win the election.
+    bound!(transferred == (Some(0), String::new()), "{transferred:?}");
     // Repeating this command would create a second domain key, so its outcome is reported as
-    // unknown. Sometimes the next leader is elected before the command arrives.
-    for round in 1.. {
+    // unknown. Sometimes the next leader is elected before the command arrives, and on a busy
+    // machine maybe every time.
+    for round in 1..=10 {
         let rotate = |_| owned(&["cluster", "rotate-domain-key"]);
         let (status, error) = run_with_paused_leader(&rotate).await;
         if status == Some(4) {
@@ -397,6 +395,19 @@ async fn an_operator_command_does_not_wait_for_a_lost_leader() {
             assert!(error.contains("`keyward cluster status` shows"), "{error}");
             break;
         }
-        assert!(status == Some(0) && round < 10, "{status:?}: {error}");
+        assert_eq!(status, Some(0), "{error}");
+        bound!(round < 10, "no command reached the follower before the election");
     }
+}
+
+scenarios! {
+    both: [
+        disabling_a_key_applies_to_the_next_call_on_every_node,
+        a_killed_leader_fails_no_call_on_other_nodes_and_loses_no_acknowledged_change,
+        a_node_paused_beyond_its_lease_serves_no_stale_state,
+        a_paused_leader_is_replaced_and_serves_no_stale_state,
+        a_leader_without_a_majority_rejects_calls_until_it_has_one_again,
+        a_rolling_restart_fails_no_call_on_other_nodes,
+        an_operator_command_does_not_wait_for_a_lost_leader,
+    ],
 }

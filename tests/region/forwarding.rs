@@ -1,15 +1,12 @@
 //! One access key and one URL for all Regions.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use crate::support::aws::{RequestSigner, output, send};
 use crate::support::regions::{NAMES, Regions};
-use crate::support::{find_file_containing, wait_until};
+use crate::support::{PATIENCE, find_file_containing, wait_until};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const UNRECOGNIZED: &str = "UnrecognizedClientException";
 
 async fn call(url: &str, signer: RequestSigner<'_>, operation: &str, input: &Value) -> String {
@@ -44,7 +41,7 @@ async fn one_access_key_and_one_url_work_for_all_regions() {
         let request_id = response.lines().find_map(|line| line.strip_prefix("x-amzn-RequestId: "));
         let parts = [request_id.expect("an id"), &id, &format!("\"forwardedByRegion\":\"{home}\"")];
         let trail = regions.path(&format!("{region}/node-1/data/audit"));
-        wait_until("the call is recorded", TIMEOUT, async || {
+        wait_until("the call is recorded", PATIENCE, async || {
             let record = regions.run_ok(
                 region,
                 &[
@@ -79,14 +76,14 @@ async fn one_access_key_and_one_url_work_for_all_regions() {
 
     // Without its home Region, the access key still works, and can be disabled.
     regions.fault(&["down", home]);
-    wait_until("the home Region is unavailable", TIMEOUT, async || {
+    wait_until("the home Region is unavailable", PATIENCE, async || {
         decrypt(&second_url, home).await.starts_with("HTTP/1.1 503")
     })
     .await;
     output(&decrypt(&second_url, third).await);
     regions.run_ok(second, &["access-key", "disable", &id]);
     assert!(decrypt(&second_url, second).await.contains(UNRECOGNIZED));
-    wait_until("the third Region rejects the access key", TIMEOUT, async || {
+    wait_until("the third Region rejects the access key", PATIENCE, async || {
         decrypt(&third_url, third).await.contains(UNRECOGNIZED)
     })
     .await;

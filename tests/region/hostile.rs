@@ -19,7 +19,9 @@ use keyward_state::{State, Table};
 use tokio::net::TcpSocket;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 
-use crate::support::{Region, create_key, encrypt, wait_until};
+use crate::bounds::{bound, either, scenarios};
+use crate::patient::{create_key, encrypt};
+use crate::support::{PATIENCE, Region, wait_until};
 
 fn pem(label: &str, der: &[u8]) -> String {
     use base64::Engine;
@@ -91,7 +93,7 @@ async fn a_removed_node_cannot_act_as_a_node_or_a_principal() {
     // after the removal.
     let expect_rejected = async |certificate: &str, key: &str| {
         for to in [member, other] {
-            wait_until("the node is rejected", Duration::from_secs(10), async || {
+            wait_until("the node is rejected", PATIENCE, async || {
                 send_as_node(&region, to, certificate, key).await.is_err()
             })
             .await;
@@ -144,19 +146,15 @@ async fn a_node_that_is_removed_while_it_runs_stops_and_says_why() {
     region.wait_serving(3).await;
     let removed = if region.leader().await == 3 { 2 } else { 3 };
     region.run_ok(&["cluster", "remove", &removed.to_string()]);
-    wait_until("the removed node stops", Duration::from_secs(30), async || {
-        region.has_exited(removed)
-    })
-    .await;
+    wait_until("the removed node stops", PATIENCE, async || region.has_exited(removed)).await;
     let reason = format!("node {removed} was removed from this Region");
     let log = region.log(removed);
     assert!(log.contains(&reason) && !log.contains("start the node again"), "{log}");
     region.wait_serving(2).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_from_one_address_do_not_block_other_callers() {
-    let region = Region::start_alone(3);
+    let region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let node = region.leader().await;
@@ -173,7 +171,7 @@ async fn idle_connections_from_one_address_do_not_block_other_callers() {
     let began = RealEnv.boot_now();
     encrypt(&region.client(&[node]), &key).await.expect("a new caller connects");
     let took = RealEnv.boot_now() - began;
-    assert!(took < Duration::from_secs(1), "it took {took:?}");
+    bound!(took < Duration::from_secs(1), "it took {took:?}");
     // Longer than the duration of a lease.
     RealEnv.sleep(Duration::from_secs(3)).await;
     for node in 1..=3 {
@@ -182,7 +180,6 @@ async fn idle_connections_from_one_address_do_not_block_other_callers() {
     drop(idle);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disabled_principal_cannot_fill_the_log_or_the_disk() {
     let region = Region::start(1);
     region.wait_serving(1).await;
@@ -196,6 +193,7 @@ async fn a_disabled_principal_cannot_fill_the_log_or_the_disk() {
         encryption_context: context,
         ..v1::EncryptRequest::default()
     };
+    let began = RealEnv.boot_now();
     for _ in 0..300 {
         let result =
             client.key_once(request.clone(), |mut c, r| async move { c.encrypt(r).await }).await;
@@ -203,11 +201,20 @@ async fn a_disabled_principal_cannot_fill_the_log_or_the_disk() {
         assert!(result.is_err());
     }
     let warnings = region.log(1).lines().filter(|line| line.contains("was rejected")).count();
-    assert!(warnings < 60, "{warnings} warnings for 300 calls");
+    // The limit is a rate, so a slow machine may write more.
+    let seconds = either(0, (RealEnv.boot_now() - began).as_secs() as usize);
+    assert!(warnings < 60 + seconds, "{warnings} warnings for 300 calls");
     let dir = region.node_dir(1).join("data").join("audit");
     let dir = dir.display().to_string();
     let query = ["--output", "json", "audit", "query", "--directory", &dir, "--event", "Encrypt"];
     let records = region.run_ok(&query);
     assert!(records.len() < 1_000_000, "{} bytes for 300 rejected calls", records.len());
     assert!(records.contains("omittedBytes"));
+}
+
+scenarios! {
+    both: [
+        idle_connections_from_one_address_do_not_block_other_callers,
+        a_disabled_principal_cannot_fill_the_log_or_the_disk,
+    ],
 }

@@ -15,8 +15,9 @@ use keyward_model::Timestamp;
 use keyward_proto::v1;
 use prost::Message;
 
-use crate::clocks::{FAKETIME_LIBRARY, faketime_environment};
-use crate::support::{KEYWARD, Region, code, wait_until};
+use crate::bounds::{either, scenarios};
+use crate::clocks::{faketime_environment, has_faketime};
+use crate::support::{KEYWARD, PATIENCE, Region, code, wait_until};
 
 /// Runs `cluster join` on a new machine, whose files are all below one directory. The new node uses
 /// the port of node number `node`. Returns whether the command succeeded, and its error output.
@@ -68,7 +69,6 @@ fn altered(token: &str, change: impl FnOnce(&mut v1::InviteResponse)) -> String 
     format!("{prefix}.{}", URL_SAFE_NO_PAD.encode(bytes))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_invitations_are_rejected() {
     let foreign = {
         let other = Region::start(1);
@@ -105,10 +105,12 @@ async fn invalid_invitations_are_rejected() {
     expect_rejected(&region, &stretched, &["error:", "expired"], None);
 
     // A machine whose clock is off by more than the maximum.
-    if Path::new(FAKETIME_LIBRARY).exists() {
+    if has_faketime() {
         let clock = region.dir.path().join("clock");
         fs::write(&clock, "+60s").expect("written");
-        expect_rejected(&region, &invite(&region), &["clock is 60 s off", "chrony"], Some(&clock));
+        // The time that the request takes is part of the difference.
+        let difference = either("clock is 60 s off", "s off the Region's clocks");
+        expect_rejected(&region, &invite(&region), &[difference, "chrony"], Some(&clock));
     }
 
     // A second initialization of the Region.
@@ -143,7 +145,7 @@ async fn a_node_that_renews_its_certificate_after_its_start_becomes_a_voter() {
     // The file does not exist if the node has not renewed its certificate yet.
     let _ = fs::remove_file(region.node_dir(node).join("data/node-certificate.pem"));
     region.start_node(node);
-    wait_until("the node votes", Duration::from_secs(20), async || {
+    wait_until("the node votes", PATIENCE, async || {
         let nodes = region.status().await.map(|status| status.nodes).unwrap_or_default();
         nodes.iter().filter(|node| node.role == "voter").count() == 3
     })
@@ -173,7 +175,7 @@ async fn a_machine_that_lost_its_disk_can_join_again() {
     region.run_ok(&["cluster", "remove", "3"]);
     // Until the node has joined, no operator can initialize a Region on it.
     region.start_node(3);
-    wait_until("the empty node accepts connections", Duration::from_secs(10), async || {
+    wait_until("the empty node accepts connections", PATIENCE, async || {
         std::net::TcpStream::connect(region.endpoint(3)).is_ok()
     })
     .await;
@@ -214,4 +216,10 @@ fn decoded(token: &str) -> v1::InviteResponse {
     let digits = token.split_once('.').expect("a token").1;
     let bytes = URL_SAFE_NO_PAD.decode(digits).expect("base64");
     v1::InviteResponse::decode(&bytes[..bytes.len() - 4]).expect("an invitation")
+}
+
+scenarios! {
+    both: [
+        invalid_invitations_are_rejected,
+    ],
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::bounds::{limit, scenarios};
 use crate::deletion::find_token;
+use crate::patient::{decrypt, encrypt};
 use crate::snapshot::{prepare_node, text};
-use crate::support::{
-    Region, code, decrypt, encrypt, find_file_containing, sealed_token, wait_until,
-};
+use crate::support::{Region, code, find_file_containing, sealed_token, wait_until};
 
 /// Runs a command, whose words are separated by spaces. Generating an RSA key on a busy machine
 /// needs the long timeout.
@@ -69,7 +69,6 @@ async fn the_command_line_uses_keys_of_every_usage() {
     assert_eq!(run(region, &format!("key decapsulate {kem} {blob}")).trim(), sent["SharedSecret"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_imported_material_leaves_every_disk_and_stays_out_of_a_restore() {
     const MATERIAL: &str = "32 bytes that must not be stored";
     let mut region = Region::start(3);
@@ -98,7 +97,7 @@ async fn deleted_imported_material_leaves_every_disk_and_stays_out_of_a_restore(
         assert_eq!(code(decrypt(&region.client(&[node]), &blob).await), "KMSInvalidStateException");
     }
     region.start_node(3);
-    wait_until("no file has the material", Duration::from_secs(60), async || {
+    wait_until("no file has the material", limit(Duration::from_secs(60)), async || {
         (1..=3).all(|node| find_token(&region, node, &token).is_none())
     })
     .await;
@@ -118,4 +117,10 @@ async fn deleted_imported_material_leaves_every_disk_and_stays_out_of_a_restore(
     assert_eq!(code(decrypt(&client, &blob).await), "KMSInvalidStateException");
     run(&region, &format!("key import {key} {input}"));
     assert_eq!(code(decrypt(&client, &blob).await), "ok");
+}
+
+scenarios! {
+    both: [
+        deleted_imported_material_leaves_every_disk_and_stays_out_of_a_restore,
+    ],
 }

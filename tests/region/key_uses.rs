@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use crate::support::{Region, create_key, encrypt};
+use crate::patient::{create_key, encrypt};
+use crate::support::Region;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_use_of_a_key_is_known_after_restarts() {

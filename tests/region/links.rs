@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 
-use crate::support::{Region, code, create_key, encrypt, wait_until};
+use crate::bounds::{call_timeout, limit, scenarios};
+use crate::patient::{create_key, encrypt};
+use crate::support::{Region, code, wait_until};
 
 /// Maximum time until the healthy majority serves.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(5);
@@ -15,8 +17,8 @@ const LONGER_THAN_A_LEASE: Duration = Duration::from_secs(3);
 /// Checks that these nodes serve, accept changes, and continue to serve.
 async fn check_serving(region: &Region, nodes: &[u16], key: &str) {
     for node in nodes {
-        let client = region.client_as("dev", &[*node], Duration::from_secs(1));
-        wait_until("a healthy node serves", RECOVERY_TIME_MAX, async || {
+        let client = region.client_as("dev", &[*node], call_timeout(Duration::from_secs(1)));
+        wait_until("a healthy node serves", limit(RECOVERY_TIME_MAX), async || {
             code(encrypt(&client, key).await) == "ok" && create_key(&client).await.is_ok()
         })
         .await;
@@ -24,7 +26,7 @@ async fn check_serving(region: &Region, nodes: &[u16], key: &str) {
     let end = RealEnv.boot_now() + LONGER_THAN_A_LEASE;
     while RealEnv.boot_now() < end {
         for node in nodes {
-            let client = region.client_as("dev", &[*node], Duration::from_secs(1));
+            let client = region.client_as("dev", &[*node], call_timeout(Duration::from_secs(1)));
             assert_eq!(code(encrypt(&client, key).await), "ok", "node {node} continues to serve");
         }
         RealEnv.sleep(Duration::from_millis(100)).await;
@@ -33,9 +35,8 @@ async fn check_serving(region: &Region, nodes: &[u16], key: &str) {
 
 /// After a power failure, the other nodes cannot connect to node 3, because of a firewall or a new
 /// address. Node 3 can connect to them, and starts first.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unreachable_node_does_not_stop_the_region() {
-    let mut region = Region::start_alone(3);
+    let mut region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let (config, endpoint) = (region.config(3), region.endpoint(3));
@@ -57,7 +58,6 @@ async fn an_unreachable_node_does_not_stop_the_region() {
 
 /// Node 3 is down. If node 2 were removed as well, no node could serve, and the removal could not
 /// be undone.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_a_node_fails_if_the_region_would_lose_its_majority() {
     let mut region = Region::start(3);
     region.wait_serving(3).await;
@@ -76,7 +76,6 @@ async fn removing_a_node_fails_if_the_region_would_lose_its_majority() {
 
 /// Node 3 was isolated, and an operator recovered it as if the other nodes were lost. They still
 /// run, and have acknowledged changes since.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minority_recovered_by_mistake_does_not_stop_the_majority() {
     let mut region = Region::start(3);
     region.wait_serving(3).await;
@@ -89,7 +88,7 @@ async fn a_minority_recovered_by_mistake_does_not_stop_the_majority() {
     [1, 2].iter().for_each(|node| region.resume(*node));
     check_serving(&region, &[1, 2], &key).await;
     region.start_node(3);
-    wait_until("the majority logs an alarm", Duration::from_secs(10), async || {
+    wait_until("the majority logs an alarm", limit(Duration::from_secs(10)), async || {
         [1, 2].iter().all(|node| region.log(*node).contains("the Region exists twice"))
     })
     .await;
@@ -100,4 +99,12 @@ async fn a_minority_recovered_by_mistake_does_not_stop_the_majority() {
         region.start_node(node);
         check_serving(&region, &[1, 2], &key).await;
     }
+}
+
+scenarios! {
+    both: [
+        an_unreachable_node_does_not_stop_the_region,
+        removing_a_node_fails_if_the_region_would_lose_its_majority,
+        a_minority_recovered_by_mistake_does_not_stop_the_majority,
+    ],
 }

@@ -6,13 +6,14 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::time::Duration;
 
 use keyward_hsm::{CryptoProvider, RingProvider, counter_hmac_sha256};
 use keyward_state::{State, Table};
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
-use crate::support::{Region, code, create_key, encrypt, sealed_token, wait_until};
+use crate::patient::{create_key, encrypt};
+use crate::support::skip::skip;
+use crate::support::{PATIENCE, Region, code, sealed_token, wait_until};
 
 const KEY_BYTES: usize = 32;
 /// Number of keys that evicts all others from a cache of 16 entries. Each entry is a shard of its own,
@@ -84,12 +85,12 @@ struct MemoryCopies {
 
 const NOWHERE: MemoryCopies = MemoryCopies { dumped: 0, not_dumped: 0 };
 
-/// Searches the writable memory of a process for each of the needles. Returns None, and prints the
-/// reason, if that is not permitted.
+/// Searches the writable memory of a process for each of the needles. Returns None, and skips the
+/// test, if that is not permitted.
 fn search_memory<const N: usize>(pid: u32, needles: [&Key; N]) -> Option<[MemoryCopies; N]> {
     const CHUNK: usize = 1 << 20;
     let Ok(memory) = File::open(format!("/proc/{pid}/mem")) else {
-        eprintln!("skipped: only root can read the memory of another process");
+        skip("only root can read the memory of another process");
         return None;
     };
     let smaps = fs::read_to_string(format!("/proc/{pid}/smaps")).expect("smaps");
@@ -163,7 +164,7 @@ async fn keys_are_only_in_locked_memory_and_erased_when_evicted() {
     for id in &ids[1..] {
         assert_eq!(code(encrypt(&client, id).await), "ok");
     }
-    wait_until("the key is no longer in memory", Duration::from_secs(10), async || {
+    wait_until("the key is no longer in memory", PATIENCE, async || {
         search_memory(region.pid(1), [&backing]).is_some_and(|[found]| found == NOWHERE)
     })
     .await;
@@ -180,7 +181,7 @@ async fn keys_are_only_in_locked_memory_and_erased_when_evicted() {
     let dir = fs::read_link(format!("/proc/{}/cwd", region.pid(1))).expect("a working directory");
     let before = cores(&dir);
     kill_process(pid, Signal::ABORT).expect("a signal");
-    wait_until("the node exits", Duration::from_secs(10), async || region.has_exited(1)).await;
+    wait_until("the node exits", PATIENCE, async || region.has_exited(1)).await;
     assert_eq!(cores(&dir), before, "a core dump was written");
 }
 

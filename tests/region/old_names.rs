@@ -13,12 +13,13 @@ use tonic::client::Grpc;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use tonic::{Code, Request, Status};
 
+use crate::patient::{create_key, encrypt};
 use crate::rejections::http_get;
 use crate::snapshot::{prepare_node, text};
 use crate::support::regions::{NAMES, Regions, primary_region};
-use crate::support::{KEYWARD, MachineShare, Region, create_key, encrypt, wait_until};
+use crate::support::{KEYWARD, Ports, Region, wait_until};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn json(region: &Region, arguments: &[&str]) -> Value {
     let output = region.run_ok(&[arguments, &["--output", "json"]].concat());
@@ -486,7 +487,7 @@ region = [{ name = "us-east-1", env_prefix = "" }]
 
 #[test]
 fn an_old_drill_runs_and_gets_the_old_report() {
-    let share = MachineShare::acquire(3);
+    let ports = Ports::reserve();
     let dir = tempfile::tempdir().expect("a directory");
     let (file, report) = (dir.path().join("old.toml"), dir.path().join("report"));
     let drill = |arguments: &[&str]| {
@@ -500,7 +501,7 @@ fn an_old_drill_runs_and_gets_the_old_report() {
     assert_eq!(drill(&["check", text(&file)])["Steps"], 1);
 
     fs::write(&file, OLD_DRILL).expect("written");
-    let port = share.port_base_of_regions().to_string();
+    let port = ports.base().to_string();
     let verdicts = drill(&["run", text(&file), "--report", text(&report), "--port-base", &port]);
     let verdict_fields = [("Of", "Subject"), ("Seen", "Measured")];
     assert_copies(&verdicts["Verdicts"][0], &verdict_fields);

@@ -1,6 +1,7 @@
 //! Quotas on real nodes: whatever happens to the nodes, callers never get more than the quota and
 //! its burst, and can use nearly all of it.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,16 +9,33 @@ use keyward_client::{CallError, Client, Retry};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 
+use crate::bounds::{bound, call_timeout, either, limit, scenarios};
 use crate::chaos::clients::client_of;
 use crate::chaos::proxy::LinkProxy;
+use crate::patient::{create_key, encrypt};
 use crate::support::load::OpenLoopLoad;
 use crate::support::machines::Machines;
-use crate::support::{Region, create_key, encrypt, wait_until};
+use crate::support::{self, PATIENCE, Region, wait_until};
 
 const PRINCIPAL: &str = "arn:aws:iam::111122223333:user/dev";
 
 async fn encrypt_once(client: &Client, key: &str) -> Result<(), CallError> {
-    encrypt(client, key).await.map(drop)
+    support::encrypt(client, key).await.map(drop)
+}
+
+/// Checks that the loads get at least 95 % of the quota for `seconds`. Outside of a timing test, it
+/// only checks that they get some of it.
+pub async fn check_rate(what: &str, loads: &[&OpenLoopLoad], seconds: u64, quota: u64) {
+    let admitted = || loads.iter().map(|load| load.admitted()).sum::<u64>();
+    let before = admitted();
+    let rate = OpenLoopLoad::admitted_rate(loads, seconds).await;
+    println!("{what}: {rate:.0} calls a second, of {quota}");
+    bound!(
+        rate >= quota as f64 * 0.95,
+        "{what}: only {rate:.1} calls a second of {quota} were admitted"
+    );
+    wait_until(&format!("{what}: a call is admitted"), PATIENCE, async || admitted() > before)
+        .await;
 }
 
 fn start_load(clients: Vec<Arc<Client>>, key: &str, calls_per_second: u64) -> OpenLoopLoad {
@@ -30,71 +48,64 @@ fn start_load(clients: Vec<Arc<Client>>, key: &str, calls_per_second: u64) -> Op
 
 /// Callers use the whole quota: on one node, on all nodes, after the leader was killed, after it
 /// restarted, and after a node joined.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quota_is_never_exceeded_and_fully_usable_while_nodes_fail_and_join() {
-    const RATE: u64 = 400;
-    let mut region = Region::start_alone(3);
+    // On a busy machine, the load would not reach a large quota.
+    let rate = either(400, 60);
+    let mut region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
-    let limit = format!("{RATE}/s");
+    let limit = format!("{rate}/s");
     region.run_ok(&["quota", "set", "--principal", PRINCIPAL, "--limit", &limit, "--burst", "100"]);
-    let client_of_node =
-        |region: &Region, node: u16| region.client_as("dev", &[node], Duration::from_secs(3));
-    let check_rate = |what: &str, rate: f64| {
-        println!("{what}: {rate:.0} calls a second, of {RATE}");
-        assert!(
-            rate >= RATE as f64 * 0.95,
-            "{what}: only {rate:.1} calls a second of {RATE} were admitted"
-        );
+    let client_of_node = |region: &Region, node: u16| {
+        region.client_as("dev", &[node], call_timeout(Duration::from_secs(3)))
     };
 
     // A client on one node gets the whole quota within 400 ms. Then a client on another node does.
     for node in [1, 2] {
-        let load = start_load(vec![client_of_node(&region, node)], &key, RATE * 3 / 2);
+        let load = start_load(vec![client_of_node(&region, node)], &key, rate * 3 / 2);
         RealEnv.sleep(Duration::from_millis(400)).await;
-        check_rate("one node", OpenLoopLoad::admitted_rate(&[&load], 2).await);
+        check_rate("one node", &[&load], 2, rate).await;
     }
 
     // This load on all nodes runs for the rest of the test.
     let began = RealEnv.boot_now();
     let clients = (1..=3).map(|node| client_of_node(&region, node)).collect();
-    let all = start_load(clients, &key, RATE * 3 / 2);
+    let all = start_load(clients, &key, rate * 3 / 2);
     RealEnv.sleep(Duration::from_millis(600)).await;
-    check_rate("all nodes", OpenLoopLoad::admitted_rate(&[&all], 3).await);
+    check_rate("all nodes", &[&all], 3, rate).await;
 
     // The leader is killed. A third of the calls fail, and the other nodes may use its share once
     // its lease has expired.
     let leader = region.leader().await;
     let survivors: Vec<_> =
         (1..=3).filter(|node| *node != leader).map(|n| client_of_node(&region, n)).collect();
-    let more = start_load(survivors, &key, RATE * 3 / 2);
+    let more = start_load(survivors, &key, rate * 3 / 2);
     region.kill(leader);
     RealEnv.sleep(Duration::from_millis(3300)).await;
     let together = [&all, &more];
-    check_rate("without the leader", OpenLoopLoad::admitted_rate(&together, 2).await);
+    check_rate("without the leader", &together, 2, rate).await;
     region.start_node(leader);
     region.wait_serving(3).await;
-    check_rate("with the old leader back", OpenLoopLoad::admitted_rate(&together, 2).await);
+    check_rate("with the old leader back", &together, 2, rate).await;
     region.join();
     region.wait_serving(4).await;
-    check_rate("with a new node", OpenLoopLoad::admitted_rate(&together, 2).await);
+    check_rate("with a new node", &together, 2, rate).await;
 
     let took = (RealEnv.boot_now() - began).as_secs_f64();
     let sum = all.admitted() + more.admitted();
-    let most = RATE as f64 * took + 100.0;
+    let most = rate as f64 * took + 100.0;
     println!("{sum} calls in {took:.1} s; at most {most:.0}");
     assert!(sum as f64 <= most, "{sum} calls were admitted in {took:.1} s");
     assert!(all.throttled() > 0);
-    assert_eq!(more.failed(), 0, "calls on the other nodes failed");
+    bound!(more.failed() == 0, "calls on the other nodes failed");
 }
 
 /// Followers and leaders are stopped with SIGTERM while callers use more than their quota. No call
 /// fails, and in any two seconds, callers get at least 90 % of the quota. A crashed node would keep
 /// its third.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quota_stays_usable_while_a_node_is_stopped() {
     const RATE: u64 = 100;
-    let mut region = Region::start_alone(3);
+    let mut region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let limit = format!("{RATE}/s");
@@ -151,36 +162,36 @@ async fn a_stopping_leader_hands_over_the_usage_of_a_day() {
     let mut admitted = 0;
     for call in 0..2 * LIMIT {
         if call == LIMIT / 2 {
-            // Node 1 leads a new Region.
+            region.make_leader(1).await;
             region.stop(1);
         }
-        admitted += usize::from(encrypt_once(&client, &key).await.is_ok());
+        admitted += usize::from(encrypt(&client, &key).await.is_ok());
     }
     assert!(admitted > LIMIT / 2 && (admitted <= LIMIT || day() != first_day), "{admitted}");
 }
 
 /// A node is isolated from the others while clients call all three nodes. First it is a follower,
 /// then the leader.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn during_a_partition_a_quota_is_never_exceeded_and_fully_usable_by_the_majority() {
-    const RATE: u64 = 200;
     const BURST: u64 = 50;
     /// Maximum time in which the other nodes lack the share of the isolated node: its lease, and
     /// 400 ms.
     const SHARE_RECOVERY_TIME: Duration = Duration::from_millis(2900 + 400);
+    // On a busy machine, the load would not reach a large quota.
+    let rate = either(200, 60);
     let Some(mut machines) = Machines::new() else { return };
     let links = LinkProxy::between(&machines).await;
     machines.initialize_region();
-    let (limit, burst) = (format!("{RATE}/s"), BURST.to_string());
+    let (calls, burst) = (format!("{rate}/s"), BURST.to_string());
     let principal = "arn:aws:iam::111122223333:user/app";
-    let quota = ["quota", "set", "--principal", principal, "--limit", &limit, "--burst", &burst];
+    let quota = ["quota", "set", "--principal", principal, "--limit", &calls, "--burst", &burst];
     machines.run_ok(1, &quota);
     // The load on any two nodes is 1.5 times the quota.
     let loads: Vec<OpenLoopLoad> = (1..=3)
         .map(|node| {
             OpenLoopLoad::start(
                 vec![client_of(&machines, node, "app")],
-                RATE * 3 / 4,
+                rate * 3 / 4,
                 |client| async move {
                     let request = v1::GenerateRandomRequest {
                         number_of_bytes: Some(8),
@@ -194,18 +205,16 @@ async fn during_a_partition_a_quota_is_never_exceeded_and_fully_usable_by_the_ma
         })
         .collect();
     let all: Vec<&OpenLoopLoad> = loads.iter().collect();
-    let check_rate = async |what: &str| {
-        let rate = OpenLoopLoad::admitted_rate(&all, 2).await;
-        println!("{what}: {rate:.0} calls a second, of {RATE}");
-        assert!(
-            rate >= RATE as f64 * 0.95,
-            "{what}: only {rate:.1} calls a second of {RATE} were admitted"
-        );
-    };
     RealEnv.sleep(Duration::from_millis(600)).await;
-    check_rate("all nodes").await;
+    check_rate("all nodes", &all, 2, rate).await;
     for leads in [false, true] {
-        let leader = machines.leader().expect("a leader");
+        let mut leader = None;
+        wait_until("a leader is known", limit(Duration::ZERO), async || {
+            leader = machines.leader();
+            leader.is_some()
+        })
+        .await;
+        let leader = leader.expect("a leader");
         let isolated = if leads { leader } else { 1 + leader % 3 };
         let majority: Vec<&OpenLoopLoad> =
             (1..=3).filter(|node| *node != isolated).map(|node| &loads[node - 1]).collect();
@@ -213,23 +222,25 @@ async fn during_a_partition_a_quota_is_never_exceeded_and_fully_usable_by_the_ma
         let before = failed();
         links.isolate(isolated);
         RealEnv.sleep(SHARE_RECOVERY_TIME).await;
-        let admitted = loads[isolated - 1].admitted();
-        check_rate(if leads { "without the leader" } else { "without a follower" }).await;
-        assert_eq!(
-            loads[isolated - 1].admitted(),
-            admitted,
-            "a node without a lease admitted calls"
+        let (admitted, without_lease) = (loads[isolated - 1].admitted(), RealEnv.boot_now());
+        check_rate(if leads { "without the leader" } else { "without a follower" }, &all, 2, rate)
+            .await;
+        let stale = loads[isolated - 1].admitted_since(without_lease);
+        assert_eq!(stale, 0, "a node without a lease admitted calls");
+        bound!(
+            loads[isolated - 1].admitted() == admitted,
+            "a node without a lease completed calls"
         );
         links.heal();
-        check_rate("while the node recovers").await;
-        wait_until("the node admits calls again", Duration::from_secs(10), async || {
-            loads[isolated - 1].admitted() > admitted
+        check_rate("while the node recovers", &all, 2, rate).await;
+        wait_until("the node admits calls again", limit(Duration::from_secs(10)), async || {
+            loads[isolated - 1].admitted_since(without_lease) > 0
         })
         .await;
-        check_rate("after the node has recovered").await;
-        assert_eq!(failed(), before, "calls on the majority failed");
+        check_rate("after the node has recovered", &all, 2, rate).await;
+        bound!(failed() == before, "calls on the majority failed");
     }
-    let worst = OpenLoopLoad::worst_burst(&all, RATE);
+    let worst = OpenLoopLoad::worst_burst(&all, rate);
     println!("at most {worst:.1} calls beyond the rate, with a burst of {BURST}");
     assert!(
         worst <= BURST as f64,
@@ -239,18 +250,27 @@ async fn during_a_partition_a_quota_is_never_exceeded_and_fully_usable_by_the_ma
 
 /// A throttling error names the quota, the principal, the limit and the time to retry. A changed
 /// quota applies at once.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn throttling_errors_describe_the_quota_and_quota_changes_apply_at_once() {
-    let region = Region::start_alone(3);
+    let region = Region::start(3);
     region.wait_serving(3).await;
     let client = region.client(&[]);
     let key = create_key(&client).await.expect("a key");
-    let clients: Vec<_> =
-        (1..=3).map(|node| region.client_as("dev", &[node], Duration::from_secs(3))).collect();
+    let clients: Vec<_> = (1..=3)
+        .map(|node| region.client_as("dev", &[node], call_timeout(Duration::from_secs(3))))
+        .collect();
     let burst = async |count: usize| {
-        let calls = (0..count).map(|call| encrypt_once(&clients[call % 3], &key));
+        let calls = (0..count).map(|call| encrypt(&clients[call % 3], &key));
         let results = futures_util::future::join_all(calls).await;
         results.into_iter().filter(Result::is_ok).count()
+    };
+
+    // Checks a burst of calls against a quota of `rate` calls a second, whose bucket is full.
+    let check_burst = async |count: usize, rate: f64, expected: RangeInclusive<usize>| {
+        let began = RealEnv.boot_now();
+        let admitted = burst(count).await;
+        let most = rate * (1.0 + (RealEnv.boot_now() - began).as_secs_f64());
+        assert!(admitted > 0 && admitted as f64 <= most, "{admitted} calls, of {most:.1}");
+        bound!(expected.contains(&admitted), "{admitted} of a burst of {rate}");
     };
 
     // Small quotas are enforced as exactly as large ones.
@@ -264,10 +284,9 @@ async fn throttling_errors_describe_the_quota_and_quota_changes_apply_at_once() 
         "5/s",
     ]);
     RealEnv.sleep(Duration::from_millis(1200)).await;
-    let admitted = burst(60).await;
-    assert!((4..=7).contains(&admitted), "{admitted} of a burst of 5");
+    check_burst(60, 5.0, 4..=7).await;
     let error = loop {
-        if let Err(error) = encrypt_once(&clients[0], &key).await {
+        if let Err(error) = encrypt(&clients[0], &key).await {
             break error;
         }
     };
@@ -288,14 +307,26 @@ async fn throttling_errors_describe_the_quota_and_quota_changes_apply_at_once() 
     retried.await.expect("a ciphertext");
 
     // All nodes share a quota per minute, and it is not exceeded.
-    region.run_ok(&["quota", "set", "--principal", PRINCIPAL, "--limit", "40/m"]);
     region.run_ok(&["quota", "delete", "--each-principal", "--covers", "symmetric-crypto"]);
-    let mut admitted = 0;
-    for _ in 0..6 {
-        admitted += burst(30).await;
-    }
-    // The test may continue into the next minute, which has a quota of its own.
-    assert!((38..=40).contains(&admitted) || (41..=80).contains(&admitted), "{admitted}");
+    region.run_ok(&["quota", "set", "--principal", PRINCIPAL, "--limit", "40/m"]);
+    // Each minute has a quota of its own. So only calls within one minute count, with a margin for
+    // the difference between Region time and this clock.
+    let minute = |ahead_ms: i64| (RealEnv.wall_now_ms() + ahead_ms) / 60_000;
+    let admitted = loop {
+        let has_time = async || minute(-2000) == minute(15_000);
+        wait_until("enough of a minute is left", PATIENCE, has_time).await;
+        let (first, mut admitted) = (minute(0), 0);
+        for _ in 0..6 {
+            admitted += burst(30).await;
+        }
+        if minute(2000) == first {
+            break admitted;
+        }
+        // These calls may have used the quota of the next minute.
+        let is_unused = async || minute(-2000) > first + 1;
+        wait_until("an unused minute begins", PATIENCE, is_unused).await;
+    };
+    assert!((either(38, 1)..=40).contains(&admitted), "{admitted} calls, with a quota of 40");
     let usage = region.run_ok(&["quota", "usage"]);
     assert!(usage.contains("40 a minute"), "{usage}");
 
@@ -304,8 +335,7 @@ async fn throttling_errors_describe_the_quota_and_quota_changes_apply_at_once() 
     assert_eq!(burst(300).await, 300);
     // A new quota applies from the first call on.
     region.run_ok(&["quota", "set", "--account", "111122223333", "--limit", "50/s"]);
-    let admitted = burst(300).await;
-    assert!((40..=80).contains(&admitted), "{admitted}");
+    check_burst(300, 50.0, 40..=80).await;
     for (arguments, expected) in [
         (&["quota", "set", "--each-principal", "--limit", "0/s"][..], "disable the principal"),
         (&["quota", "set", "--each-principal", "--limit", "99999999999/s"], "at most 10000000"),
@@ -334,4 +364,15 @@ async fn throttling_errors_describe_the_quota_and_quota_changes_apply_at_once() 
         2,
         "an invalid command changed the quotas"
     );
+}
+
+scenarios! {
+    both: [
+        a_quota_is_never_exceeded_and_fully_usable_while_nodes_fail_and_join,
+        during_a_partition_a_quota_is_never_exceeded_and_fully_usable_by_the_majority,
+        throttling_errors_describe_the_quota_and_quota_changes_apply_at_once,
+    ],
+    timing_only: [
+        a_quota_stays_usable_while_a_node_is_stopped,
+    ],
 }

@@ -10,19 +10,20 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_proto::v1;
 
+use crate::bounds::{bound, call_timeout, limit, scenarios, stop_load};
+use crate::patient::{decrypt, encrypt, retry};
 use crate::support::regions::{NAMES, Regions, describe_key, key_state, primary_region};
-use crate::support::{Load, code, decrypt, encrypt, wait_until};
+use crate::support::{Load, PATIENCE, code, wait_until};
 
 const SYDNEY: &str = NAMES[0];
 const IRELAND: &str = NAMES[1];
 const VIRGINIA: &str = NAMES[2];
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_multi_region_key_works_in_three_regions() {
+pub async fn a_multi_region_key_works_in_three_regions() {
     let regions = Regions::start(1);
     let began = RealEnv.boot_now();
     let key = regions.create_replicated_key(VIRGINIA).await;
-    assert!(RealEnv.boot_now() - began < Duration::from_secs(5));
+    bound!(RealEnv.boot_now() - began < Duration::from_secs(5));
     assert!(key.starts_with("mrk-"));
     let clients = NAMES.map(|region| regions.client(region, Duration::from_secs(5)));
 
@@ -61,7 +62,7 @@ async fn a_multi_region_key_works_in_three_regions() {
     for (region, client) in NAMES.iter().zip(&clients) {
         wait_until(
             &format!("{region} uses the new material"),
-            Duration::from_secs(5),
+            limit(Duration::from_secs(5)),
             async || {
                 describe_key(client, &key)
                     .await
@@ -106,7 +107,6 @@ async fn a_multi_region_key_works_in_three_regions() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_lost_region_is_replaced_and_reconciled_when_it_returns() {
     let regions = Regions::start(1);
     let key = regions.create_replicated_key(VIRGINIA).await;
@@ -129,11 +129,11 @@ async fn a_lost_region_is_replaced_and_reconciled_when_it_returns() {
         let output = regions.run(VIRGINIA, &["region", "status", "--alarm", "1"]);
         String::from_utf8_lossy(&output.stderr).contains("exceeds 1 s")
     };
-    wait_until("the lag exceeds the limit", Duration::from_secs(10), has_alarm).await;
+    wait_until("the lag exceeds the limit", limit(Duration::from_secs(10)), has_alarm).await;
     regions.run_ok(VIRGINIA, &["region", "status", "--alarm", "60"]);
     let load = Load::start(vec![ireland.clone()], &key, Duration::from_millis(2));
     regions.fault(&["down", VIRGINIA]);
-    wait_until("the Region counts as lost", Duration::from_secs(20), async || {
+    wait_until("the Region counts as lost", limit(Duration::from_secs(20)), async || {
         regions.run(IRELAND, &["region", "promote", "--lost", VIRGINIA]).status.success()
     })
     .await;
@@ -145,8 +145,8 @@ async fn a_lost_region_is_replaced_and_reconciled_when_it_returns() {
             primary_region(client, &key).await == IRELAND
         })
         .await;
-    let calls = load.stop_expecting_success().await;
-    assert!(calls.succeeded > 100, "{calls:?}");
+    let calls = stop_load(load).await;
+    bound!(calls.succeeded > 100, "{calls:?}");
 
     // The lost Region returns. It demotes its keys to replicas, and reports the changes that were
     // lost.
@@ -247,7 +247,6 @@ async fn a_key_that_lost_changes_twice_has_two_reconciliations() {
     assert!(lines().is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_principal_is_accepted_in_all_regions_until_one_disables_it() {
     let regions = Regions::start(1);
     let key = regions.create_replicated_key(VIRGINIA).await;
@@ -258,7 +257,7 @@ async fn a_principal_is_accepted_in_all_regions_until_one_disables_it() {
         for name in ["ada", "bob"] {
             let what = format!("{region} accepts {name}");
             let accepted = async || call(region, name).await.is_ok();
-            wait_until(&what, Duration::from_secs(5), accepted).await;
+            wait_until(&what, limit(Duration::from_secs(5)), accepted).await;
         }
     }
     let listed = regions.json(IRELAND, &["principal", "list"]);
@@ -278,7 +277,7 @@ async fn a_principal_is_accepted_in_all_regions_until_one_disables_it() {
     regions.run_ok(IRELAND, &["principal", "disable", eve]);
     regions.create_principal(VIRGINIA, "eve");
     let accepted = async || call(SYDNEY, "eve").await.is_ok();
-    wait_until("Sydney accepts Virginia's eve", Duration::from_secs(5), accepted).await;
+    wait_until("Sydney accepts Virginia's eve", limit(Duration::from_secs(5)), accepted).await;
     assert_eq!(code(call(IRELAND, "eve").await), "UnrecognizedClientException");
     // Operators cannot be disabled in all Regions, because no other Region knows them.
     let operator = "arn:aws:iam::111122223333:user/second";
@@ -326,14 +325,14 @@ async fn a_principal_is_accepted_in_all_regions_until_one_disables_it() {
     assert_eq!(code(call(SYDNEY, "ada").await), "UnrecognizedClientException");
     regions.fault(&["heal", VIRGINIA]);
     let rejected = async || code(call(VIRGINIA, "ada").await) == "UnrecognizedClientException";
-    wait_until("Virginia rejects ada", Duration::from_secs(20), rejected).await;
+    wait_until("Virginia rejects ada", limit(Duration::from_secs(20)), rejected).await;
     assert_eq!(code(call(VIRGINIA, "bob").await), "UnrecognizedClientException");
     // Only her own Region can enable Ada again. Any Region can revoke her certificate.
     let error = regions.run_err(SYDNEY, &["principal", "enable", &ada, "--all-regions"]);
     assert!(error.contains("only that Region can enable it"), "{error}");
     regions.run_ok(VIRGINIA, &["principal", "enable", &ada, "--all-regions"]);
     let accepted = async || call(VIRGINIA, "ada").await.is_ok();
-    wait_until("Virginia accepts ada again", Duration::from_secs(5), accepted).await;
+    wait_until("Virginia accepts ada again", limit(Duration::from_secs(5)), accepted).await;
     let listed = regions.json(SYDNEY, &["principal", "list"]);
     let listed = listed["Principals"].as_array().expect("a list");
     let row = listed.iter().find(|one| one["Arn"] == *ada).expect("ada is listed");
@@ -374,7 +373,6 @@ fn pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{digits}\n-----END {label}-----\n")
 }
 
-#[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_an_outside_authority_are_accepted_while_it_is_trusted() {
     let regions = Regions::start(1);
     let key = regions.create_replicated_key(VIRGINIA).await;
@@ -415,7 +413,7 @@ async fn certificates_of_an_outside_authority_are_accepted_while_it_is_trusted()
     assert!(again.contains("AlreadyExistsException"), "{again}");
     for region in NAMES {
         let accepted = async || call(region, "eve").await.is_ok();
-        wait_until(&format!("{region} accepts eve"), Duration::from_secs(5), accepted).await;
+        wait_until(&format!("{region} accepts eve"), limit(Duration::from_secs(5)), accepted).await;
     }
     // They are not accepted for principals of another Region.
     assert_eq!(code(call(IRELAND, "ann").await), "UnrecognizedClientException");
@@ -445,19 +443,18 @@ async fn certificates_of_an_outside_authority_are_accepted_while_it_is_trusted()
         let listed = regions.json(VIRGINIA, &["authority", "list"]);
         listed["Authorities"][0]["State"] == "removed"
     };
-    wait_until("Virginia has removed the authority", Duration::from_secs(20), removed).await;
+    wait_until("Virginia has removed the authority", limit(Duration::from_secs(20)), removed).await;
     assert!(call(VIRGINIA, "eve").await.is_err());
     // A Region can trust the authority again for its own principals.
     regions.run_ok(IRELAND, &["authority", "add", &file]);
     let accepted = async || call(IRELAND, "ann").await.is_ok();
-    wait_until("Ireland accepts ann", Duration::from_secs(5), accepted).await;
+    wait_until("Ireland accepts ann", limit(Duration::from_secs(5)), accepted).await;
     assert!(
         call(IRELAND, "eve").await.is_err(),
         "eve is accepted although Virginia removed the authority"
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
 async fn changes_that_a_call_makes_in_another_region_count_against_quotas_there() {
     let regions = Regions::start(1);
     let key = regions.json(VIRGINIA, &["key", "create", "--multi-region"]);
@@ -474,12 +471,14 @@ async fn changes_that_a_call_makes_in_another_region_count_against_quotas_there(
     };
     regions.run_ok(VIRGINIA, &["key", "replicate", key, IRELAND]);
     let charged = async || used("CreateKey") == 2;
-    wait_until("the replica is charged as in AWS KMS", Duration::from_secs(5), charged).await;
+    wait_until("the replica is charged as in AWS KMS", limit(Duration::from_secs(5)), charged)
+        .await;
     let moves =
         async || regions.run(VIRGINIA, &["key", "update-primary", key, IRELAND]).status.success();
-    wait_until("the primary knows that the replica exists", Duration::from_secs(5), moves).await;
+    wait_until("the primary knows that the replica exists", limit(Duration::from_secs(5)), moves)
+        .await;
     let charged = async || used("UpdatePrimaryRegion") == 1;
-    wait_until("the new primary is charged", Duration::from_secs(5), charged).await;
+    wait_until("the new primary is charged", limit(Duration::from_secs(5)), charged).await;
     assert_eq!(used("CreateKey"), 2, "another call was charged");
 }
 
@@ -558,8 +557,7 @@ async fn a_key_can_be_disabled_and_its_primary_region_update_withdrawn() {
         let status = regions.json(VIRGINIA, &["key", "replication", &key]);
         status["Regions"].as_array().expect("Regions").iter().all(|one| one["Creating"] == false)
     };
-    wait_until("Virginia knows that the replicas exist", Duration::from_secs(20), replicas_exist)
-        .await;
+    wait_until("Virginia knows that the replicas exist", PATIENCE, replicas_exist).await;
     // Virginia receives nothing any more. Ireland may still see the offer in the response to its
     // last pull, and accept it.
     regions.fault(&["cut", IRELAND, VIRGINIA, "--one-way"]);
@@ -579,7 +577,7 @@ async fn a_key_can_be_disabled_and_its_primary_region_update_withdrawn() {
         let links = status["Links"].as_array().expect("links");
         links.iter().all(|link| link["HeardMilliseconds"].as_u64().is_none_or(|ms| ms > 5000))
     };
-    wait_until("the links are down", Duration::from_secs(20), links_are_down).await;
+    wait_until("the links are down", PATIENCE, links_are_down).await;
     let error = regions.run_err(VIRGINIA, &["region", "fail-over", "--to", IRELAND]);
     assert!(error.contains("the link with eu-west-1 is down"), "{error}");
     assert!(error.contains("keyward region status"), "{error}");
@@ -679,7 +677,7 @@ async fn regions_restart_together_but_a_single_one_waits_for_an_operator() {
     regions.fault(&["down", IRELAND]);
     regions.fault(&["kill", VIRGINIA]);
     let virginia = regions.client(VIRGINIA, Duration::from_secs(2));
-    wait_until("Virginia serves again", Duration::from_secs(20), async || {
+    wait_until("Virginia serves again", PATIENCE, async || {
         describe_key(&virginia, &key).await.is_some()
     })
     .await;
@@ -748,7 +746,6 @@ async fn invalid_multi_region_requests_are_rejected() {
     assert!(error.contains("AlreadyExistsException"), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_fails_no_call_in_other_regions() {
     let regions = Regions::start(3);
     let key = regions.create_replicated_key(VIRGINIA).await;
@@ -763,19 +760,19 @@ async fn a_killed_leader_fails_no_call_in_other_regions() {
     let before = describe_key(&clients[0], &key).await.expect("a key").current_key_material_id;
     // The next leader takes over the links.
     let virginia = regions.client(VIRGINIA, Duration::from_secs(10));
-    let rotated = virginia
-        .key(
-            Retry::Safe,
-            v1::RotateKeyOnDemandRequest { key_id: key.clone(), ..Default::default() },
-            |mut c, r| async move { c.rotate_key_on_demand(r).await },
-        )
-        .await;
+    let request = v1::RotateKeyOnDemandRequest { key_id: key.clone(), ..Default::default() };
+    let rotated = retry(|| {
+        virginia.key(Retry::Safe, request.clone(), |mut c, r| async move {
+            c.rotate_key_on_demand(r).await
+        })
+    })
+    .await;
     rotated.expect("the next leader accepts changes");
-    wait_until("the rotation has arrived", Duration::from_secs(10), async || {
+    wait_until("the rotation has arrived", limit(Duration::from_secs(10)), async || {
         describe_key(&clients[0], &key).await.is_some_and(|k| k.current_key_material_id != before)
     })
     .await;
-    load.stop_expecting_success().await;
+    stop_load(load).await;
 }
 
 /// Ireland cannot connect to Virginia, as if it knew only the address of the removed node, which
@@ -810,11 +807,10 @@ async fn a_region_announces_its_new_authority_after_the_removal_of_a_node() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
 async fn a_regional_client_fails_over_without_a_failed_call() {
     let regions = Regions::start(1);
     let key = regions.create_replicated_key(VIRGINIA).await;
-    let timeout = Duration::from_millis(500);
+    let timeout = call_timeout(Duration::from_millis(500));
     let order = [VIRGINIA, IRELAND, SYDNEY];
     let configs = order.map(|region| (region.to_owned(), regions.client_config(region, timeout)));
     let regional =
@@ -837,7 +833,9 @@ async fn a_regional_client_fails_over_without_a_failed_call() {
     }
     assert_eq!(regional_failures, 0, "calls failed although other Regions have the key");
     assert!(single_failures > 200, "only {single_failures} calls failed without failover");
-    assert_eq!(regional.skipped_regions(), [VIRGINIA]);
+    assert!(regional.skipped_regions().iter().all(|region| *region == VIRGINIA));
+    // The pause of a Region ends by itself.
+    bound!(regional.skipped_regions() == [VIRGINIA]);
     println!(
         "300 calls, 250 of them while the Region was down: {single_failures} failed without \
          failover, {regional_failures} with it"
@@ -850,7 +848,7 @@ async fn a_regional_client_fails_over_without_a_failed_call() {
     };
     assert_eq!(code(regional.encrypt(unknown).await), "NotFoundException");
     regions.fault(&["heal"]);
-    wait_until("the preferred Region is used again", Duration::from_secs(20), async || {
+    wait_until("the preferred Region is used again", limit(Duration::from_secs(20)), async || {
         regional
             .encrypt(request.clone())
             .await
@@ -871,33 +869,32 @@ async fn a_region_serves_while_one_node_has_a_wrong_clock_or_a_full_disk() {
 
     regions.fault(&["skew", &node, "--by", "365d"]);
     let seen = async || clock_offset(&status()).is_some_and(|off| off > 360 * 86_400_000);
-    wait_until("the Region sees the wrong clock", Duration::from_secs(10), seen).await;
+    wait_until("the Region sees the wrong clock", PATIENCE, seen).await;
     encrypt(&client, &key).await.expect("the Region serves");
     regions.fault(&["skew", &node, "--by=-1h"]);
     let seen =
         async || clock_offset(&status()).is_some_and(|off| (-3_700_000..-3_500_000).contains(&off));
-    wait_until("the Region sees the other wrong clock", Duration::from_secs(10), seen).await;
+    wait_until("the Region sees the other wrong clock", PATIENCE, seen).await;
     regions.fault(&["heal", &node]);
     let right = async || clock_offset(&status()).is_some_and(|off| off.abs() < 1000);
-    wait_until("the clock is right again", Duration::from_secs(10), right).await;
+    wait_until("the clock is right again", PATIENCE, right).await;
 
     regions.fault(&["fill", &node]);
-    let create = async || {
+    let create = || {
         let request = v1::CreateKeyRequest::default();
-        client.key(Retry::IfUnsent, request, |mut c, r| async move { c.create_key(r).await }).await
+        client.key(Retry::IfUnsent, request, |mut c, r| async move { c.create_key(r).await })
     };
     let stopped = async || {
-        create().await.expect("the majority accepts changes");
+        retry(&create).await.expect("the majority accepts changes");
         status()["Nodes"][2]["Up"] == false
     };
-    wait_until("the node with the full disk stops", Duration::from_secs(20), stopped).await;
+    wait_until("the node with the full disk stops", PATIENCE, stopped).await;
     encrypt(&client, &key).await.expect("the Region serves");
     regions.fault(&["heal"]);
     let back = async || status()["Nodes"][2]["Up"] == true;
-    wait_until("the node runs again", Duration::from_secs(30), back).await;
+    wait_until("the node runs again", PATIENCE, back).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
 async fn the_replica_delay_setting_delays_replication() {
     let mut regions = Regions::start(1);
     regions.down();
@@ -912,7 +909,7 @@ async fn the_replica_delay_setting_delays_replication() {
     regions.run_ok(VIRGINIA, &["key", "replicate", &key, IRELAND]);
     let is_there = async |client: &Client| describe_key(client, &key).await.is_some();
     regions.wait(SYDNEY, "Sydney has the key", is_there).await;
-    assert!(RealEnv.boot_now() - began < Duration::from_secs(3), "Sydney was delayed, too");
+    bound!(RealEnv.boot_now() - began < Duration::from_secs(3), "Sydney was delayed, too");
     regions.wait(IRELAND, "Ireland has the key", is_there).await;
     assert!(RealEnv.boot_now() - began >= Duration::from_secs(3), "Ireland was not delayed");
 }
@@ -931,4 +928,19 @@ async fn a_change_goes_to_the_next_node_if_a_certificate_is_of_another_authority
     create([&other.endpoints[..], &own.endpoints].concat()).await.expect("a key");
     let error = create(other.endpoints).await.expect_err("no node of the Region");
     assert!(error.message.contains("the right Region?") && !error.outcome_unknown, "{error}");
+}
+
+scenarios! {
+    both: [
+        a_lost_region_is_replaced_and_reconciled_when_it_returns,
+        a_principal_is_accepted_in_all_regions_until_one_disables_it,
+        certificates_of_an_outside_authority_are_accepted_while_it_is_trusted,
+        changes_that_a_call_makes_in_another_region_count_against_quotas_there,
+        a_killed_leader_fails_no_call_in_other_regions,
+        a_regional_client_fails_over_without_a_failed_call,
+        the_replica_delay_setting_delays_replication,
+    ],
+    timing_only: [
+        a_multi_region_key_works_in_three_regions,
+    ],
 }

@@ -10,7 +10,8 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_proto::v1;
 
-use crate::support::{Region, code, create_key, decrypt, encrypt, set_enabled};
+use crate::patient::{create_key, decrypt, encrypt, set_enabled};
+use crate::support::{Region, code};
 
 async fn encrypt_of(client: &Client, key_id: &str, plaintext: Vec<u8>) -> Result<(), CallError> {
     let request = v1::EncryptRequest { key_id: key_id.to_owned(), plaintext, ..Default::default() };

@@ -8,17 +8,16 @@ use std::time::Duration;
 use keyward_env::{Env, RealEnv};
 
 use crate::audit::ready;
+use crate::bounds::{bound, limit, scenarios, stop_load};
+use crate::patient::{create_key, decrypt, encrypt};
 use crate::roots::create_token;
-use crate::support::{
-    Load, Region, code, create_key, decrypt, encrypt, measure_root_grace, roots_of, wait_until,
-};
+use crate::support::{Load, Region, code, measure_root_grace, roots_of, wait_until};
 
 /// Maximum duration of a call with an unsealed key, while the root takes 500 ms for each response.
 const CALL_TIME_MAX: Duration = Duration::from_millis(250);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_faulty_or_removed_token_does_not_delay_calls_with_unsealed_keys() {
-    let mut region = Region::start_alone(3);
+    let mut region = Region::start(3);
     let Some(pin) = create_token(&mut region) else { return };
     let source = include_str!("shims/faulty_token.c");
     let Some(module) = region.compile("faulty_token", source) else { return };
@@ -62,7 +61,7 @@ async fn a_slow_faulty_or_removed_token_does_not_delay_calls_with_unsealed_keys(
         set_fault(fault);
         let began = RealEnv.boot_now();
         let served = measure_root_grace(&client, &key, began).await;
-        assert!(
+        bound!(
             served > Duration::from_secs(2),
             "{fault}: unsealed keys were served for only {served:?}"
         );
@@ -72,7 +71,7 @@ async fn a_slow_faulty_or_removed_token_does_not_delay_calls_with_unsealed_keys(
         assert!(error.retryable && error.message.contains("root"), "{fault}: {error}");
         assert_eq!(code(decrypt(&region.client(&[1]), &blob).await), "ok", "the others serve");
         set_fault("none");
-        wait_until("the node serves again", Duration::from_secs(15), async || {
+        wait_until("the node serves again", limit(Duration::from_secs(15)), async || {
             decrypt(&client, &blob).await.is_ok_and(|opened| opened.plaintext == b"plaintext")
                 && ready(&region, 2).0
         })
@@ -84,9 +83,15 @@ async fn a_slow_faulty_or_removed_token_does_not_delay_calls_with_unsealed_keys(
     let load = Load::start(vec![region.client(&[2])], &key, Duration::from_millis(1));
     set_fault("slow");
     RealEnv.sleep(Duration::from_secs(4)).await;
-    let calls = load.stop_expecting_success().await;
-    assert!(calls.slowest < CALL_TIME_MAX, "a call took {:?}", calls.slowest);
+    let calls = stop_load(load).await;
+    bound!(calls.slowest < CALL_TIME_MAX, "a call took {:?}", calls.slowest);
     assert!(ready(&region, 2).0, "a node with a slow root is ready: {}", ready(&region, 2).1);
     // A new domain key waits for the token, and is created.
     region.run_ok(&["--timeout", "60", "cluster", "rotate-domain-key"]);
+}
+
+scenarios! {
+    both: [
+        a_slow_faulty_or_removed_token_does_not_delay_calls_with_unsealed_keys,
+    ],
 }

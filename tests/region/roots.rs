@@ -7,20 +7,22 @@ use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 
+use crate::bounds::{bound, limit, scenarios, stop_load};
+use crate::patient::{create_key, decrypt, encrypt};
+use crate::support::skip::skip;
 use crate::support::{
-    KEYWARD, Load, Region, code, create_key, decrypt, encrypt, measure_root_grace, roots_of,
-    wait_until,
+    KEYWARD, Load, PATIENCE, Region, code, measure_root_grace, roots_of, wait_until,
 };
 
 /// Path of SoftHSM 2, from Debian.
 const SOFTHSM_MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
 const PIN: &str = "8714-2260";
 
-/// Creates a token for this test. Returns the path of its PIN file, or None, with a printed reason,
-/// if SoftHSM is not installed.
+/// Creates a token for this test. Returns the path of its PIN file. Returns None, and skips the
+/// test, if SoftHSM is not installed.
 pub fn create_token(region: &mut Region) -> Option<PathBuf> {
     if !Path::new(SOFTHSM_MODULE).exists() {
-        eprintln!("skipped: {SOFTHSM_MODULE} is not installed (Debian: softhsm2)");
+        skip(&format!("{SOFTHSM_MODULE} is not installed (Debian: softhsm2)"));
         return None;
     }
     let dir = region.dir.path().join("tokens");
@@ -57,9 +59,8 @@ fn run_err(region: &Region, arguments: &[&str]) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_switches_from_a_file_root_to_an_hsm_and_back_while_it_serves() {
-    let mut region = Region::start_alone(3);
+    let mut region = Region::start(3);
     let Some(pin) = create_token(&mut region) else { return };
     // The nodes need the environment variable that locates the token.
     for node in 1..=3 {
@@ -103,7 +104,7 @@ async fn a_node_switches_from_a_file_root_to_an_hsm_and_back_while_it_serves() {
     assert_eq!(roots_of(&region, 2).await, vec![token_root.clone()]);
     let listed = region.run_ok(&["root", "list"]);
     assert!(listed.contains("token keyward, key root-2"), "{listed}");
-    load.stop_expecting_success().await;
+    stop_load(load).await;
 
     // The node starts with the token alone, and does not need the file any more.
     std::fs::rename(region.node_dir(2).join("root.key"), region.dir.path().join("moved.key"))
@@ -133,7 +134,7 @@ async fn a_node_switches_from_a_file_root_to_an_hsm_and_back_while_it_serves() {
     ]);
     let now = roots_of(&region, 2).await;
     assert!(now.len() == 1 && now[0].starts_with("file:") && now[0] != file, "{now:?}");
-    load.stop_expecting_success().await;
+    stop_load(load).await;
     region.stop(2);
     region.start_node(2);
     region.wait_serving(3).await;
@@ -183,7 +184,7 @@ async fn a_node_killed_while_its_roots_change_restarts_with_complete_roots() {
         rotate.wait().expect("keyward exits");
         region.start_node(2);
         region.wait_serving(3).await;
-        wait_until("the node's roots are complete", Duration::from_secs(20), async || {
+        wait_until("the node's roots are complete", PATIENCE, async || {
             region.run(&["root", "status"]).status.success()
         })
         .await;
@@ -268,7 +269,7 @@ async fn a_root_in_shares_opens_once_enough_keepers_submit_theirs() {
     // The node's root is closed after the restart: the node rejects calls with that reason, and the
     // others serve.
     let client = region.client(&[3]);
-    wait_until("the node rejects calls", Duration::from_secs(20), async || {
+    wait_until("the node rejects calls", PATIENCE, async || {
         code(decrypt(&client, &blob).await) == "KeyUnavailableException"
     })
     .await;
@@ -305,7 +306,7 @@ async fn a_root_in_shares_opens_once_enough_keepers_submit_theirs() {
     assert!(submit(&shares[2]).contains("error"), "the same share was accepted twice");
     let second = submit(&shares[0]);
     assert!(second.contains("the root is open"), "{second}");
-    wait_until("the node serves", Duration::from_secs(20), async || {
+    wait_until("the node serves", PATIENCE, async || {
         decrypt(&client, &blob).await.is_ok_and(|opened| opened.plaintext == b"plaintext")
     })
     .await;
@@ -321,7 +322,7 @@ async fn a_root_in_shares_opens_once_enough_keepers_submit_theirs() {
     region.share_of("lee", 3, &third);
     region.stop(3);
     region.start_node(3);
-    wait_until("the lost share is listed", Duration::from_secs(20), async || {
+    wait_until("the lost share is listed", PATIENCE, async || {
         let listed = region.run_ok(&["root", "list"]);
         listed.contains("user/kim (lost)") && listed.contains("user/lee (taken)")
     })
@@ -333,9 +334,8 @@ async fn a_root_in_shares_opens_once_enough_keepers_submit_theirs() {
 
 /// The node's root is missing. The node continues to use unsealed keys for the configured time, and
 /// then rejects calls with a typed error. When the root returns, the node recovers by itself.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_its_root_serves_unsealed_keys_until_the_grace_period_ends() {
-    let mut region = Region::start_alone(3);
+    let mut region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let text = std::fs::read_to_string(region.config(2)).expect("read");
@@ -352,7 +352,7 @@ async fn a_node_without_its_root_serves_unsealed_keys_until_the_grace_period_end
     let (root, moved) = (region.node_dir(2).join("root.key"), region.dir.path().join("moved.key"));
     std::fs::rename(&root, &moved).expect("moved");
     let served = measure_root_grace(&client, &key, RealEnv.boot_now()).await;
-    assert!(served > Duration::from_secs(2), "unsealed keys were served for only {served:?}");
+    bound!(served > Duration::from_secs(2), "unsealed keys were served for only {served:?}");
     let error = encrypt(&client, &key).await.expect_err("an error");
     assert!(error.retryable, "{error}");
     assert_eq!(code(encrypt(&region.client(&[1]), &key).await), "ok", "the others serve");
@@ -360,7 +360,7 @@ async fn a_node_without_its_root_serves_unsealed_keys_until_the_grace_period_end
     assert!(!status.status.success());
     assert!(String::from_utf8_lossy(&status.stdout).contains("failing"));
     std::fs::rename(&moved, &root).expect("moved back");
-    wait_until("the node serves again", Duration::from_secs(10), async || {
+    wait_until("the node serves again", limit(Duration::from_secs(10)), async || {
         encrypt(&client, &key).await.is_ok()
     })
     .await;
@@ -370,11 +370,18 @@ async fn a_node_without_its_root_serves_unsealed_keys_until_the_grace_period_end
     let added = region.run_ok(&["root", "add", "2", "file", "--path", &second, "--timeout", "30"]);
     let added = added.split_whitespace().last().expect("a root id").to_owned();
     std::fs::rename(&root, &moved).expect("moved");
-    wait_until("the root is listed as failing", Duration::from_secs(10), async || {
+    wait_until("the root is listed as failing", limit(Duration::from_secs(10)), async || {
         region.run_ok(&["root", "list"]).contains("failing")
     })
     .await;
     let last = run_err(&region, &["root", "remove", "2", &added]);
     assert!(last.contains("last root") && last.contains("that works"), "{last}");
     std::fs::rename(&moved, &root).expect("moved back");
+}
+
+scenarios! {
+    both: [
+        a_node_switches_from_a_file_root_to_an_hsm_and_back_while_it_serves,
+        a_node_without_its_root_serves_unsealed_keys_until_the_grace_period_ends,
+    ],
 }

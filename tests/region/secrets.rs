@@ -5,7 +5,8 @@ use std::fs;
 use keyward_client::Retry;
 use keyward_proto::v1;
 
-use crate::support::{Region, create_key, find_file_containing};
+use crate::patient::create_key;
+use crate::support::{Region, find_file_containing};
 
 /// No file of any node contains a certain plaintext, a generated data key, or a root key, except
 /// the root's own file.

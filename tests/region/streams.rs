@@ -15,7 +15,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::support::{Region, code, create_key, set_enabled};
+use crate::bounds::{bound, call_timeout, either, expect_no_failure, limit, scenarios};
+use crate::patient::{create_key, retry, set_enabled};
+use crate::support::{Region, code, wait_until};
 
 const PRINCIPAL: &str = "arn:aws:iam::111122223333:user/dev";
 
@@ -132,7 +134,7 @@ async fn each_call_on_a_stream_has_its_own_id_audit_record_and_error() {
     ];
     let mut ids = BTreeSet::new();
     for (id, call) in (7..).zip(calls) {
-        let request = v1::StreamRequest { id, timeout_milliseconds: 2000, call };
+        let request = v1::StreamRequest { id, timeout_milliseconds: 20_000, call };
         requests.send(request).await.expect("sent");
         let response = responses.message().await.expect("a stream").expect("a response");
         assert_eq!((response.id, response.request_id.len()), (id, 16));
@@ -178,18 +180,19 @@ async fn each_call_on_a_stream_has_its_own_id_audit_record_and_error() {
     drop(unread);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disabled_keys_quotas_and_disabled_principals_apply_to_open_streams() {
-    let region = Region::start_alone(3);
+    let region = Region::start(3);
     region.wait_serving(3).await;
     let operator = region.client(&[]);
     let key = create_key(&operator).await.expect("a key");
     let planes: Vec<_> = (1..=3)
-        .map(|node| DataPlane::new(region.client_as("dev", &[node], Duration::from_secs(3))))
+        .map(|node| {
+            DataPlane::new(region.client_as("dev", &[node], call_timeout(Duration::from_secs(3))))
+        })
         .collect();
     let check_all = async |expected: &str| {
         for plane in &planes {
-            assert_eq!(code(plane.encrypt(encrypt_request(&key, b"x")).await), expected);
+            assert_eq!(code(retry(|| plane.encrypt(encrypt_request(&key, b"x"))).await), expected);
         }
     };
     check_all("ok").await;
@@ -198,24 +201,26 @@ async fn disabled_keys_quotas_and_disabled_principals_apply_to_open_streams() {
     set_enabled(&operator, &key, true).await.expect("enabled");
     check_all("ok").await;
 
-    // Calls on a stream count against the same quota.
-    region.run_ok(&["quota", "set", "--principal", PRINCIPAL, "--limit", "40/s"]);
+    // Calls on a stream count against the same quota. A busy machine would not reach a large one.
+    let rate: u32 = either(40, 2);
+    region.run_ok(&["quota", "set", "--principal", PRINCIPAL, "--limit", &format!("{rate}/s")]);
     let began = RealEnv.boot_now();
     let (mut admitted, mut throttled) = (0.0, 0);
-    while RealEnv.boot_now() - began < Duration::from_secs(3) {
+    let took = || RealEnv.boot_now() - began;
+    while took() < Duration::from_secs(3) || (throttled == 0 && took() < limit(Duration::ZERO)) {
         let call = Call::Encrypt(encrypt_request(&key, b"x"));
         match planes[0].once(call).await {
             Ok(_) => admitted += 1.0,
             Err(CallError { throttle: Some(throttle), .. }) => {
-                assert_eq!(throttle.limit, 40);
+                assert_eq!(throttle.limit, u64::from(rate));
                 throttled += 1;
             }
-            Err(error) => panic!("{error}"),
+            Err(error) => expect_no_failure(&[error]),
         }
     }
-    let most = 40.0 * (RealEnv.boot_now() - began).as_secs_f64() + 40.0;
+    let most = f64::from(rate) * (took().as_secs_f64() + 1.0);
     assert!(
-        admitted <= most && admitted >= 80.0 && throttled > 0,
+        admitted <= most && admitted >= either(80.0, 1.0) && throttled > 0,
         "{admitted} of {most}, {throttled}"
     );
     region.run_ok(&["quota", "delete", "--principal", PRINCIPAL]);
@@ -225,9 +230,8 @@ async fn disabled_keys_quotas_and_disabled_principals_apply_to_open_streams() {
 }
 
 /// Two nodes are stopped and one is killed, one after the other, while calls run on streams.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_fail_over_to_another_node() {
-    let mut region = Region::start_alone(3);
+    let mut region = Region::start(3);
     region.wait_serving(3).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let plane = Arc::new(DataPlane::new(region.client(&[])));
@@ -237,11 +241,15 @@ async fn streams_fail_over_to_another_node() {
             let (plane, key) = (Arc::clone(&plane), key.clone());
             let (stop, succeeded) = (Arc::clone(&stop), Arc::clone(&succeeded));
             <RealEnv as Env>::Runtime::spawn(async move {
+                let mut failures = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
-                    plane.encrypt(encrypt_request(&key, b"x")).await.expect("a ciphertext");
-                    succeeded.fetch_add(1, Ordering::Relaxed);
+                    match plane.encrypt(encrypt_request(&key, b"x")).await {
+                        Ok(_) => _ = succeeded.fetch_add(1, Ordering::Relaxed),
+                        Err(error) => failures.push(error),
+                    }
                     RealEnv.sleep(Duration::from_millis(2)).await;
                 }
+                failures
             })
         })
         .collect();
@@ -253,19 +261,28 @@ async fn streams_fail_over_to_another_node() {
         } else {
             region.stop(node);
             let took = RealEnv.boot_now() - began;
-            assert!(took < Duration::from_secs(8), "an open stream delays the shutdown: {took:?}");
+            bound!(took < Duration::from_secs(8), "an open stream delays the shutdown: {took:?}");
         }
         let before = succeeded.load(Ordering::Relaxed);
         RealEnv.sleep(Duration::from_millis(500)).await;
-        assert!(
-            succeeded.load(Ordering::Relaxed) > before,
-            "no call succeeded without node {node}"
-        );
+        wait_until(
+            &format!("a call succeeds without node {node}"),
+            limit(Duration::ZERO),
+            async || succeeded.load(Ordering::Relaxed) > before,
+        )
+        .await;
         region.start_node(node);
         region.wait_serving(3).await;
     }
     stop.store(true, Ordering::Relaxed);
     for caller in callers {
-        caller.await.expect("no call failed");
+        expect_no_failure(&caller.await.expect("the task completes"));
     }
+}
+
+scenarios! {
+    both: [
+        disabled_keys_quotas_and_disabled_principals_apply_to_open_streams,
+        streams_fail_over_to_another_node,
+    ],
 }

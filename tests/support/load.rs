@@ -14,7 +14,7 @@ use super::encrypt;
 #[derive(Debug, Default)]
 pub struct LoadResult {
     pub succeeded: u64,
-    pub failures: Vec<String>,
+    pub failures: Vec<CallError>,
     /// Longest duration of a successful call.
     pub slowest: Duration,
 }
@@ -42,7 +42,7 @@ impl Load {
                                 calls.succeeded += 1;
                                 calls.slowest = calls.slowest.max(RealEnv.boot_now() - began);
                             }
-                            Err(error) => calls.failures.push(error.to_string()),
+                            Err(error) => calls.failures.push(error),
                         }
                         if pause > Duration::ZERO {
                             RealEnv.sleep(pause).await;
@@ -137,6 +137,11 @@ impl OpenLoopLoad {
 
     pub fn admitted(&self) -> u64 {
         self.spans().len() as u64
+    }
+
+    /// Returns the number of admitted calls that began at `time` or later.
+    pub fn admitted_since(&self, time: Duration) -> usize {
+        self.spans().iter().filter(|span| span.0 >= time).count()
     }
 
     fn spans(&self) -> MutexGuard<'_, Vec<(Duration, Duration)>> {

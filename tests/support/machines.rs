@@ -7,60 +7,68 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output};
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
 
-use super::{KEYWARD, MachineShare, connected, succeeded};
+use super::skip::skip;
+use super::{KEYWARD, PATIENCE, Ports, connected, succeeded};
 
 const UNIT: &str = include_str!("../../deploy/keyward.service");
 const SAMPLE: &str = include_str!("../../deploy/keyward.toml");
 pub const PORT: u16 = 7100;
-/// Number of networks that this process has created.
-static NETWORKS: AtomicU8 = AtomicU8::new(0);
 
 fn run_on_host(arguments: &[&str]) -> Output {
     Command::new(arguments[0]).args(&arguments[1..]).output().expect("a command")
 }
 
-/// Returns the third byte of a network address that no other test uses, in this process or another.
-fn free_network() -> u8 {
-    let used = run_on_host(&["ip", "-o", "-4", "address"]).stdout;
-    let used = String::from_utf8_lossy(&used).into_owned();
+/// Returns the name of a network's bridge. The names of its namespaces and links begin with it.
+fn network_name(network: u16) -> String {
+    format!("kwtest{network}")
+}
+
+fn remove_network(name: &str) {
+    for node in 1..=3 {
+        drop(run_on_host(&["ip", "netns", "del", &format!("{name}-{node}")]));
+        drop(run_on_host(&["ip", "link", "del", &format!("{name}o{node}")]));
+    }
+    drop(run_on_host(&["ip", "link", "del", name]));
+}
+
+/// Reserves a network that nothing else uses. The number of the ports is its third byte.
+fn reserve_network() -> Ports {
+    let mut taken = Vec::new();
     loop {
-        let own =
-            u64::from(std::process::id()) + u64::from(NETWORKS.fetch_add(1, Ordering::Relaxed));
-        let network = (own % 250) as u8;
-        if !used.contains(&format!(" 10.203.{network}.")) {
-            return network;
+        let ports = Ports::reserve();
+        // A test that was killed has left its network behind.
+        remove_network(&network_name(ports.number()));
+        let used = run_on_host(&["ip", "-o", "-4", "address"]).stdout;
+        if !String::from_utf8_lossy(&used).contains(&format!(" 10.203.{}.", ports.number())) {
+            return ports;
         }
+        taken.push(ports);
     }
 }
 
 /// Three machines on one network. They are removed when this is dropped.
 pub struct Machines {
     name: String,
-    network: u8,
     pub dir: tempfile::TempDir,
     /// Environment variables of nodes that are started from now on, in addition to the test's own.
     pub environment: Vec<(String, String)>,
     running: Vec<Option<Child>>,
-    /// Their tests measure times, or use the processors fully.
-    _share: MachineShare,
+    network: Ports,
 }
 
 impl Machines {
-    /// Returns None, and prints the reason, if network namespaces cannot be created.
+    /// Returns None, and skips the test, if network namespaces cannot be created.
     pub fn new() -> Option<Self> {
         if !Command::new("ip").arg("-V").output().is_ok_and(|output| output.status.success()) {
-            eprintln!("skipped: iproute2 is not installed");
+            skip("iproute2 is not installed");
             return None;
         }
-        let network = free_network();
-        let name = format!("kw{}{network}", std::process::id() % 10_000);
+        let network = reserve_network();
+        let name = network_name(network.number());
         let dir = tempfile::tempdir().expect("a directory");
         let (environment, running) = (Vec::new(), vec![None, None, None]);
-        let share = MachineShare::acquire_all();
-        let machines = Self { name, network, dir, environment, running, _share: share };
+        let machines = Self { name, dir, environment, running, network };
         let bridge = machines.name.clone();
         let own = format!("{}/24", machines.address(254));
         let created =
@@ -71,13 +79,13 @@ impl Machines {
         if created {
             return Some(machines);
         }
-        eprintln!("skipped: network namespaces cannot be made here");
+        skip("network namespaces cannot be made here: that needs root");
         None
     }
 
     /// Returns the address of a host on the network.
     pub fn address(&self, host: usize) -> String {
-        format!("10.203.{}.{host}", self.network)
+        format!("10.203.{}.{host}", self.network.number())
     }
 
     /// Adds an address to the host that the test runs on, and returns it.
@@ -179,7 +187,7 @@ impl Machines {
         let socket_path = self.etc(node).join("notify");
         drop(fs::remove_file(&socket_path));
         let socket = UnixDatagram::bind(&socket_path).expect("a socket");
-        socket.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
+        socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         let log = fs::File::create(self.etc(node).join("node.log")).expect("a log");
         let child = Command::new("ip")
             .args(["netns", "exec", &self.namespace(node), KEYWARD])
@@ -208,11 +216,10 @@ impl Machines {
             self.run_ok(node, &["cluster", "join", &invitation, "--config", &config(self, node)]);
             self.start(node);
         }
-        let end = std::time::Duration::from_secs(20);
         let began = keyward_env::Env::boot_now(&keyward_env::RealEnv);
         while self.voters() < 3 {
             let took = keyward_env::Env::boot_now(&keyward_env::RealEnv) - began;
-            assert!(took < end, "there are not three voters within {end:?}");
+            assert!(took < PATIENCE, "there are not three voters within {PATIENCE:?}");
         }
         let out = self.etc(1).join("app").display().to_string();
         let arn = "arn:aws:iam::111122223333:user/app";
@@ -266,13 +273,9 @@ impl Drop for Machines {
             drop(child.kill());
             drop(child.wait());
         }
-        for node in 1..=3 {
-            if std::thread::panicking() {
-                eprintln!("--- machine {node}\n{}", self.log(node));
-            }
-            drop(run_on_host(&["ip", "netns", "del", &self.namespace(node)]));
-            drop(run_on_host(&["ip", "link", "del", &format!("{}o{node}", self.name)]));
+        if std::thread::panicking() {
+            (1..=3).for_each(|node| eprintln!("--- machine {node}\n{}", self.log(node)));
         }
-        drop(run_on_host(&["ip", "link", "del", &self.name]));
+        remove_network(&self.name);
     }
 }

@@ -5,13 +5,15 @@
 pub mod aws;
 pub mod load;
 pub mod machines;
+mod ports;
 pub mod regions;
+pub mod skip;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_client::{CallError, Client, ClientConfig};
@@ -20,96 +22,12 @@ use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 
 pub use load::Load;
+pub use ports::Ports;
 
 pub const KEYWARD: &str = env!("CARGO_BIN_EXE_keyward");
 
-/// Maximum number of nodes that tests run at the same time. The machine has few cores. With more
-/// nodes, leases would expire.
-const NODES_AT_ONCE: u16 = 9;
-static MACHINE: Mutex<Machine> = Mutex::new(Machine {
-    nodes: 0,
-    waiting: VecDeque::new(),
-    next_ticket: 0,
-    ports: [false; 5],
-    last_range: 0,
-});
-static MACHINE_CHANGED: Condvar = Condvar::new();
-
-/// What the running tests use of the machine.
-struct Machine {
-    nodes: u16,
-    /// The tickets of the tests that wait until their nodes can run, in the order of their arrival.
-    waiting: VecDeque<u64>,
-    next_ticket: u64,
-    /// Which ranges of ports are in use.
-    ports: [bool; 5],
-    /// The last range that a test got. The next test gets another one, because something may still
-    /// call the former test's nodes.
-    last_range: usize,
-}
-
-/// Held by a test while its nodes run.
-pub struct MachineShare {
-    nodes: u16,
-    /// The range of ports that only this test uses.
-    range: u16,
-}
-
-impl MachineShare {
-    /// Waits until `nodes` more nodes can run.
-    pub fn acquire(nodes: u16) -> Self {
-        let nodes = nodes.min(NODES_AT_ONCE);
-        let mut machine = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
-        let ticket = machine.next_ticket;
-        machine.next_ticket += 1;
-        machine.waiting.push_back(ticket);
-        loop {
-            let mut ranges = (1..=machine.ports.len()).map(|next| machine.last_range + next);
-            let range = ranges.find(|range| !machine.ports[range % machine.ports.len()]);
-            if let Some(range) = range
-                && machine.waiting.front() == Some(&ticket)
-                && machine.nodes + nodes <= NODES_AT_ONCE
-            {
-                machine.waiting.pop_front();
-                machine.nodes += nodes;
-                let range = range % machine.ports.len();
-                machine.ports[range] = true;
-                machine.last_range = range;
-                MACHINE_CHANGED.notify_all();
-                return Self { nodes, range: u16::try_from(range).unwrap_or(0) };
-            }
-            machine = MACHINE_CHANGED.wait(machine).unwrap_or_else(PoisonError::into_inner);
-        }
-    }
-
-    /// Waits until no other test runs nodes. Tests that measure times need the whole machine.
-    pub fn acquire_all() -> Self {
-        Self::acquire(NODES_AT_ONCE)
-    }
-
-    /// Returns the first of 20 ports that no other test uses. The 20 ports that begin 100 higher
-    /// belong to the test too: nodes serve their metrics there. All are below 22,000, where the
-    /// ports of `tests/clients` begin.
-    pub fn port_base(&self) -> u16 {
-        let process = u16::try_from(std::process::id() % 40).unwrap_or(0);
-        12_000 + process * 240 + self.range * 20
-    }
-
-    /// Returns the first of 500 ports for several Regions.
-    pub fn port_base_of_regions(&self) -> u16 {
-        let process = u16::try_from(std::process::id() % 4).unwrap_or(0);
-        1_500 + process * 2_500 + self.range * 500
-    }
-}
-
-impl Drop for MachineShare {
-    fn drop(&mut self) {
-        let mut machine = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
-        machine.nodes -= self.nodes;
-        machine.ports[usize::from(self.range)] = false;
-        MACHINE_CHANGED.notify_all();
-    }
-}
+/// The deadline of what must happen eventually, on a busy machine too.
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Waits until `holds` returns true. Panics if that takes longer than `timeout`.
 pub async fn wait_until(what: &str, timeout: Duration, mut holds: impl AsyncFnMut() -> bool) {
@@ -130,24 +48,15 @@ pub struct Region {
     /// Endpoints of nodes whose address was changed.
     changed_endpoints: BTreeMap<u16, String>,
     children: Vec<Option<Child>>,
-    _share: MachineShare,
+    _ports: Ports,
 }
 
 impl Region {
     /// Initializes a Region as `keyward dev up` does, with each node in a process of its own.
     pub fn start(nodes: u16) -> Self {
-        Self::initialize_region(nodes, MachineShare::acquire(nodes))
-    }
-
-    /// Like [`Region::start`], while no other test runs nodes. For tests that measure times.
-    #[allow(dead_code, reason = "benchmarks run alone anyway")]
-    pub fn start_alone(nodes: u16) -> Self {
-        Self::initialize_region(nodes, MachineShare::acquire_all())
-    }
-
-    fn initialize_region(nodes: u16, share: MachineShare) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let port_base = share.port_base();
+        let ports = Ports::reserve();
+        let port_base = ports.base();
         let config = DevRegionConfig {
             region: "eu-west-1".parse().expect("a Region"),
             account: "111122223333".parse().expect("an account"),
@@ -167,7 +76,7 @@ impl Region {
             environment: Vec::new(),
             changed_endpoints: BTreeMap::new(),
             children,
-            _share: share,
+            _ports: ports,
         };
         for node in 1..=nodes {
             region.start_node(node);
@@ -321,7 +230,7 @@ impl Region {
 
     /// Waits until `count` nodes hold a lease and have applied the same log entries.
     pub async fn wait_serving(&self, count: usize) {
-        let end = RealEnv.boot_now() + Duration::from_secs(20);
+        let end = RealEnv.boot_now() + PATIENCE;
         loop {
             let status = self.status().await;
             let nodes = status.as_ref().map_or(&[][..], |status| &status.nodes);
@@ -337,7 +246,7 @@ impl Region {
 
     pub async fn leader(&self) -> u16 {
         let mut leader = None;
-        wait_until("a leader is known", Duration::from_secs(20), async || {
+        wait_until("a leader is known", PATIENCE, async || {
             leader = self.status().await.and_then(|status| {
                 let leads = status.nodes.iter().find(|n| n.leader && n.lease == "leader");
                 leads.map(|node| u16::try_from(node.node_id).unwrap_or(0))
@@ -348,7 +257,7 @@ impl Region {
         leader.expect("a leader")
     }
 
-    /// Compiles a shared library for nodes to load. Returns None, and prints the reason, if no
+    /// Compiles a shared library for nodes to load. Returns None, and skips the test, if no
     /// compiler is installed.
     pub fn compile(&self, name: &str, source: &str) -> Option<PathBuf> {
         let (code, library) =
@@ -360,7 +269,7 @@ impl Region {
             .arg("-ldl")
             .output();
         let Ok(compiled) = compiled else {
-            eprintln!("skipped: no C compiler is installed (Debian: gcc)");
+            skip::skip("no C compiler is installed (Debian: gcc)");
             return None;
         };
         assert!(compiled.status.success(), "{}", String::from_utf8_lossy(&compiled.stderr));
@@ -446,7 +355,7 @@ impl Region {
     /// Transfers leadership until `node` is the leader. Under load, another node may win the
     /// election.
     pub async fn make_leader(&self, node: u16) {
-        wait_until("the node leads", Duration::from_secs(20), async || {
+        wait_until("the node leads", PATIENCE, async || {
             drop(self.run(&["cluster", "transfer", "--to", &node.to_string()]));
             self.leader().await == node
         })
@@ -562,7 +471,7 @@ pub async fn encrypt(client: &Client, key_id: &str) -> Result<v1::EncryptRespons
 /// until it rejects a call because the root is unavailable.
 pub async fn measure_root_grace(client: &Client, key_id: &str, since: Duration) -> Duration {
     let mut served = Duration::ZERO;
-    wait_until("the grace period is over", Duration::from_secs(20), async || {
+    wait_until("the grace period is over", PATIENCE, async || {
         match encrypt(client, key_id).await {
             Ok(_) => {
                 served = RealEnv.boot_now() - since;

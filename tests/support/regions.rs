@@ -11,7 +11,7 @@ use keyward_env::RealEnv;
 use keyward_proto::v1;
 use serde_json::Value;
 
-use super::{KEYWARD, MachineShare, connected, succeeded, wait_until};
+use super::{KEYWARD, PATIENCE, Ports, connected, succeeded, wait_until};
 
 pub const NAMES: [&str; 3] = ["ap-southeast-2", "eu-west-1", "us-east-1"];
 
@@ -20,16 +20,16 @@ pub struct Regions {
     port_base: u16,
     nodes: u16,
     up: Option<Child>,
-    _share: MachineShare,
+    _ports: Ports,
 }
 
 impl Regions {
     /// Starts three Regions of `nodes` nodes each.
     pub fn start(nodes: u16) -> Self {
-        let share = MachineShare::acquire(3 * nodes);
-        let port_base = share.port_base_of_regions();
+        let ports = Ports::reserve();
+        let port_base = ports.base();
         let dir = tempfile::tempdir().expect("a directory");
-        let mut regions = Self { dir, port_base, nodes, up: None, _share: share };
+        let mut regions = Self { dir, port_base, nodes, up: None, _ports: ports };
         regions.up();
         regions
     }
@@ -134,8 +134,8 @@ impl Regions {
     pub fn fault(&self, arguments: &[&str]) {
         let dir = self.dir.path().to_str().expect("a path");
         self.run_ok(NAMES[0], &[&["dev", "fault", "--data", dir], arguments].concat());
-        // The supervisor checks for faults ten times a second.
-        RealEnv.block_for(Duration::from_millis(250));
+        // The supervisor checks for faults ten times a second, and does not confirm them.
+        RealEnv.block_for(Duration::from_millis(500));
     }
 
     /// Returns a client that may manage and use keys.
@@ -215,10 +215,7 @@ impl Regions {
         mut holds: impl AsyncFnMut(&Client) -> bool,
     ) {
         let client = self.client(region, Duration::from_secs(5));
-        wait_until(&format!("{region}: {what}"), Duration::from_secs(20), async || {
-            holds(&client).await
-        })
-        .await;
+        wait_until(&format!("{region}: {what}"), PATIENCE, async || holds(&client).await).await;
     }
 }
 

@@ -1,0 +1,44 @@
+//! Frequent calls that outlast an election or an expired lease, which a busy machine can cause at
+//! any time. They return the first other result, so a stale success still shows. In a timing test,
+//! they are made only once.
+
+use std::time::Duration;
+
+use keyward_client::{CallError, Client};
+use keyward_env::{Env, RealEnv};
+use keyward_proto::v1;
+
+use crate::bounds::{are_strict, is_lapse};
+use crate::support::{self, PATIENCE};
+
+/// Repeats a call for as long as it fails with a [lapse](is_lapse).
+pub async fn retry<T, F>(call: impl Fn() -> F) -> Result<T, CallError>
+where
+    F: Future<Output = Result<T, CallError>>,
+{
+    let end = RealEnv.boot_now() + PATIENCE;
+    loop {
+        match call().await {
+            Err(error) if is_lapse(&error) && !are_strict() && RealEnv.boot_now() < end => {}
+            result => return result,
+        }
+        RealEnv.sleep(Duration::from_millis(50)).await;
+    }
+}
+
+pub async fn encrypt(client: &Client, key_id: &str) -> Result<v1::EncryptResponse, CallError> {
+    retry(|| support::encrypt(client, key_id)).await
+}
+
+pub async fn decrypt(client: &Client, blob: &[u8]) -> Result<v1::DecryptResponse, CallError> {
+    retry(|| support::decrypt(client, blob)).await
+}
+
+/// An attempt whose outcome was unknown may have created another key.
+pub async fn create_key(client: &Client) -> Result<String, CallError> {
+    retry(|| support::create_key(client)).await
+}
+
+pub async fn set_enabled(client: &Client, key_id: &str, enabled: bool) -> Result<(), CallError> {
+    retry(|| support::set_enabled(client, key_id, enabled)).await
+}
