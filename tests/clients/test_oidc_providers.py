@@ -8,7 +8,7 @@ import pytest
 from botocore.exceptions import ClientError
 from issuer import Issuer
 from support import OTHER_REGION, REGION, Regions, wait_until
-from test_access_commands import FAILED, IAM, USAGE, Person, column
+from test_access_commands import FAILED, IAM, USAGE, Person, column, policy, statement
 
 NUMBERS = itertools.count()
 PRIVATE_KEY = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----\n"
@@ -171,3 +171,44 @@ def test_the_two_person_rule_guards_what_a_provider_accepts(dev, issuer, guardia
         dev("approval off")
         for waiting in dev("approval list")["Approvals"]:
             second.run("approval deny", waiting["ApprovalId"], status=None)
+
+
+def test_a_url_with_an_at_sign_is_answered_and_recorded(dev, issuer, url):
+    url += "/@prod"
+    arn = dev(f"oidc-provider create {url} --client-id a --keys-file keys.json")["Arn"]
+    assert arn == f"{IAM}:oidc-provider/{url.removeprefix('https://')}"
+    [record] = dev.records("CreateOpenIDConnectProvider", arn)
+    assert record["requestParameters"]["url"] == url and "errorCode" not in record
+
+
+def test_policies_see_a_url_with_an_at_sign(dev):
+    user = dev.new_user()
+    denial = statement("iam:*", Effect="Deny", Resource=f"{IAM}:oidc-provider/denied.example/*")
+    iam = dev.aws("iam", dev(f"access-key create {user.arn}"))
+    dev(f"policy attach IAMFullAccess {user.user}")
+    iam.put_user_policy(UserName=user.name, PolicyName="denial", PolicyDocument=policy(denial))
+    with pytest.raises(ClientError) as failure:
+        iam.create_open_id_connect_provider(Url="https://denied.example/tenants/@prod")
+    assert failure.value.response["Error"]["Code"] == "AccessDenied"
+    assert "https://denied.example/tenants/@prod" not in urls(dev)
+
+
+def test_an_approval_covers_one_url_with_an_at_sign(dev, guardians, url):
+    administrator, second = guardians
+    test, prod = (f"oidc-provider create {url}/@{tenant} --client-id a" for tenant in ["test", "prod"])
+    iam = dev.aws("iam", dev(f"access-key create {administrator.arn}"))
+    dev("approval require Access")
+    try:
+        approval = administrator.asks(test)
+        second("approval approve", approval)
+        assert administrator.asks(prod) != approval
+        with pytest.raises(ClientError) as failure:
+            iam.create_open_id_connect_provider(Url="https://a:pass/word@a.example")
+        assert failure.value.response["Error"]["Code"] == "ValidationError"
+        shown = [one["Parameters"]["url"] for one in second("approval list")["Approvals"]]
+        assert sorted(shown) == [f"{url}/@prod", f"{url}/@test"]
+        administrator(test)
+        assert f"{url}/@test" in urls(dev) and f"{url}/@prod" not in urls(dev)
+    finally:
+        second("approval approve", dev.asks("approval off"))
+        dev("approval off")

@@ -167,6 +167,18 @@ fn first_part(name: &str) -> &str {
     name.split('.').next().unwrap_or_default()
 }
 
+/// Returns whether a URL can contain a password or a token. An `@` in its path is harmless.
+fn may_have_secret(url: &str) -> bool {
+    // In `https://user:pass/word@host`, the password looks like a port and a path.
+    let is_host = |authority: &str| {
+        let port = authority.rsplit(']').next().and_then(|rest| rest.split_once(':'));
+        !authority.contains('@') && port.is_none_or(|(_, port)| port.parse::<u16>().is_ok())
+    };
+    let parts = url.strip_prefix("https://").and_then(|rest| rest.split_once('/'));
+    url.contains(['?', '#'])
+        || (url.contains('@') && !parts.is_some_and(|(authority, _)| is_host(authority)))
+}
+
 fn lower_camel_case(name: &str) -> String {
     let (first, rest) = name.split_at_checked(1).unwrap_or((name, ""));
     first.to_lowercase() + rest
@@ -311,8 +323,9 @@ impl ActionRequest {
         })
     }
 
-    /// Returns the parameters for audit records and approvals: those that are declared and not
-    /// secret, by their names in lower camel case. A file is shown as its hash.
+    /// Returns the parameters that audit records and approvers see: those that are declared and not
+    /// secret, by their names in lower camel case. A file is shown as its hash. Two different
+    /// requests can look alike, so no decision may rest on these alone.
     #[must_use]
     pub fn public_parameters(&self) -> Vec<(String, String)> {
         let all = self.parameters.iter().take(PARAMETERS_MAX);
@@ -320,7 +333,7 @@ impl ActionRequest {
             "AccessKeyId" => {
                 value.len() == 20 && (value.starts_with("AKIA") || value.starts_with("ASIA"))
             }
-            "Url" => !value.contains(['@', '?', '#']),
+            "Url" => !may_have_secret(value),
             name if FILES.contains(&name) => true,
             name => declared(self.action, name).is_some_and(|parameter| !parameter.member.secret),
         };
@@ -388,6 +401,21 @@ mod tests {
             recorded("AKIAIOSFODNN7EXAMPLE")
                 && !recorded("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
         );
+    }
+
+    #[test]
+    fn a_url_is_recorded_unless_it_can_contain_a_secret() {
+        let is_recorded = |url: &str| {
+            let action = Action::named("CreateOpenIDConnectProvider").unwrap();
+            let parameters = [("Url".to_owned(), url.to_owned())].into();
+            !ActionRequest { action, parameters }.public_parameters().is_empty()
+        };
+        for url in ["http://a", "https://a/@b", "https://a:8443/b:c@d", "https://[::1]/@b"] {
+            assert!(is_recorded(url), "{url}");
+        }
+        for rest in ["u:p@a", "u@a/b", "u:p/q@a", "a/@b?c", "a#b"] {
+            assert!(!is_recorded(&format!("https://{rest}")) && !is_recorded(rest), "{rest}");
+        }
     }
 
     #[test]

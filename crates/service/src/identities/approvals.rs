@@ -237,12 +237,18 @@ impl GuardedCall {
             }
             _ => is_named(ctx.state, action.name()),
         };
-        Ok(is_needed.then(|| {
-            let (operation, parameters) = (action.name(), ctx.request.public_parameters());
-            let digest =
-                has_digests(ctx.state).then(|| request_digest::of_fields(operation, &parameters));
-            Self { operation, parameters, digest }
-        }))
+        if !is_needed {
+            return Ok(None);
+        }
+        // An invalid URL can contain a password. Approvers would not see it, and its hash would let
+        // its readers test guesses.
+        if ctx.state.approval_rule.is_some() && ctx.request.get("Url").is_some() {
+            ctx.new_provider()?;
+        }
+        let parameters = ctx.request.public_parameters();
+        let digest = has_digests(ctx.state)
+            .then(|| request_digest::of_guarded_action(ctx.request, &parameters));
+        Ok(Some(Self { operation: action.name(), parameters, digest }))
     }
 
     /// Approvers see the `parameters` and the `fields`, and the repeated call must have the same

@@ -8,6 +8,7 @@ use keyward_api::ActionRequest;
 use keyward_api::actions::{Handler, Read, Write};
 use keyward_model::limits::TAGS_PER_ENTITY_MAX;
 use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError, Timestamp};
+use keyward_oidc::Issuer;
 use keyward_policy::eq_ignore_case;
 use keyward_state::{BUILT_IN_PREFIX, Entity, State};
 use parking_lot::Mutex;
@@ -90,9 +91,11 @@ impl<'a> ActionContext<'a> {
             EntityKind::Role => "RoleName",
             EntityKind::Policy => "PolicyName",
             EntityKind::OidcProvider => {
-                // Denials quote the name, and an invalid URL can contain a password.
-                let name = self.request.get("Url")?.strip_prefix("https://");
-                return Some(name.filter(|name| !name.contains(['@', '?', '#'])).unwrap_or(""));
+                // Denials quote the name, and an invalid URL can contain a password. It creates
+                // nothing, so only its name may be left out.
+                let url = self.request.get("Url")?;
+                let has_name = Issuer::parse(url).is_ok() || !url.contains(['@', '?', '#']);
+                return Some(url.strip_prefix("https://").filter(|_| has_name).unwrap_or(""));
             }
         })
     }

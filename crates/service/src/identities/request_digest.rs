@@ -21,6 +21,17 @@ pub(super) fn of_fields(operation: &str, fields: &[(String, String)]) -> [u8; 32
     sha256(&all.into_bytes())
 }
 
+/// Hashes the parameters of an action that approvers are `shown`, and those that they are not.
+pub(super) fn of_guarded_action(request: &ActionRequest, shown: &[(String, String)]) -> [u8; 32] {
+    let is_shown = |name: &str| shown.iter().any(|(known, _)| known.eq_ignore_ascii_case(name));
+    // An empty list means the same as none.
+    let hidden =
+        request.parameters.iter().filter(|(name, value)| !value.is_empty() && !is_shown(name));
+    let mut fields = shown.to_vec();
+    fields.extend(hidden.map(|(name, value)| (name.clone(), value.clone())));
+    of_fields(request.action.name(), &fields)
+}
+
 /// Hashes a request of an action with its secret parameters, and the caller's `credential`.
 pub(crate) fn of_action(request: &ActionRequest, credential: Option<&[u8]>) -> [u8; 32] {
     let all = begin(request.action.name())
@@ -99,6 +110,22 @@ mod tests {
         assert_eq!(digest(Some("1234567"), "A"), digest(Some("another one"), "A"));
         assert_ne!(digest(Some("1234567"), "A"), digest(None, "A"));
         assert_ne!(digest(Some("1234567"), "A"), digest(Some("1234567"), "B"));
+    }
+
+    #[test]
+    fn an_approval_covers_parameters_that_are_not_shown() {
+        let digests = |id: &str| {
+            let action = keyward_api::actions::Action::named("DeleteAccessKey").unwrap();
+            let parameters = [("AccessKeyId".to_owned(), id.to_owned())].into();
+            let request = ActionRequest { action, parameters };
+            let shown = request.public_parameters();
+            (of_guarded_action(&request, &shown), of_fields(action.name(), &shown))
+        };
+        let (one, other) = (digests("a_hidden_value_1"), digests("a_hidden_value_2"));
+        assert!(one.0 != other.0 && one.1 == other.1);
+        // Earlier binaries hash only what is shown.
+        let (now, earlier) = digests("AKIAIOSFODNN7EXAMPLE");
+        assert_eq!(now, earlier);
     }
 
     #[test]
