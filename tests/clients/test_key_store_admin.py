@@ -23,6 +23,7 @@ NUMBERS = itertools.count()
 def token(tmp_path_factory):
     token = Token(tmp_path_factory.mktemp("token"))
     token.add_token("restored")
+    token.add_token("doomed")
     with pytest.MonkeyPatch.context() as patch:
         for name, value in token.variables.items():
             patch.setenv(name, value)
@@ -281,6 +282,7 @@ def test_a_replaced_or_deleted_credential_is_purged_even_in_its_sealed_form(bina
 def test_the_two_person_rule_guards_offers_and_not_revocations_and_shows_no_credential(dev, kms, token, proxy):
     cluster = register(dev, token)
     stores, credential = [create_store(kms, "guarded", cluster), external_store(kms, proxy)], proxy.add_credential()
+    doomed = create_store(kms, "doomed", register(dev, token, label="doomed"))
     dev(f"principal create {IAM}:user/second --kind operator --out second")
     second = dev.person("second")
     dev("approval require Access Destruction")
@@ -303,6 +305,18 @@ def test_the_two_person_rule_guards_offers_and_not_revocations_and_shows_no_cred
             second("approval approve", approval["ApprovalId"])
         for store, change in zip(stores, changes, strict=True):
             kms.update_custom_key_store(CustomKeyStoreId=store, **change)
+
+        assert connect(kms, doomed)["ConnectionState"] == "CONNECTED"
+        for call, state in [
+            (kms.disconnect_custom_key_store, "CONNECTED"),
+            (kms.delete_custom_key_store, "DISCONNECTED"),
+        ]:
+            assert error_of(call, CustomKeyStoreId=doomed) == "AccessDeniedException"
+            assert describe(kms, doomed)["ConnectionState"] == state
+            [approval] = second("approval list")["Approvals"]
+            second("approval approve", approval["ApprovalId"])
+            call(CustomKeyStoreId=doomed)
+        assert doomed not in str(dev("hsm list"))
     finally:
         second("approval approve", dev.asks("approval off"))
         dev("approval off")

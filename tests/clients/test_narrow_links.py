@@ -129,6 +129,23 @@ def test_only_replicated_keys_are_in_reach(regions, dev):
     assert all(caller.can_encrypt(single) for caller in callers)
 
 
+@pytest.mark.parametrize("keys", ["replicated", "all"])
+def test_custom_key_stores_are_out_of_reach(regions, dev, keys):
+    foreign, store = administrator(regions, dev, OTHER_REGION), {"CustomKeyStoreId": "cks-1234567890abcdef0"}
+    calls = {f"{verb}CustomKeyStore": store for verb in ["Connect", "Disconnect", "Delete"]}
+    calls["UpdateCustomKeyStore"] = store | {"KeyStorePassword": "another-pin"}
+    for operation, request in calls.items():
+        foreign.fails("CustomKeyStoreNotFound", operation, **request)
+    calls["CreateCustomKeyStore"] = {"CustomKeyStoreName": new_name()}
+
+    narrow(regions, keys)
+    for caller in [foreign, foreign.assume(dev.role(trust(root()), allow("*")))]:
+        for operation, request in calls.items():
+            assert "principal of this Region" in caller.denied(operation, **request)
+        assert caller.can("DescribeCustomKeyStores") and caller.can("ListKeys")
+    dev.fails("CustomKeyStoreNotFound", "DisconnectCustomKeyStore", **store)
+
+
 def test_resources_of_other_accounts_are_out_of_reach(regions, dev):
     foreign = administrator(regions, dev, OTHER_REGION)
     partner = administrator(regions, dev, REGION, OTHER_ACCOUNT)

@@ -34,13 +34,16 @@ pub const PUBLIC_KEY_FIELD: &str = "publicKeySha256";
 const GROUPS_BY_EFFECT: [&str; 2] = ["Destruction", "Access"];
 /// Names that stand for several calls.
 const GROUPS: [(&str, &[&str]); 4] = [
-    // An import can set a date on which the material is deleted.
+    // An import can set a date on which the material is deleted. Disconnecting a store stops all
+    // its keys, and allows replacing its PIN.
     (
         "Destruction",
         &[
             "ScheduleKeyDeletion",
             "DeleteImportedKeyMaterial",
             "ImportKeyMaterial",
+            "DisconnectCustomKeyStore",
+            "DeleteCustomKeyStore",
             "RemoveNode",
             "RemoveRoot",
             "RemoveHsm",
@@ -525,5 +528,37 @@ impl<'a> ActionContext<'a> {
             json!({"Operations": rule.operations, "Approvers": approvers, "ValidSeconds": rule.valid_seconds})
         });
         Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyward_api::{Operation, Plane};
+
+    use super::*;
+
+    /// A new operation fails this test until somebody decides whether a group must guard it.
+    #[test]
+    fn each_change_of_kms_is_in_a_group_or_known_to_need_none() {
+        let is_in_group = |name: &&str| GROUPS.iter().any(|(_, names)| names.contains(name));
+        let changes = Operation::ALL.iter().filter(|one| one.plane() == Plane::Manage);
+        let mut unguarded: Vec<_> = changes.map(|one| one.name()).collect();
+        unguarded.retain(|name| !is_in_group(name));
+        unguarded.sort_unstable();
+        let expected = [
+            "CancelKeyDeletion",
+            "ConnectCustomKeyStore",
+            "CreateCustomKeyStore",
+            "CreateKey",
+            "DisableKey",
+            "DisableKeyRotation",
+            "EnableKey",
+            "EnableKeyRotation",
+            "RetireGrant",
+            "RevokeGrant",
+            "RotateKeyOnDemand",
+            "UpdateKeyDescription",
+        ];
+        assert_eq!(unguarded, expected);
     }
 }

@@ -1,6 +1,7 @@
 //! The limits of narrow links. They apply to every decision about a caller whose principal belongs
 //! to another Region, or whose session derives from such a principal. No policy lifts them.
 
+use keyward_api::Operation;
 use keyward_model::Region;
 use keyward_policy::{Explanation, Finding, Side};
 use keyward_state::{LinkTrust, TrustedKeys};
@@ -17,6 +18,17 @@ impl<'a> Requester<'a> {
         let (state, homes) = (self.state, std::iter::once(self.identity.home).chain(earlier));
         homes.filter_map(move |home| state.narrow_link(&home))
     }
+}
+
+/// Returns whether an action of KMS changes something that belongs to no key, such as a custom key
+/// store. That holds for each new change that names no key, until it is listed here.
+fn changes_more_than_keys(action: &str) -> bool {
+    Operation::ALL.iter().any(|operation| {
+        operation.rpc().changes
+            && !operation.has_key()
+            && !matches!(operation, Operation::CreateKey | Operation::RetireGrant)
+            && operation.action().eq_ignore_ascii_case(action)
+    })
 }
 
 impl Check<'_> {
@@ -37,6 +49,12 @@ impl Check<'_> {
             if is_other_key && trust.keys == TrustedKeys::Replicated {
                 return Some(format!(
                     "the link with {region} names only replicated keys, which that Region has too"
+                ));
+            }
+            if changes_more_than_keys(self.action) {
+                return Some(format!(
+                    "the link with {region} is narrow, so it grants only changes of keys, their \
+                     aliases and their grants: call as a principal of this Region"
                 ));
             }
             // Otherwise that Region would choose who gets sessions that count as local.
@@ -68,6 +86,20 @@ impl Check<'_> {
                  `keyward region trust`."
                     .to_owned(),
             ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn narrow_links_lack_only_the_changes_of_custom_key_stores() {
+        for operation in Operation::ALL {
+            let name = operation.name();
+            let is_denied = changes_more_than_keys(operation.action());
+            assert_eq!(is_denied, name.ends_with("CustomKeyStore"), "{name}");
         }
     }
 }
