@@ -18,6 +18,7 @@
 //!   why.
 //! * `condition_key.rs` lists the condition keys, and `web_identity.rs` those of tokens.
 //! * `lint.rs` finds likely mistakes, with `trust.rs` for web identities.
+//! * `forbidden.rs` and `shared_issuers.rs` find what AWS rejects in a new document.
 
 mod action;
 mod budget;
@@ -36,6 +37,7 @@ mod policy;
 mod principal;
 mod reach;
 mod request;
+mod shared_issuers;
 #[cfg(test)]
 mod tests;
 mod text;

@@ -145,7 +145,7 @@ pub(crate) fn literal_wildcard(statement: &Statement) -> Option<String> {
 
 impl Statement {
     /// Returns the ARN and the issuer of each provider in `Principal` that can exist.
-    fn providers(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn providers(&self) -> impl Iterator<Item = (&str, &str)> {
         let names = self.principals.iter().filter(|all| !all.is_negated).flat_map(|all| &all.names);
         names.filter_map(|name| match name {
             PrincipalName::Provider(arn) if !arn.contains(":oidc-provider/https://") => {
@@ -155,7 +155,7 @@ impl Statement {
         })
     }
 
-    fn covers_tokens(&self) -> bool {
+    pub(crate) fn covers_tokens(&self) -> bool {
         let budget = Budget::unlimited();
         let matcher = Matcher::new(&EmptyContext, Mode::Exact, &budget);
         self.actions.matches(Action::new(ASSUME_ROLE_WITH_WEB_IDENTITY), &matcher)

@@ -319,3 +319,37 @@ fn fuzz_trust_policies() {
         }
     });
 }
+
+#[test]
+fn each_allow_for_a_shared_issuer_must_limit_its_claim() {
+    const GITHUB: &str = "token.actions.githubusercontent.com";
+    let reason = |issuer: &str, statements: &[&str]| {
+        let text = trust_text(statements).replace(ISSUER, issuer);
+        Policy::parse(PolicyKind::Trust, "trust policy", &text).unwrap().open_shared_issuer()
+    };
+    let limited = allow(r#""StringEquals":{"ISSUER:sub":"repo:shop/orders:pull_request"}"#);
+    for condition in [
+        "",
+        r#""StringEquals":{"ISSUER:aud":"client"}"#,
+        r#""StringEquals":{"other.example:sub":"a"}"#,
+        r#""StringLike":{"ISSUER:sub":"*"}"#,
+        r#""StringLike":{"ISSUER:sub":["repo:shop/*","?**"]}"#,
+        r#""StringNotEquals":{"ISSUER:sub":"a"}"#,
+        r#""Null":{"ISSUER:sub":"false"}"#,
+    ] {
+        let open = allow(condition);
+        for issuer in [GITHUB, "gitlab.com"] {
+            let found = reason(issuer, &[&limited, &open]).expect(condition);
+            assert!(found.contains(&format!("{issuer}:sub")), "{found}");
+            assert_eq!(reason(issuer, &[&limited, &statement("Deny", FEDERATED, condition)]), None);
+        }
+        assert_eq!(reason("gitlab.example", &[&open]), None);
+    }
+    for condition in [
+        r#""ForAllValues:StringLike":{"ISSUER:SUB":"repo:shop/*"}"#,
+        r#""StringLike":{"ISSUER:job_workflow_ref":"shop/*"}"#,
+    ] {
+        assert_eq!(reason(GITHUB, &[&allow(condition)]), None, "{condition}");
+    }
+    assert!(reason("oidc.vercel.com", &[&limited]).unwrap().contains("oidc.vercel.com:aud"));
+}

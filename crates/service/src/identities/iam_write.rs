@@ -93,7 +93,11 @@ impl<E: Env> Identities<E> {
         parameter: &str,
     ) -> Result<BoundPolicy, KmsError> {
         let name = format!("trust policy of role {}", role.name());
-        bind(ctx.state, self.policy_in(ctx, parameter, PolicyKind::Trust, &name).await?, &[])
+        let document = self.policy_in(ctx, parameter, PolicyKind::Trust, &name).await?;
+        match document.policy().open_shared_issuer() {
+            Some(reason) => Err(KmsError::malformed_policy(reason)),
+            None => bind(ctx.state, document, &[]),
+        }
     }
 
     pub(crate) async fn create_entity(
