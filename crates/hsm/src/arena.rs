@@ -345,6 +345,17 @@ impl Secret {
         unsafe { std::slice::from_raw_parts_mut(start.as_ptr(), self.len()) }
     }
 
+    /// Returns the whole slot: the secret, and then room that is protected and wiped like it.
+    pub(crate) fn slot(&self) -> &[u8; SLOT_BYTES] {
+        // SAFETY: as in `expose`.
+        unsafe { self.arena.slot_start(self.slot).cast().as_ref() }
+    }
+
+    pub(crate) fn slot_mut(&mut self) -> &mut [u8; SLOT_BYTES] {
+        // SAFETY: as in `expose_mut`.
+        unsafe { self.arena.slot_start(self.slot).cast().as_mut() }
+    }
+
     /// Returns the bytes as a key of `N` bytes.
     pub(crate) fn expose_key<const N: usize>(&self) -> Result<&[u8; N], ArenaError> {
         self.expose()
@@ -355,7 +366,7 @@ impl Secret {
 
 impl Drop for Secret {
     fn drop(&mut self) {
-        self.expose_mut().zeroize();
+        self.slot_mut().zeroize();
         self.arena.free.lock().returned.push(self.slot);
     }
 }

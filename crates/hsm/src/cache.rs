@@ -23,6 +23,7 @@ struct CacheShard {
     hits: AtomicU64,
     misses: AtomicU64,
     evictions: AtomicU64,
+    damaged: AtomicU64,
 }
 
 #[derive(Default)]
@@ -51,6 +52,8 @@ pub struct CacheStats {
     pub misses: u64,
     /// Keys that were evicted.
     pub evictions: u64,
+    /// Keys that were removed because they had changed in memory.
+    pub damaged: u64,
 }
 
 impl Cache {
@@ -117,6 +120,19 @@ impl Cache {
         self.shard(material).entries.write().remove(material);
     }
 
+    /// Removes and counts a damaged key, unless another call has done so. Its id may be the damaged
+    /// part, so this searches for its address.
+    pub(crate) fn remove_damaged(&self, key: &BackingKey) {
+        for shard in &self.shards {
+            let mut entries = shard.entries.write();
+            let found = entries.keys.iter().find(|(_, one)| std::ptr::eq(Arc::as_ptr(one), key));
+            if let Some((&material, _)) = found {
+                entries.remove(&material);
+                shard.damaged.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
     pub(crate) fn stats(&self) -> CacheStats {
         let mut stats = CacheStats::default();
         for shard in &self.shards {
@@ -124,6 +140,7 @@ impl Cache {
             stats.hits += shard.hits.load(Ordering::Relaxed);
             stats.misses += shard.misses.load(Ordering::Relaxed);
             stats.evictions += shard.evictions.load(Ordering::Relaxed);
+            stats.damaged += shard.damaged.load(Ordering::Relaxed);
         }
         stats
     }
@@ -157,6 +174,15 @@ impl Entries {
         if let Some(hand) = self.hand {
             self.remove(&hand);
         }
+    }
+}
+
+#[cfg(test)]
+impl Cache {
+    /// Changes a key that no call holds.
+    pub(crate) fn change(&self, material: &KeyMaterialId, change: impl FnOnce(&mut BackingKey)) {
+        let mut entries = self.shard(material).entries.write();
+        change(Arc::get_mut(&mut entries.keys[material]).unwrap());
     }
 }
 

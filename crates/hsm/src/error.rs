@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use keyward_model::{DomainKeyId, KeyMaterialId};
+use keyward_model::{DomainKeyId, KeyId, KeyMaterialId};
 use keyward_sealed::{RootIdError, TokenFormatError};
 use rustix::io::Errno;
 use thiserror::Error;
@@ -70,6 +70,17 @@ pub enum HsmError {
     /// The token contains another key material than the one it is stored under.
     #[error("the sealed token of key material {0} contains another material")]
     WrongMaterial(KeyMaterialId),
+    /// A cached backing key has changed since it was unsealed. It is no longer in the cache.
+    #[error(
+        "key material {material} of key {key} was damaged in this node's memory, so the call \
+         failed; the next call unseals it again: test this machine's memory"
+    )]
+    DamagedKey {
+        /// The KMS key.
+        key: KeyId,
+        /// Its material.
+        material: KeyMaterialId,
+    },
     /// The public key of a reseal request is not a point on the curve.
     #[error(
         "the reseal request of root {0} has an invalid public key: create a new request on the \

@@ -356,6 +356,7 @@ impl Hsm {
             hits: symmetric.hits + parsed.hits,
             misses: symmetric.misses + parsed.misses,
             evictions: symmetric.evictions + parsed.evictions,
+            damaged: symmetric.damaged + parsed.damaged,
         }
     }
 
@@ -666,10 +667,21 @@ impl Hsm {
     /// Returns the operations of an asymmetric or HMAC key.
     ///
     /// # Errors
-    /// [`HsmError::RootsUnavailable`], [`HsmError::WrongKeySpec`].
+    /// [`HsmError::RootsUnavailable`], [`HsmError::WrongKeySpec`], [`HsmError::DamagedKey`].
     pub fn operations<'a>(&self, key: &'a BackingKey) -> Result<&'a keyward_crypto::Key, HsmError> {
         self.check_available()?;
+        self.check_intact(key)?;
         key.parsed()
+    }
+
+    /// Fails if a key has changed in memory, and removes it from the cache.
+    fn check_intact(&self, key: &BackingKey) -> Result<(), HsmError> {
+        if key.is_intact() {
+            return Ok(());
+        }
+        self.cache.remove_damaged(key);
+        self.parsed_keys.remove_damaged(key);
+        Err(HsmError::DamagedKey { key: key.key_id(), material: key.material_id() })
     }
 
     /// Unseals key material and puts it into the cache.
@@ -773,7 +785,7 @@ impl Hsm {
     /// Encrypts 1 to 4096 bytes. `docs/decisions/0002-ciphertext-format.md` defines the format.
     ///
     /// # Errors
-    /// [`HsmError::Length`], [`HsmError::RootsUnavailable`].
+    /// [`HsmError::Length`], [`HsmError::RootsUnavailable`], [`HsmError::DamagedKey`].
     pub fn encrypt(
         &self,
         key: &BackingKey,
@@ -781,14 +793,17 @@ impl Hsm {
         context: &CanonicalContext,
     ) -> Result<Vec<u8>, HsmError> {
         self.check_available()?;
-        ciphertext::encrypt(&*self.crypto, key, &self.salt(), plaintext, context)
+        let blob = ciphertext::encrypt(&*self.crypto, key, &self.salt(), plaintext, context);
+        // Afterwards, so that damage during the encryption counts too.
+        self.check_intact(key)?;
+        blob
     }
 
     /// Decrypts a blob. The error does not reveal whether the key, the context or the ciphertext
     /// was wrong.
     ///
     /// # Errors
-    /// [`HsmError::InvalidCiphertext`], [`HsmError::RootsUnavailable`].
+    /// [`HsmError::InvalidCiphertext`], [`HsmError::RootsUnavailable`], [`HsmError::DamagedKey`].
     pub fn decrypt(
         &self,
         key: &BackingKey,
@@ -797,9 +812,11 @@ impl Hsm {
     ) -> Result<SecretVec, HsmError> {
         self.check_available()?;
         if blob.material_id() != key.material_id() || blob.key_id() != key.key_id() {
-            return Err(HsmError::InvalidCiphertext);
+            return self.check_intact(key).and(Err(HsmError::InvalidCiphertext));
         }
+        // A damaged key opens nothing, so only a failure needs the check.
         ciphertext::decrypt(&*self.crypto, key, blob, context)
+            .or_else(|error| self.check_intact(key).and(Err(error)))
     }
 
     // --- Other small secrets.
@@ -950,6 +967,70 @@ mod tests {
             assert!(matches!(import(&export(&vec![7; bytes])), Err(HsmError::Arena(_))));
         }
         assert!(!hsm.has_domain_key(claimed));
+    }
+
+    /// Returns the ids and the token of a new key.
+    fn sealed_key(hsm: &Hsm, plain: &PlainMaterial) -> (KeyId, KeyMaterialId, SealedToken) {
+        let domain = block_on(hsm.generate_domain_key()).unwrap().id;
+        let key = KeyId::from_random([1; 16]);
+        let (material, token) = hsm.seal_material(domain, key, plain).unwrap();
+        (key, material, token)
+    }
+
+    #[test]
+    fn a_key_with_any_flipped_bit_gives_no_result_and_is_unsealed_again() {
+        let (hsm, context) = (hsm(1), CanonicalContext::new([]).unwrap());
+        let (key, material, token) = sealed_key(&hsm, &hsm.symmetric_material(&[7; 32]).unwrap());
+        let unseal = || hsm.unseal(key, material, &token).unwrap();
+        let blob = hsm.encrypt(&unseal(), b"data", &context).unwrap();
+        let blob = ParsedCiphertext::parse(&blob).unwrap();
+        let damage = |bit| {
+            drop(unseal());
+            hsm.cache.change(&material, |key| key.flip(bit));
+            hsm.cached_key(&material).unwrap()
+        };
+        for bit in 0..BackingKey::BITS {
+            let damaged = damage(bit);
+            // Two calls can hold the same key.
+            for _ in 0..2 {
+                let result = hsm.encrypt(&damaged, b"data", &context);
+                assert!(matches!(result, Err(HsmError::DamagedKey { .. })), "bit {bit}");
+                assert_eq!(hsm.decrypt(&unseal(), &blob, &context).unwrap().expose(), b"data");
+            }
+            assert_eq!(hsm.cache_stats().damaged, bit as u64 + 1);
+        }
+        // The caller must not hear that a good ciphertext is invalid.
+        for bit in [0, BackingKey::BITS - 1] {
+            let result = hsm.decrypt(&damage(bit), &blob, &context);
+            assert!(matches!(result, Err(HsmError::DamagedKey { .. })), "bit {bit}");
+            assert!(hsm.cached_key(&material).is_none());
+        }
+    }
+
+    #[test]
+    fn a_changed_public_key_is_not_used_and_is_unsealed_again() {
+        for spec in [KeySpec::MlKem512, KeySpec::Rsa2048] {
+            let hsm = hsm(1);
+            let generate = || PlainMaterial::generate(spec, &*hsm.entropy).unwrap();
+            let (key, material, token) = sealed_key(&hsm, &generate());
+            hsm.unseal(key, material, &token).unwrap();
+            let other = generate().parse().unwrap();
+            hsm.parsed_keys.change(&material, |key| key.replace_parsed(other));
+            let damaged = hsm.cached_parsed_key(&material).unwrap();
+            assert!(matches!(hsm.operations(&damaged), Err(HsmError::DamagedKey { .. })));
+            assert_eq!(hsm.cache_stats().damaged, 1);
+            assert!(hsm.operations(&hsm.unseal(key, material, &token).unwrap()).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_check_value_is_wiped_with_its_key() {
+        let hsm = hsm(1);
+        let (key, material, token) = sealed_key(&hsm, &hsm.symmetric_material(&[7; 32]).unwrap());
+        let slot = hsm.unseal(key, material, &token).unwrap().secret().unwrap().slot().as_ptr();
+        hsm.evict(&material);
+        let next = hsm.arena.zeroed(SLOT_BYTES).unwrap();
+        assert_eq!((next.slot().as_ptr(), next.slot()), (slot, &[0; SLOT_BYTES]));
     }
 
     /// The id binds a ciphertext to one key material (`docs/decisions/0002-ciphertext-format.md`),

@@ -18,7 +18,8 @@
 //! * [`CryptoProvider`] is the interface to the library that computes the primitives.
 //!
 //! # Files
-//! * `hsm.rs`: the entry point. `cache.rs` holds the unsealed backing keys.
+//! * `hsm.rs`: the entry point. `cache.rs` holds the unsealed backing keys, and
+//!   `check_value.rs` notices when one is damaged.
 //! * `ciphertext.rs` and `token.rs`: encrypt data, and seal keys. Both use
 //!   `sealing.rs`. `store_ciphertext.rs` is the format for keys in custom key stores.
 //! * `root/`: one file or directory for each root provider. `watch.rs` stops the use of keys if no
@@ -47,6 +48,7 @@
 
 mod arena;
 mod cache;
+mod check_value;
 mod ciphertext;
 mod context;
 mod domain;

@@ -6,9 +6,10 @@ use keyward_env::Entropy;
 use keyward_model::{KeyId, KeyMaterialId, KeySpec};
 
 use crate::arena::Secret;
+use crate::check_value;
 use crate::error::HsmError;
 use crate::kdf::counter_hmac_sha256;
-use crate::provider::{CryptoProvider, scrub_stack};
+use crate::provider::{CryptoProvider, SHA_256_BYTES, scrub_stack};
 use crate::secret_vec::SecretVec;
 
 /// Size of a symmetric backing key in bytes.
@@ -99,10 +100,15 @@ pub struct BackingKey {
 }
 
 enum Unsealed {
-    /// A symmetric encryption key, in locked memory.
+    /// A symmetric encryption key, in locked memory. Its check value is in the same slot.
     Symmetric(Secret),
     /// An asymmetric or HMAC key, in the memory of the library that computes with it.
-    Parsed(Box<keyward_crypto::Key>),
+    Parsed(Box<ParsedKey>),
+}
+
+struct ParsedKey {
+    key: keyward_crypto::Key,
+    check_value: Option<[u8; SHA_256_BYTES]>,
 }
 
 impl BackingKey {
@@ -112,8 +118,15 @@ impl BackingKey {
         plain: PlainMaterial,
     ) -> Result<Self, HsmError> {
         let unsealed = match plain.0 {
-            Plain::Symmetric(secret) => Unsealed::Symmetric(secret),
-            Plain::Labeled(..) => Unsealed::Parsed(Box::new(plain.parse()?)),
+            Plain::Symmetric(mut secret) => {
+                check_value::store(&mut secret, key, material);
+                Unsealed::Symmetric(secret)
+            }
+            Plain::Labeled(..) => {
+                let key = plain.parse()?;
+                let check_value = check_value::of_public_key(&key);
+                Unsealed::Parsed(Box::new(ParsedKey { key, check_value }))
+            }
         };
         Ok(Self { key, material, unsealed, used: AtomicBool::new(true) })
     }
@@ -123,7 +136,7 @@ impl BackingKey {
     pub fn spec(&self) -> KeySpec {
         match &self.unsealed {
             Unsealed::Symmetric(_) => KeySpec::SymmetricDefault,
-            Unsealed::Parsed(key) => key.spec(),
+            Unsealed::Parsed(parsed) => parsed.key.spec(),
         }
     }
 
@@ -139,6 +152,16 @@ impl BackingKey {
         self.material
     }
 
+    /// Returns whether the key still fits its check value.
+    pub(crate) fn is_intact(&self) -> bool {
+        match &self.unsealed {
+            Unsealed::Symmetric(secret) => check_value::fits(secret, self.key, self.material),
+            Unsealed::Parsed(parsed) => {
+                check_value::of_public_key(&parsed.key) == parsed.check_value
+            }
+        }
+    }
+
     pub(crate) fn secret(&self) -> Result<&Secret, HsmError> {
         match &self.unsealed {
             Unsealed::Symmetric(secret) => Ok(secret),
@@ -148,7 +171,7 @@ impl BackingKey {
 
     pub(crate) fn parsed(&self) -> Result<&keyward_crypto::Key, HsmError> {
         match &self.unsealed {
-            Unsealed::Parsed(key) => Ok(key),
+            Unsealed::Parsed(parsed) => Ok(&parsed.key),
             Unsealed::Symmetric(_) => Err(HsmError::WrongKeySpec),
         }
     }
@@ -174,4 +197,27 @@ pub(crate) fn material_id(
     counter_hmac_sha256(crypto, material.encoded(), MATERIAL_ID_LABEL, &context, &mut id);
     scrub_stack();
     KeyMaterialId::new(id)
+}
+
+/// Faults of memory, for tests.
+#[cfg(test)]
+impl BackingKey {
+    /// The bits of a symmetric key's slot, its material id and its key id.
+    pub(crate) const BITS: usize = 8 * (64 + 32 + 16) + 1;
+
+    pub(crate) fn flip(&mut self, bit: usize) {
+        let Unsealed::Symmetric(secret) = &mut self.unsealed else { panic!("not symmetric") };
+        let (mut material, mut key) = (*self.material.bytes(), *self.key.bytes());
+        let mut kind = [u8::from(self.key.is_multi_region())];
+        let bytes = secret.slot_mut().iter_mut().chain(&mut material).chain(&mut key);
+        *bytes.chain(&mut kind).nth(bit / 8).unwrap() ^= 1 << (bit % 8);
+        self.material = KeyMaterialId::new(material);
+        self.key = KeyId::from_parts(kind == [1], key);
+    }
+
+    /// The libraries' memory is opaque, so this replaces the whole key.
+    pub(crate) fn replace_parsed(&mut self, other: keyward_crypto::Key) {
+        let Unsealed::Parsed(parsed) = &mut self.unsealed else { panic!("not parsed") };
+        parsed.key = other;
+    }
 }
