@@ -1,4 +1,4 @@
-"""Upgrades from version 0.1.0 with the real binaries. rolling_load.py says which calls may fail."""
+"""Upgrades from versions 0.1.0 and 0.9.0 with the real binaries. rolling_load.py says which calls may fail."""
 
 import base64
 import contextlib
@@ -17,18 +17,26 @@ from support import OTHER_REGION, REGION, ROOT, reserve_ports, wait_until
 
 pytestmark = pytest.mark.integration
 
-RELEASE = "ac50cd6"
-OLD_VERSION, NEW_VERSION = 3, 9
+# The Region version of each release. A test starts from the first release, unless it has `each_release`.
+RELEASES = {"ac50cd6": 3, "b3a7e88": 9}
+OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 9
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
 SCHEMA_ERROR = re.compile(
     f"the record has schema [{OLD_VERSION + 1}-{NEW_VERSION}], and this build knows schemas 1 to {OLD_VERSION}"
 )
 FINALIZE = ["cluster", "upgrade", "finalize", "--yes"]
 
+each_release = pytest.mark.parametrize("release", RELEASES)
 
-@pytest.fixture(scope="module")
-def old():
-    directory = subprocess.check_output([ROOT / "tests/upgrade/build-release.sh", RELEASE], text=True)
+
+@pytest.fixture
+def release():
+    return "ac50cd6"
+
+
+@pytest.fixture
+def old(release):
+    directory = subprocess.check_output([ROOT / "tests/upgrade/build-release.sh", release], text=True)
     return Binary("old", pathlib.Path(directory.strip()) / "keyward")
 
 
@@ -115,8 +123,9 @@ class RenewedPrincipal:
 class Upgrade:
     """The steps of one Region's upgrade. Under each kind of leader, the workloads of both Regions complete a round."""
 
-    def __init__(self, load, region, other, old, new):
+    def __init__(self, load, region, other, old, new, old_version):
         self.load, self.region, self.other, self.old, self.new = load, region, other, old, new
+        self.old_version = old_version
 
     def run(self):
         region, old, new = self.region, self.old, self.new
@@ -169,10 +178,11 @@ class Upgrade:
         region, old, new = self.region, self.old, self.new
         self.load.step(f"{region.name}: all nodes are new, and nothing is finalized")
         self.load.wait_for_rounds()
-        assert_version(region, new, OLD_VERSION)
-        assert region.operate(new, "cluster", "status")["UpgradePending"] is True
-        wait_for_link_version(region, new, OLD_VERSION)
-        assert_needs_finalizing(region, new)
+        assert_version(region, new, self.old_version)
+        assert region.operate(new, "cluster", "status")["UpgradePending"] is (self.old_version < NEW_VERSION)
+        wait_for_link_version(region, new, self.old_version)
+        if self.old_version == OLD_VERSION:
+            assert_needs_finalizing(region, new)
         self.load.keep(region, accepts(GrpcClient, RenewedPrincipal(region, new).renewed))
 
         backup = region.directory / "unfinalized.snapshot"
@@ -183,7 +193,7 @@ class Upgrade:
     def finalize(self):
         region, new = self.region, self.new
         self.load.step(f"{region.name}: finalize")
-        assert_version(region, new, OLD_VERSION)
+        assert_version(region, new, self.old_version)
         for _ in range(2):
             status = region.operate(new, *FINALIZE)
             assert (status["RegionVersion"], status["UpgradePending"]) == (NEW_VERSION, False)
@@ -214,7 +224,8 @@ class Upgrade:
             self.load.keep(each, accepts(GrpcClient, principal.second))
 
 
-def test_linked_regions_go_forward_back_and_forward_under_load(create_region, old, new):
+@each_release
+def test_linked_regions_go_forward_back_and_forward_under_load(create_region, old, new, release):
     early, late = create_region(old, 3, REGION), create_region(old, 3, OTHER_REGION)
     early.link(old, late)
     with Load() as load:
@@ -222,8 +233,8 @@ def test_linked_regions_go_forward_back_and_forward_under_load(create_region, ol
             workloads.start()
         load.wait_for_rounds()
 
-        for region, other, link_version in [(early, late, OLD_VERSION), (late, early, NEW_VERSION)]:
-            upgrade = Upgrade(load, region, other, old, new)
+        for region, other, link_version in [(early, late, RELEASES[release]), (late, early, NEW_VERSION)]:
+            upgrade = Upgrade(load, region, other, old, new, RELEASES[release])
             upgrade.run()
             wait_for_link_version(region, new, link_version)
             upgrade.check_that_revoking_ends_a_family()
@@ -236,7 +247,8 @@ def test_linked_regions_go_forward_back_and_forward_under_load(create_region, ol
             assert_audit_is_intact(region, new)
 
 
-def test_an_old_node_installs_the_raft_snapshot_of_a_new_leader(upgraded, old, new):
+@each_release
+def test_an_old_node_installs_the_raft_snapshot_of_a_new_leader(upgraded, old, new, release):
     region, [leader] = upgraded, upgraded.nodes
     decrypts, principal = encrypt_with_new_key(region), RenewedPrincipal(region, new)
     # The log of a restored Region begins after the backup, so only a Raft snapshot can give a node the rows.
@@ -246,7 +258,7 @@ def test_an_old_node_installs_the_raft_snapshot_of_a_new_leader(upgraded, old, n
     leader.data.rename(leader.directory / "lost")
     leader.id = new.succeeds("snapshot", "restore", backup, "--config", leader.config)["NodeId"]
     leader.start(new)
-    assert_version(region, new, OLD_VERSION)
+    assert_version(region, new, RELEASES[release])
 
     joined = region.add_machine()
     region.join(old, joined, region.invite(new))
@@ -255,6 +267,7 @@ def test_an_old_node_installs_the_raft_snapshot_of_a_new_leader(upgraded, old, n
     accepts(GrpcClient, principal.renewed)(joined.server)
 
 
+@each_release
 def test_a_node_that_joined_with_the_new_binary_can_go_back(upgraded, old, new):
     decrypts, joined = encrypt_with_new_key(upgraded), upgraded.add_machine()
     upgraded.join(new, joined, upgraded.invite(new))
