@@ -1,14 +1,15 @@
 """A restore or a recovery never costs the former nodes their data (docs/operate/emergencies.md)."""
 
 import json
+import os
 import re
 import signal
 import subprocess
 import time
 
 import pytest
-from production import Node, Region
-from support import TIMEOUT_SECONDS, run, wait_until
+from production import USER, Node, Region
+from support import OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, run, wait_until
 
 REJECTED = 3
 # Longer than an election, and than the 2 s between two messages of a restored node.
@@ -87,6 +88,20 @@ def test_a_restored_copy_does_not_stop_the_running_region(region):
         assert re.search(r"^keyward_recovered_node_requests_total\S* [1-9]", wait_for_alarm(node), re.MULTILINE)
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")
+def test_the_manuals_test_copy_reaches_no_node(region):
+    region.operator("recovery-key", "create", region.directory / "recovery.key")
+    region.operator("recovery-key", "set", region.directory / "recovery.key.pub")
+    region.operator("snapshot", "save", region.directory / f"{REGION}.snapshot")
+    page = (ROOT / "docs/operate/backups.md").read_text()
+    block = re.search(r"### A test copy.*?```sh\n(.*?)```", page, re.DOTALL)[1]
+    env = {**os.environ, "PATH": f"{os.path.dirname(region.binary)}:{os.environ['PATH']}"}
+    for _ in range(2):
+        assert USER in run("bash", "-c", block, cwd=region.directory, env=env)
+        assert not list(region.directory.glob("copy.*"))
+    assert not any("exists twice" in node.log.read_text() for node in region.nodes)
+
+
 def wait_for_alarm(node):
     """Returns the metrics, once they have caught up with the log."""
     zero = re.compile(r"^keyward_recovered_node_requests_total\S* 0$", re.MULTILINE)
@@ -108,6 +123,10 @@ def replaced(region):
 
 def test_suspended_nodes_return_with_their_data_when_a_person_says_so(region, replaced):
     nodes = region.nodes[:2]
+    text = nodes[0].config.read_text()
+    nodes[0].config.write_text(text.replace(f'"{REGION}"', f'"{OTHER_REGION}"'))
+    assert f"belongs to the Region {REGION}" in offline(nodes[0], "resume", "--yes").stderr
+    nodes[0].config.write_text(text)
     for node in nodes:
         shown = offline(node, "resume")
         assert json.loads(shown.stdout)["Suspended"] and "Nothing was changed" in shown.stderr

@@ -46,8 +46,13 @@ pub async fn resume(args: ResumeArgs, format: Format) -> Result<(), Failure> {
              --yes",
             args.node.config.display()
         );
+    } else if format == Format::Table && resumed {
+        outln!(
+            "\nNode {me} was resumed. Start it: systemctl start keyward\nIt suspends again if a \
+             recovered or restored node still runs."
+        );
     } else if format == Format::Table {
-        outln!("\nNode {me} is not suspended. Start it: systemctl start keyward");
+        outln!("\nNode {me} is not suspended, so nothing was changed.");
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use keyward_raft::{
     Exclusion, NodeStatus, RocksStore, StoresSummary, fetch_status, summarize_stores,
 };
 use keyward_server_grpc::GrpcTransport;
-use keyward_state::Table;
+use keyward_state::{RegionSummary, Store, Table};
 
 use crate::config::{Config, Overrides};
 use crate::server;
@@ -49,12 +49,24 @@ impl StoppedNode {
             let state = RocksStore::open(&data.join("state"), &Table::STATE)?;
             let found = summarize_stores::<RealEnv>(&log, &state)?;
             let exclusion = Exclusion::read(&log)?;
-            Ok((log, found, exclusion))
+            let mut region = None;
+            state.read_snapshot(&mut |rows| {
+                region = RegionSummary::read(rows)?.map(|summary| summary.region.region);
+                Ok(())
+            })?;
+            Ok((log, found, exclusion, region))
         };
-        let (log, found, exclusion) = RealEnv.blocking(open).await.map_err(|e| {
+        let (log, found, exclusion, region) = RealEnv.blocking(open).await.map_err(|e| {
             Failure::new(format!("cannot open the data directory: {e}"))
                 .next("stop this node first: systemctl stop keyward")
         })?;
+        if let Some(region) = region.filter(|region| *region != config.node.region) {
+            return Err(Failure::new(format!(
+                "the data directory belongs to the Region {region}, but the configuration says {}",
+                config.node.region
+            ))
+            .next("correct node.region or node.data"));
+        }
         if !found.members.contains_key(&id) {
             return Err(Failure::new(format!("node {id} is not a member of a Region")));
         }

@@ -478,6 +478,14 @@ fn print_summary(
         ("Ca", json!(config.tls.authority)),
     ]);
     let mut warnings = ended_access::warnings(&restored.ended, &later.states, state);
+    if args.allow_running_region {
+        warnings.push(
+            "The nodes in LostNodes may still run. They keep serving while they have a majority, \
+             but suspend if they all restart while the restored node can reach them. If this is a \
+             test, keep it from reaching them, and stop it when you are done."
+                .to_owned(),
+        );
+    }
     if header.has_recovery_key() && recovery_key.is_none() {
         warnings.push(format!(
             "The recovery key was replaced or removed after the backup, so the Region now has none. \

@@ -112,8 +112,9 @@ impl RestoreError {
                 "remove node.id: the restored node gets an id that no node ever had"
             }
             Self::StillRunning { .. } => {
-                "stop its nodes first (systemctl stop keyward). If they cannot be stopped, pass \
-                 --allow-running-region. The restored Region then lacks what they acknowledged \
+                "to test the backup, use `keyward snapshot verify`, or see \"A test copy\" in \
+                 docs/operate/backups.md. To replace the Region, stop its nodes first (systemctl \
+                 stop keyward). If they cannot be stopped, pass --allow-running-region. The restored Region then lacks what they acknowledged \
                  since the backup. Until they are stopped, there are two Regions of the same name, \
                  whose keys diverge"
             }
