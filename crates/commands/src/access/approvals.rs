@@ -33,7 +33,7 @@ two operators. While it is on, changing it needs an approval too.")]
     Off,
     /// Show the rule, and the requests with their parameters
     List,
-    /// Allow one attempt of another person's request
+    /// Allow one call of another person's request
     #[command(after_help = "Example:\n  keyward approval approve 3f9c0c6a7f4c2b1e")]
     Approve {
         /// Approval id, from `keyward approval list`
