@@ -97,6 +97,7 @@ const HELP: &[(&str, &str)] = &[
     ),
     ("keyward_serving", "1 while this node has a lease, an audit trail and usable keys"),
     ("keyward_service_requests_rejected_total", "Invalid or throttled requests to services"),
+    ("keyward_unsealed_damaged_total", "Unsealed keys that were found damaged in memory"),
     ("keyward_unsealed_evictions_total", "Unsealed keys that were evicted from the cache"),
     ("keyward_unsealed_hits_total", "Uses of a key that was already unsealed"),
     ("keyward_unsealed_keys", "Backing keys unsealed on this node"),

@@ -43,6 +43,7 @@ pub fn update(kms: &Kms<RealEnv>) {
     metrics::gauge!("keyward_unsealed_keys").set(cache.keys as f64);
     metrics::counter!("keyward_unsealed_hits_total").absolute(cache.hits);
     metrics::counter!("keyward_unsealed_misses_total").absolute(cache.misses);
+    metrics::counter!("keyward_unsealed_damaged_total").absolute(cache.damaged);
     metrics::counter!("keyward_unsealed_evictions_total").absolute(cache.evictions);
     metrics::gauge!("keyward_audit_uncommitted_records")
         .set(kms.trails.uncommitted_records() as f64);
