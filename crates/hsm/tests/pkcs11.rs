@@ -5,6 +5,8 @@
 #![allow(clippy::unwrap_used, reason = "helpers of a test")]
 
 mod common;
+#[path = "../../../tests/support/skip.rs"]
+mod skip;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -109,7 +111,7 @@ fn with_token(test: &str, steps: u32, body: impl FnOnce(&TestToken, u32)) {
         return;
     }
     if module().is_none() {
-        println!("SKIPPED {test}: SoftHSM 2 is not installed (see deploy/setup.sh)");
+        skip::skip("SoftHSM 2 is not installed (Debian: softhsm2)");
         return;
     }
     let dir = tempfile::tempdir().unwrap();

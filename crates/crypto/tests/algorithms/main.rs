@@ -5,10 +5,13 @@
 mod common;
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
+mod instructions;
 mod material;
 mod nist;
 mod operations;
 mod oracles;
+#[path = "../../../../tests/support/skip.rs"]
+mod skip;
 mod stack;
 #[path = "../../../../tests/support/timing.rs"]
 mod timing;

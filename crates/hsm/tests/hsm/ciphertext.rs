@@ -171,16 +171,20 @@ fn long_contexts_work() {
     }
 }
 
-#[test]
-fn the_time_of_a_failure_does_not_reveal_which_byte_is_wrong() {
-    let context = CanonicalContext::empty();
-    let blob = KEYS.hsm.encrypt(&KEYS.key, &[7; 32], &context).unwrap();
-    let last_of_tag = altered(&blob, blob.len() - 1);
-    // The first byte of the tag, and a byte of the encrypted message.
-    for at in [blob.len() - 16, blob.len() - 20] {
-        assert_same_time([&altered(&blob, at), &last_of_tag], 10, |blob| {
-            fails_to_open(&opens(&KEYS.key, blob, &context))
-        });
+mod timing {
+    use super::*;
+
+    #[test]
+    fn the_time_of_a_failure_does_not_reveal_which_byte_is_wrong() {
+        let context = CanonicalContext::empty();
+        let blob = KEYS.hsm.encrypt(&KEYS.key, &[7; 32], &context).unwrap();
+        let last_of_tag = altered(&blob, blob.len() - 1);
+        // The first byte of the tag, and a byte of the encrypted message.
+        for at in [blob.len() - 16, blob.len() - 20] {
+            assert_same_time([&altered(&blob, at), &last_of_tag], 10, |blob| {
+                fails_to_open(&opens(&KEYS.key, blob, &context))
+            });
+        }
     }
 }
 
