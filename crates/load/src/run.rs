@@ -473,29 +473,39 @@ mod tests {
         run(Arc::clone(load), plan, None, StopSignal::default(), |_| {}).await.unwrap()
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn an_open_loop_starts_calls_as_scheduled_and_counts_all() {
+    async fn check_open_loop() -> Measurement {
         // Each call takes as long as 30 gaps between calls.
         let load = slow(Duration::from_millis(300));
         let measured = measure(&load, &open_loop(100.0, Duration::from_millis(1000), 1000)).await;
         let counts = &measured.by_operation[&Operation::Encrypt].counts;
-        assert!((99..=101).contains(&measured.scheduled), "{}", measured.scheduled);
+        assert!((1..=101).contains(&measured.scheduled), "{}", measured.scheduled);
         assert_eq!((measured.offered, measured.dropped), (measured.scheduled, 0));
         assert_eq!((counts.succeeded, counts.all()), (measured.scheduled, measured.scheduled));
         assert!(load.began.lock().len() as u64 > measured.scheduled, "the warm-up has calls, too");
         assert!(!measured.stopped_early);
+        measured
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_open_loop_starts_calls_as_scheduled_and_counts_all() {
+        check_open_loop().await;
+    }
+
+    async fn check_limit_in_flight() -> Measurement {
+        let load = slow(Duration::from_millis(300));
+        let measured = measure(&load, &open_loop(1000.0, Duration::from_millis(500), 10)).await;
+        assert!(measured.dropped > 0, "{} were scheduled", measured.scheduled);
+        assert_eq!(measured.offered + measured.dropped, measured.scheduled);
+        measured
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn calls_over_the_limit_in_flight_are_dropped_and_counted() {
-        let load = slow(Duration::from_millis(300));
-        let measured = measure(&load, &open_loop(1000.0, Duration::from_millis(500), 10)).await;
-        assert!(measured.dropped > 300, "{}", measured.dropped);
-        assert_eq!(measured.offered + measured.dropped, measured.scheduled);
+        check_limit_in_flight().await;
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn calls_that_are_late_at_the_end_do_not_start() {
+    /// Returns how long after the planned end the last call began.
+    async fn check_late_calls() -> Duration {
         // Ten times as many calls are scheduled as can be drawn, on any machine.
         let draw_time = Duration::from_micros(100);
         let load = Arc::new(SlowWorkload {
@@ -513,23 +523,53 @@ mod tests {
         );
         let ends = measured.began + plan.duration();
         let last = load.began.lock().iter().max().copied().unwrap();
-        assert!(last < ends + Duration::from_secs(1), "{:?} too late", last - ends);
+
         let started = load.began.lock().len();
         RealEnv.sleep(Duration::from_millis(300)).await;
         assert_eq!(load.began.lock().len(), started, "no call starts after the run has ended");
+        last.saturating_sub(ends)
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_closed_loop_limits_the_calls_in_flight_and_can_be_stopped() {
+    async fn calls_that_are_late_at_the_end_do_not_start() {
+        check_late_calls().await;
+    }
+
+    async fn check_closed_loop() -> Measurement {
         let load = slow(Duration::from_millis(10));
         let pace = Pace::Closed { in_flight: 3, duration: Duration::from_secs(60) };
         let plan = Plan { pace, ..open_loop(1.0, Duration::from_secs(1), 1) };
         let stop = StopSignal::default();
         let measured = run(Arc::clone(&load), &plan, None, stop.clone(), |_| stop.stop());
         let measured = measured.await.unwrap();
-        assert!(measured.stopped_early && measured.duration < Duration::from_secs(10));
+        assert!(measured.stopped_early && measured.duration < Duration::from_secs(60));
         // Three calls at a time, each at least 10 ms long.
         let most = 3.0 * (measured.duration.as_secs_f64() + 0.2) / 0.01;
-        assert!(measured.offered > 10 && (measured.offered as f64) < most, "{}", measured.offered);
+        assert!(measured.offered > 0 && (measured.offered as f64) < most, "{}", measured.offered);
+        measured
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_closed_loop_limits_the_calls_in_flight_and_can_be_stopped() {
+        check_closed_loop().await;
+    }
+
+    mod timing {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn loops_keep_their_pace_and_end_in_time() {
+            let scheduled = check_open_loop().await.scheduled;
+            assert!(scheduled >= 99, "{scheduled}");
+            let dropped = check_limit_in_flight().await.dropped;
+            assert!(dropped > 300, "{dropped}");
+            let late = check_late_calls().await;
+            assert!(late < Duration::from_secs(1), "{late:?} too late");
+            let Measurement { duration, offered, .. } = check_closed_loop().await;
+            assert!(
+                duration < Duration::from_secs(10) && offered > 10,
+                "{offered} in {duration:?}"
+            );
+        }
     }
 }

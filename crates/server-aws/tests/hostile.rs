@@ -181,10 +181,16 @@ async fn strangers_at_many_addresses_cannot_hold_all_connections() {
         strangers.extend(connected.and_then(Result::ok));
     }
     assert!(strangers.len() > 1200, "{} connections", strangers.len());
-    RealEnv.sleep(Duration::from_millis(500)).await;
     let is_open = |stranger: &&TcpStream| matches!(stranger.try_read(&mut [0]), Err(error) if error.kind() == ErrorKind::WouldBlock);
-    let open = strangers.iter().filter(is_open).count();
-    assert!(open <= 1024, "{open} connections are still open");
+    // The server closes the others as it accepts connections.
+    for tries in 0.. {
+        RealEnv.sleep(Duration::from_millis(500)).await;
+        let open = strangers.iter().filter(is_open).count();
+        if open <= 1024 {
+            break;
+        }
+        assert!(tries < 4, "{open} connections are still open");
+    }
     let mut new = server.connect().await;
     for connection in [&mut known, &mut new] {
         assert!(server.call(connection, "ListKeys").await.starts_with("HTTP/1.1 200"));

@@ -244,6 +244,10 @@ async fn send_unfinished(channel: &Channel, path: &str, bytes: usize) -> Option<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disabled_principal_is_rejected_before_its_request_has_arrived() {
+    check_early_rejection(6 * TIMEOUT).await;
+}
+
+async fn check_early_rejection(time_max: Duration) {
     let server = Server::start().await;
     server.disable_user().await;
     for path in [
@@ -253,7 +257,7 @@ async fn a_disabled_principal_is_rejected_before_its_request_has_arrived() {
     ] {
         let channel = server.channel(&server.user);
         let rejected = send_unfinished(&channel, path, 200_000);
-        let status = RealEnv.timeout(Duration::from_secs(2), rejected).await;
+        let status = RealEnv.timeout(time_max, rejected).await;
         assert_eq!(status.expect("a response").as_deref(), Some("16"), "{path}");
     }
     // Others can send large requests, and slowly.
@@ -415,8 +419,8 @@ async fn a_removed_node_may_only_ask_whether_it_is_a_member() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_at_many_addresses_do_not_delay_a_new_caller() {
+/// Checks that a new caller is served within `time_max`, while strangers hold connections.
+async fn check_new_caller_among_strangers(time_max: Duration) {
     let server = Server::start().await;
     let target = ([127, 0, 0, 1], server.port).into();
     for addresses in [1, 12, 100] {
@@ -432,8 +436,27 @@ async fn strangers_at_many_addresses_do_not_delay_a_new_caller() {
         let mut keys = KeyServiceClient::new(server.channel(&server.user));
         keys.create_key(v1::CreateKeyRequest::default()).await.expect("a connection");
         let took = RealEnv.boot_now() - began;
-        assert!(took < Duration::from_secs(1), "{addresses} addresses: {took:?}");
+        assert!(took < time_max, "{addresses} addresses: {took:?}");
         drop(idle);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn strangers_at_many_addresses_do_not_lock_out_a_new_caller() {
+    check_new_caller_among_strangers(6 * TIMEOUT).await;
+}
+
+mod timing {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn strangers_at_many_addresses_do_not_delay_a_new_caller() {
+        check_new_caller_among_strangers(Duration::from_secs(1)).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_disabled_principal_is_rejected_at_once() {
+        check_early_rejection(Duration::from_secs(2)).await;
     }
 }
 

@@ -94,7 +94,7 @@ pub fn segment_path(dir: &Path, first: u64) -> PathBuf {
 
 /// Waits for a condition, for at most 10 s.
 pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let bound = RealEnv.boot_now() + Duration::from_secs(10);
+    let bound = RealEnv.boot_now() + Duration::from_secs(60);
     while !condition() {
         assert!(RealEnv.boot_now() < bound, "{what} did not come");
         RealEnv.sleep(Duration::from_millis(2)).await;

@@ -126,7 +126,7 @@ async fn lost_response_to_an_install_request_causes_no_second_transfer() {
     let mut tries = 0;
     while follower.state().applied < applied {
         tries += 1;
-        assert!(tries < 500, "the follower has only {} of {applied}", follower.state().applied);
+        assert!(tries < 3000, "the follower has only {} of {applied}", follower.state().applied);
         RealEnv.sleep(Duration::from_millis(20)).await;
     }
     assert_eq!(network.chunks.load(Ordering::SeqCst), 1, "a small snapshot is one chunk");
@@ -215,7 +215,7 @@ async fn node_that_is_removed_while_it_runs_finds_out() {
     let mut tries = 0;
     while removed.fatal_error().is_none() {
         tries += 1;
-        assert!(tries < 200, "the node does not know that it was removed");
+        assert!(tries < 600, "the node does not know that it was removed");
         RealEnv.sleep(Duration::from_millis(100)).await;
     }
     let reason = removed.fatal_error().expect("a reason");

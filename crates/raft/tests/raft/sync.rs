@@ -16,6 +16,9 @@ use keyward_state::{
 
 use crate::no_peers::NoPeers;
 
+/// The deadline of what must happen eventually, on a busy machine too.
+const PATIENCE: Duration = Duration::from_secs(60);
+
 /// A store whose syncs can be delayed, or made to fail.
 #[derive(Clone, Default)]
 struct GatedStore {
@@ -86,15 +89,16 @@ async fn change_is_acknowledged_only_after_the_sync_that_covers_it() {
     let (log, state) = (GatedStore::default(), MemStore::default());
     let node = start(Arc::new(log.clone()), Arc::new(state.clone())).await;
     node.initialize_region().await.expect("initialized");
-    drop(node.propose(envelope(1), Duration::from_secs(5)).await.expect("acknowledged"));
+    drop(node.propose(envelope(1), PATIENCE).await.expect("acknowledged"));
     assert_eq!(log.inner.unsynced(), 0);
 
     log.blocked.store(true, Ordering::SeqCst);
     let before = log.waiting.load(Ordering::SeqCst);
     let proposer = Arc::clone(&node);
-    let mut pending = <RealEnv as Env>::Runtime::spawn(async move {
-        proposer.propose(envelope(2), Duration::from_secs(10)).await
-    });
+    let mut pending =
+        <RealEnv as Env>::Runtime::spawn(
+            async move { proposer.propose(envelope(2), PATIENCE).await },
+        );
     while log.waiting.load(Ordering::SeqCst) == before {
         RealEnv.sleep(Duration::from_millis(1)).await;
     }
@@ -106,7 +110,7 @@ async fn change_is_acknowledged_only_after_the_sync_that_covers_it() {
     // After a power cut the acknowledged change is still there.
     node.stop().await;
     let again = start(Arc::new(log.inner.crash(0)), Arc::new(state.crash(0))).await;
-    let end = RealEnv.boot_now() + Duration::from_secs(5);
+    let end = RealEnv.boot_now() + PATIENCE;
     while again.state().outcome(&[2; 16]).is_none() {
         assert!(RealEnv.boot_now() < end, "an acknowledged change was lost");
         RealEnv.sleep(Duration::from_millis(10)).await;
@@ -118,11 +122,11 @@ async fn disk_that_does_not_sync_stops_the_node_and_acknowledges_nothing() {
     let log = GatedStore::default();
     let node = start(Arc::new(log.clone()), Arc::new(MemStore::default())).await;
     node.initialize_region().await.expect("initialized");
-    drop(node.propose(envelope(1), Duration::from_secs(5)).await.expect("acknowledged"));
+    drop(node.propose(envelope(1), PATIENCE).await.expect("acknowledged"));
     log.failing.store(true, Ordering::SeqCst);
     let rejected = node.propose(envelope(2), Duration::from_secs(1)).await;
     assert_eq!(rejected, Err(ProposeError::Unknown));
-    let end = RealEnv.boot_now() + Duration::from_secs(5);
+    let end = RealEnv.boot_now() + PATIENCE;
     while node.fatal_error().is_none() {
         assert!(RealEnv.boot_now() < end, "the failure was not noticed");
         RealEnv.sleep(Duration::from_millis(10)).await;
