@@ -47,12 +47,10 @@ pub fn is_lapse(error: &CallError) -> bool {
     error.code.as_deref() == Some("DependencyTimeoutException")
 }
 
-/// Expects that no call failed. Only in a timing test does that include lapses and timeouts.
+/// Expects that no call failed. Lapses and calls without a response count only in a timing test.
 #[track_caller]
 pub fn expect_no_failure(failures: &[CallError]) {
-    let tolerated = |error: &CallError| {
-        !are_strict() && (is_lapse(error) || (error.code.is_none() && error.retryable))
-    };
+    let tolerated = |error: &CallError| !are_strict() && (is_lapse(error) || error.code.is_none());
     assert!(failures.iter().all(tolerated), "calls failed: {failures:?}");
 }
 

@@ -11,16 +11,23 @@ use keyward_proto::v1;
 use crate::bounds::{are_strict, is_lapse};
 use crate::support::{self, PATIENCE};
 
-/// Repeats a call for as long as it fails with a [lapse](is_lapse).
+/// A call that gets no response for this long has timed out. A rejected connection fails sooner.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// Repeats a call for as long as it fails with a [lapse](is_lapse), or times out.
 pub async fn retry<T, F>(call: impl Fn() -> F) -> Result<T, CallError>
 where
     F: Future<Output = Result<T, CallError>>,
 {
     let end = RealEnv.boot_now() + PATIENCE;
     loop {
-        match call().await {
-            Err(error) if is_lapse(&error) && !are_strict() && RealEnv.boot_now() < end => {}
-            result => return result,
+        let began = RealEnv.boot_now();
+        let result = call().await;
+        let now = RealEnv.boot_now();
+        let may_pass =
+            |error: &CallError| is_lapse(error) || (error.code.is_none() && now - began >= SILENCE);
+        if are_strict() || now >= end || !result.as_ref().is_err_and(may_pass) {
+            return result;
         }
         RealEnv.sleep(Duration::from_millis(50)).await;
     }
