@@ -1,4 +1,5 @@
 """Fixtures of the client tests."""
+import contextlib
 import json
 import os
 
@@ -11,7 +12,11 @@ from support import OTHER_REGION, REGION, Regions
 @pytest.fixture(scope="session")
 def regions(binary):
     """Two linked Regions of one node each. A module that disturbs its Regions overrides this fixture."""
-    with Regions(binary) as regions:
+    with contextlib.ExitStack() as stack:
+        with pytest.MonkeyPatch.context() as patch:
+            # Many tests create RSA keys here, so these nodes keep a stock.
+            patch.delenv("KEYWARD_LAZY_RSA_STOCK", raising=False)
+            regions = stack.enter_context(Regions(binary))
         yield regions
 
 

@@ -30,6 +30,10 @@ use crate::observe;
 use crate::roots::{self, Roots};
 use crate::store_connector::{self, StoreConnector, StoreSettings};
 
+/// With this variable, a node generates no RSA key before a call needs one. That saves seconds of
+/// CPU time at each start, for tests that start many nodes.
+const LAZY_RSA_STOCK: &str = "KEYWARD_LAZY_RSA_STOCK";
+
 /// Interval between attempts to register a queued operator.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -324,7 +328,9 @@ async fn run_node(
         development.start(&kms);
     }
     if mode == RunMode::Serve {
-        kms.stock_rsa_keys();
+        if std::env::var_os(LAZY_RSA_STOCK).is_none_or(|value| value.is_empty()) {
+            kms.stock_rsa_keys();
+        }
         kms.open_domain_keys_early();
         crate::watch::start(&kms, &config, metrics.as_ref());
         RealEnv.spawn(register_queued_operator(Arc::clone(&kms), config.node.data.clone()));
