@@ -223,7 +223,7 @@ screenshot: test-binaries setup-long $(VENV)/long-ready ## Rewrite docs/govern/c
 	$(PYTHON) tests/clients/console_sample.py target/debug/keyward
 
 chaos: setup-long ## Ten minutes of random faults on three machines made of network namespaces
-	KEYWARD_CHAOS_SEED=$${KEYWARD_CHAOS_SEED:-$$(date +%s)} KEYWARD_CHAOS_SECONDS=600 $(LONG_TEST) -p keyward --test region random_faults -- --nocapture
+	KEYWARD_CHAOS_SEED=$${KEYWARD_CHAOS_SEED:-$$(date +%s)} KEYWARD_CHAOS_SECONDS=600 $(LONG_TEST) -p keyward --test region chaos::timing:: -- --nocapture
 
 fuzz: setup ## Give the parsers that have a fuzz_ test mutated samples until stopped; `make test` replays a fixed set
 	while KEYWARD_FUZZ_SECONDS=60 cargo test --locked --workspace --quiet fuzz_; do :; done

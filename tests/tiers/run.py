@@ -17,9 +17,17 @@ from xml.etree import ElementTree
 from tiers.selection import QUICK_PYTHON, RUNS_IGNORED, RUST
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
+REPORTS = ROOT / "target/nextest"
 NEXTEST = [str(ROOT / "deploy/tool.sh"), "cargo-nextest", "nextest"]
 NEXTEST_OPTIONS = ["--locked", "--workspace", "--config-file", str(ROOT / "tests/tiers/nextest.toml")]
 PYTEST = [sys.executable, "-m", "pytest"]
+# Runs before the other tests, because a node's background work counts for more on a busy machine.
+COSTS = "binary_id(keyward::costs)"
+# Only computes, so it runs beside the other tests, and uses the time in which they wait.
+SIMULATOR = "package(keyward-sim)"
+
+# The name of a runner, its exit status, and its JUnit report.
+Outcome = tuple[str, int, pathlib.Path]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -28,7 +36,7 @@ class Tier:
     directory: str
     # The test executables that are built, by their ids in cargo-nextest. Without any, all are.
     targets: dict[str, list[str]]
-    # With none, the Rust and the Python tests run one at a time.
+    # The processes of pytest-xdist. With none, the Python tests run one at a time.
     workers: int
 
 
@@ -80,10 +88,10 @@ class Results:
         return "\n".join([*lines, f"{len(self.passed)} passed, {len(self.failed)} failed, {len(self.skipped)} skipped"])
 
 
-def nextest(command: str, name: str) -> list[str]:
-    """Returns a command of cargo-nextest for the Rust tests of a tier."""
-    ignored = "all" if name in RUNS_IGNORED else "default"
-    return [*NEXTEST, command, *NEXTEST_OPTIONS, "--profile", name, "--run-ignored", ignored, "-E", RUST[name]]
+def nextest(command: str, name: str, among: str = "all()") -> list[str]:
+    """Returns a command of cargo-nextest for those Rust tests of a tier that match a filter."""
+    ignored, tests = "all" if name in RUNS_IGNORED else "default", f"({RUST[name]}) & ({among})"
+    return [*NEXTEST, command, *NEXTEST_OPTIONS, "--run-ignored", ignored, "-E", tests]
 
 
 def stream(command: list[str], env: dict[str, str]) -> int:
@@ -94,39 +102,59 @@ def stream(command: list[str], env: dict[str, str]) -> int:
     return process.returncode
 
 
-def run(name: str) -> Results:
-    tier, reports = TIERS[name], ROOT / "target/nextest" / name
-    rust_report, python_report, skips = reports / "rust.xml", reports / "python.xml", reports / "skips"
-    reports.mkdir(parents=True, exist_ok=True)
-    for stale in [rust_report, python_report]:
-        stale.unlink(missing_ok=True)
-    skips.write_text("")
-    # Property tests get the same inputs in every run, unless the caller chooses another seed.
-    env = {"PROPTEST_RNG_SEED": "1", **os.environ, "KEYWARD_SKIPS": str(skips)}
+class Run:
+    """One run of a tier."""
 
-    rust = [*nextest("run", name), "--cargo-profile", tier.cargo_profile, *itertools.chain(*tier.targets.values())]
-    binary = ROOT / "target" / tier.directory / "keyward"
-    # The other directories need packages that `make test` does not install.
-    paths = [f"tests/{path}" for path in QUICK_PYTHON] if name == "quick" else ["tests"]
-    python = [*PYTEST, *paths, "-m", name, f"-n{tier.workers}", f"--keyward={binary}", f"--junitxml={python_report}"]
-    results = Results()
-    if subprocess.run([*rust, "--no-run"], check=False, cwd=ROOT).returncode != 0:
-        results.failed.append("the build")
-        return results
-    with ThreadPoolExecutor(2 if tier.workers else 1) as pool:
-        statuses = [pool.submit(stream, command, env) for command in [rust, python]]
-    results.add_run("cargo-nextest", statuses[0].result(), rust_report)
-    results.add_run("pytest", statuses[1].result(), python_report)
-    results.add_rust_skips(skips.read_text().splitlines())
-    return results
+    def __init__(self, name: str) -> None:
+        self.name, self.tier, self.results = name, TIERS[name], Results()
+        self.reports = REPORTS / name
+        self.reports.mkdir(parents=True, exist_ok=True)
+        self.skips = self.reports / "skips"
+        self.skips.write_text("")
+        self.build = ["--cargo-profile", self.tier.cargo_profile, *itertools.chain(*self.tier.targets.values())]
+        # Property tests get the same inputs in every run, unless the caller chooses another seed.
+        self.env = {"PROPTEST_RNG_SEED": "1", **os.environ, "KEYWARD_SKIPS": str(self.skips)}
+        # Otherwise hundreds of nodes spend most of the machine on RSA keys that nobody uses.
+        self.env["KEYWARD_LAZY_RSA_STOCK"] = "1"
+
+    def rust(self, among: str, profile: str, prefix: tuple[str, ...] = ()) -> Outcome:
+        report = REPORTS / profile / "rust.xml"
+        report.unlink(missing_ok=True)
+        command = [*prefix, *nextest("run", self.name, among), "--profile", profile, *self.build]
+        return f"cargo-nextest ({profile})", stream(command, self.env), report
+
+    def python(self) -> Outcome:
+        report, binary = self.reports / "python.xml", ROOT / "target" / self.tier.directory / "keyward"
+        report.unlink(missing_ok=True)
+        # The other directories need packages that `make test` does not install.
+        paths = [f"tests/{path}" for path in QUICK_PYTHON] if self.name == "quick" else ["tests"]
+        options = ["-m", self.name, f"-n{self.tier.workers}", f"--keyward={binary}", f"--junitxml={report}"]
+        return "pytest", stream([*PYTEST, *paths, *options], self.env), report
+
+    def stages(self) -> list[Outcome]:
+        if self.name != "long":
+            return [self.rust("all()", self.name), self.python()]
+        costs = self.rust(COSTS, "costs")
+        with ThreadPoolExecutor(1) as pool:
+            simulator = pool.submit(self.rust, SIMULATOR, "simulator", ("nice", "-n", "10"))
+            return [costs, self.rust(f"not ({COSTS} | {SIMULATOR})", "long"), self.python(), simulator.result()]
+
+    def finish(self) -> Results:
+        if subprocess.run([*nextest("run", self.name), *self.build, "--no-run"], check=False, cwd=ROOT).returncode:
+            self.results.failed.append("the build")
+            return self.results
+        for outcome in self.stages():
+            self.results.add_run(*outcome)
+        self.results.add_rust_skips(self.skips.read_text().splitlines())
+        return self.results
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("tier", choices=TIERS)
     name, began = parser.parse_args().tier, time.monotonic()
-    results = run(name)
-    print(f"\nThe tier '{name}' took {time.monotonic() - began:.0f} s. Its reports are in target/nextest/{name}.")
+    results = Run(name).finish()
+    print(f"\nThe tier '{name}' took {time.monotonic() - began:.0f} s. Its JUnit reports are in target/nextest.")
     print(results.summary())
     return 0 if results.holds(in_ci=bool(os.environ.get("CI"))) else 1
 

@@ -16,7 +16,6 @@ _SWEEPS = r"package(keyward-sim) & test(/^tests::/) - test(/^tests::(few_seeds|l
 _REGIONS = r"binary_id(keyward::region) - test(/^journeys::/)"
 _LONG = f"(({_SWEEPS}) | ({_REGIONS}) | binary_id(keyward::costs)) - ({_TIMING})"
 RUST = {"quick": f"all() - ({_LONG}) - ({_TIMING})", "long": _LONG, "timing": _TIMING}
-
 # The tiers that also run the Rust tests with `#[ignore]`.
 RUNS_IGNORED = {"long", "timing"}
 # Ignored tests that no tier runs itself: a part of the name, and the file that runs the test by it.
