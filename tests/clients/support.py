@@ -19,6 +19,8 @@ ACCOUNT = "111122223333"
 REGION, OTHER_REGION = "eu-west-1", "us-east-1"
 # Long enough for a busy machine. Only a failing test waits that long.
 TIMEOUT_SECONDS = int(os.environ.get("KEYWARD_TEST_TIMEOUT", 120))
+# For a command that must succeed. A busy node can take longer than the default to generate an RSA key.
+PATIENT = {"KEYWARD_TIMEOUT": "60"}
 # `keyward dev up` needs this many ports for two Regions.
 PORTS = 300
 
@@ -140,7 +142,7 @@ class Regions:
 
     def keyward(self, *arguments, region=REGION):
         """Runs the command line in a Region."""
-        return run(self.binary, *arguments, env={**os.environ, **self.env[region]})
+        return run(self.binary, *arguments, env={**PATIENT, **os.environ, **self.env[region]})
 
     def fault(self, *arguments):
         self.keyward("dev", "fault", "--data", self.data, *arguments)

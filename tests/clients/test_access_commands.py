@@ -11,7 +11,7 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
-from support import ACCOUNT, AWS_CLI, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Regions, wait_until
+from support import ACCOUNT, AWS_CLI, OTHER_REGION, PATIENT, REGION, ROOT, TIMEOUT_SECONDS, Regions, wait_until
 
 IAM = f"arn:aws:iam::{ACCOUNT}"
 FAILED, USAGE, REJECTED = 1, 2, 3
@@ -26,7 +26,8 @@ class Person:
         self.user, self.arn = f"user/{name}", f"{IAM}:user/{name}"
 
     def run(self, words, *arguments, stdin="text", status=0):
-        result = subprocess.run([self.regions.binary, *words.split(), *arguments], env=self.env, input=stdin,
+        env = {**PATIENT, **self.env} if status == 0 else self.env
+        result = subprocess.run([self.regions.binary, *words.split(), *arguments], env=env, input=stdin,
                                 cwd=self.regions.data, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
         assert status in (None, result.returncode), result.stdout + result.stderr
         return result

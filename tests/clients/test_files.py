@@ -16,7 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import pkcs12
-from support import ACCOUNT, OTHER_REGION, REGION, TIMEOUT_SECONDS, Regions
+from support import ACCOUNT, OTHER_REGION, PATIENT, REGION, TIMEOUT_SECONDS, Regions
 
 FAILED, USAGE, REJECTED = 1, 2, 3
 KEY = hashlib.sha256(b"key material").digest()
@@ -82,7 +82,7 @@ class Shell:
             [self.regions.binary, *shlex.split(words), *arguments],
             input=stdin,
             cwd=self.directory,
-            env={**os.environ, **self.regions.env[region]},
+            env={**PATIENT, **os.environ, **self.regions.env[region]},
             capture_output=True,
             timeout=TIMEOUT_SECONDS,
             check=False,

@@ -246,8 +246,8 @@ def test_groups_name_calls_by_their_effect(first, rule):
     second = rule("Access")
     for command in [f"alias update {alias} {key}", f"alias delete {alias}", f"alias create {alias}-new {key}"]:
         first.asks(command)
-    second("approval approve", first.asks(f"key import {key} material --days 9"))
-    assert "other material or options" in first.fails(f"key import {key} material", status=FAILED)
+    second("approval approve", first.asks(f"key import {key} material --days 9 --timeout 60"))
+    assert "other material or options" in first.fails(f"key import {key} material --timeout 60", status=FAILED)
     first(f"key import {key} material --days 9")
     assert not (first.regions.data / "material.pending").exists()
 
