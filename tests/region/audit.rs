@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::patient::{create_key, decrypt, encrypt, set_enabled};
 use crate::support::skip::skip;
-use crate::support::{KEYWARD, PATIENCE, Region, code, wait_until};
+use crate::support::{self, KEYWARD, PATIENCE, Region, code, wait_until};
 
 /// Returns the audit records in a directory, as `keyward audit query` prints them.
 fn records(dir: &Path, arguments: &[&str]) -> Vec<Value> {
@@ -135,10 +135,12 @@ async fn check_broken_audit_trail(
     let client = region.client(&[1]);
     break_disk();
     wait_until("the node rejects calls", PATIENCE, async || {
-        encrypt(&client, key).await.is_err_and(|error| error.message.contains("audit trail"))
+        support::encrypt(&client, key)
+            .await
+            .is_err_and(|error| error.message.contains("audit trail"))
     })
     .await;
-    let error = encrypt(&client, key).await.expect_err("an error");
+    let error = support::encrypt(&client, key).await.expect_err("an error");
     assert!(error.retryable && error.message.contains(reason), "{error}");
     let (is_ready, response) = ready(region, 1);
     assert!(

@@ -93,9 +93,10 @@ async fn bench_accounts_for_every_call_and_checks_the_quota() {
     assert!(number(&report["Client"], "CpuUsPerCall") > 1.0);
 
     let page = fs::read_to_string(page).expect("a page");
-    for part in ["<svg", "Goodput over time", "Quota headroom", "kept", PRINCIPAL, "</html>"] {
+    for part in ["<svg", "Goodput over time", "Quota headroom", PRINCIPAL, "</html>"] {
         assert!(page.contains(part), "the page has no {part}");
     }
+    bound!(page.contains("kept"), "the page has no verdict");
     assert!(!page.contains("NaN") && !page.contains("http://") && !page.contains("<script"));
     let lines = fs::read_to_string(lines).expect("lines");
     let rows: Vec<&str> = lines.lines().collect();

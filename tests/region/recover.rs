@@ -4,7 +4,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::{KEYWARD, Region, code, create_key, decrypt, encrypt, wait_until};
+use crate::patient::{create_key, decrypt, encrypt};
+use crate::support::{self, KEYWARD, PATIENCE, Region, code, wait_until};
 
 fn recover(region: &Region, node: u16, arguments: &[&str]) -> (bool, String) {
     run_offline("recover", region, node, arguments)
@@ -50,8 +51,8 @@ async fn a_recovered_node_serves_alone_and_rejects_lost_nodes() {
     // These commands changed nothing: the node alone still has no majority.
     region.start_node(1);
     let alone = region.client(&[1]);
-    wait_until("the node rejects calls", Duration::from_secs(10), async || {
-        code(encrypt(&alone, &key).await) == "DependencyTimeoutException"
+    wait_until("the node rejects calls", PATIENCE, async || {
+        code(support::encrypt(&alone, &key).await) == "DependencyTimeoutException"
     })
     .await;
     region.stop(1);
@@ -67,20 +68,19 @@ async fn a_recovered_node_serves_alone_and_rejects_lost_nodes() {
     region.start_node(2);
     region.start_node(3);
     for node in [2, 3] {
-        wait_until("a lost node is rejected", Duration::from_secs(20), async || {
+        wait_until("a lost node is rejected", PATIENCE, async || {
             region.log(node).contains("was given up")
         })
         .await;
         let client = region.client_as("dev", &[node], Duration::from_millis(500));
-        assert_ne!(code(encrypt(&client, &key).await), "ok", "a lost node serves");
+        assert_ne!(code(support::encrypt(&client, &key).await), "ok", "a lost node serves");
     }
-    wait_until("the lost nodes exit", Duration::from_secs(20), async || {
+    wait_until("the lost nodes exit", PATIENCE, async || {
         region.has_exited(2) && region.has_exited(3)
     })
     .await;
     region.start_node(2);
-    wait_until("a lost node exits again", Duration::from_secs(10), async || region.has_exited(2))
-        .await;
+    wait_until("a lost node exits again", PATIENCE, async || region.has_exited(2)).await;
 
     // New nodes join with new ids, and the domain key is rotated without the roots of the lost
     // nodes.
@@ -141,7 +141,7 @@ async fn nodes_can_move_to_new_addresses() {
     region.start_node(3);
     region.wait_serving(3).await;
     let third = region.endpoint(3);
-    wait_until("the new address is known", Duration::from_secs(10), async || {
+    wait_until("the new address is known", PATIENCE, async || {
         addresses(&region).await.contains(&third)
     })
     .await;
@@ -171,10 +171,8 @@ async fn nodes_can_move_to_new_addresses() {
     }
     region.wait_serving(3).await;
     let expected: Vec<String> = (1..=3).map(|node| region.endpoint(node)).collect();
-    wait_until("all addresses are known", Duration::from_secs(10), async || {
-        addresses(&region).await == expected
-    })
-    .await;
+    wait_until("all addresses are known", PATIENCE, async || addresses(&region).await == expected)
+        .await;
     let opened = decrypt(&region.client(&[]), &blob).await.expect("a plaintext");
     assert_eq!(opened.plaintext, b"plaintext");
     assert!(create_key(&region.client(&[])).await.is_ok());

@@ -11,9 +11,10 @@ use keyward_client::Retry;
 use keyward_proto::v1;
 use serde_json::Value;
 
+use crate::bounds::{scenarios, stop_load};
+use crate::patient::{create_key, decrypt, encrypt};
 use crate::support::{
-    KEYWARD, Load, Region, code, create_key, decrypt, encrypt, roots_of, schedule_deletion,
-    wait_until,
+    KEYWARD, Load, PATIENCE, Region, code, roots_of, schedule_deletion, wait_until,
 };
 
 /// Runs a `keyward` command. Returns whether it succeeded, and its output.
@@ -49,7 +50,7 @@ pub fn prepare_node(region: &mut Region) -> (u16, PathBuf) {
 
 async fn wait_until_purged(region: &Region, key: &str) {
     let client = region.client(&[]);
-    wait_until("the key is purged", Duration::from_secs(60), async || {
+    wait_until("the key is purged", PATIENCE, async || {
         let request = v1::GetKeyDeletionStatusRequest { key_id: key.to_owned() };
         let status = client
             .key(Retry::Safe, request, |mut c, r| async move { c.get_key_deletion_status(r).await })
@@ -61,7 +62,8 @@ async fn wait_until_purged(region: &Region, key: &str) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+scenarios!(both: [a_lost_region_is_restored_without_the_keys_deleted_since_the_backup],);
+
 async fn a_lost_region_is_restored_without_the_keys_deleted_since_the_backup() {
     let mut region = Region::start(3);
     region.wait_serving(3).await;
@@ -85,7 +87,7 @@ async fn a_lost_region_is_restored_without_the_keys_deleted_since_the_backup() {
     ]))
     .expect("JSON");
     let stream = region.run(&["snapshot", "save"]);
-    load.stop_expecting_success().await;
+    stop_load(load).await;
     assert_eq!(saved["Keys"], 2);
     assert!(stream.status.success() && stream.stdout.starts_with(b"KEYWARD SNAPSHOT"));
     let second = region.run(&["snapshot", "save", text(&file)]);
@@ -169,11 +171,11 @@ async fn a_lost_region_is_restored_without_the_keys_deleted_since_the_backup() {
 
     // A lost node that restarts is rejected, and exits.
     region.start_node(1);
-    wait_until("the lost node is rejected", Duration::from_secs(20), async || {
+    wait_until("the lost node is rejected", PATIENCE, async || {
         region.log(1).contains("was given up")
     })
     .await;
-    wait_until("the lost node exits", Duration::from_secs(20), async || region.has_exited(1)).await;
+    wait_until("the lost node exits", PATIENCE, async || region.has_exited(1)).await;
 
     // The restored Region restarts, and is saved again.
     region.stop(node);

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 
-use crate::support::{Region, code, create_key, decrypt, encrypt, set_enabled, wait_until};
+use crate::patient::{create_key, decrypt, encrypt, set_enabled};
+use crate::support::{self, PATIENCE, Region, code, wait_until};
 
 fn copy(from: &Path, to: &Path) {
     drop(fs::remove_dir_all(to));
@@ -20,15 +21,11 @@ fn copy(from: &Path, to: &Path) {
 /// Expects that the node exits and reports the reason and the next step, and that it exits again
 /// when it is restarted. The other nodes serve.
 async fn check_excluded(region: &mut Region, node: u16, reason: &str, key: &str, blob: &[u8]) {
-    wait_until("the excluded node exits", Duration::from_secs(20), async || {
-        region.has_exited(node)
-    })
-    .await;
+    wait_until("the excluded node exits", PATIENCE, async || region.has_exited(node)).await;
     let log = region.log(node);
     assert!(log.contains(reason) && log.contains("cluster invite"), "{log}");
     region.start_node(node);
-    wait_until("the node exits again", Duration::from_secs(10), async || region.has_exited(node))
-        .await;
+    wait_until("the node exits again", PATIENCE, async || region.has_exited(node)).await;
     let log = region.log(node);
     assert!(log.contains("is excluded from its Region"), "{log}");
     for other in (1..=3).filter(|other| *other != node) {
@@ -129,7 +126,7 @@ async fn a_node_with_the_disk_of_another_node_does_not_start() {
     // `roots.toml` is the other node's, too, as on a machine that received the whole disk of the
     // other.
     region.start_node(one);
-    wait_until("the node exits", Duration::from_secs(10), async || region.has_exited(one)).await;
+    wait_until("the node exits", PATIENCE, async || region.has_exited(one)).await;
     let log = region.log(one);
     assert!(log.contains(&format!("belongs to node {two}")), "{log}");
     copy(&kept, &own);
@@ -211,7 +208,7 @@ async fn a_damaged_file_is_repaired_or_reported() {
     let deleted = create_key(&client).await.expect("a key");
     region.run_ok(&["key", "schedule-deletion", &deleted, "--days", "7"]);
     region.run_ok(&["dev", "clock", "advance", "8d"]);
-    wait_until("tables are on disk", Duration::from_secs(30), async || {
+    wait_until("tables are on disk", PATIENCE, async || {
         region
             .run_ok(&["key", "deletion", "status", &deleted])
             .matches("deleted from every")
@@ -235,7 +232,7 @@ async fn a_damaged_file_is_repaired_or_reported() {
             let before = region.log(node).len();
             region.start_node(node);
             let own = region.client_as("dev", &[node], Duration::from_millis(800));
-            let end = RealEnv.boot_now() + Duration::from_secs(10);
+            let end = RealEnv.boot_now() + PATIENCE;
             let verdict = loop {
                 if region.has_exited(node) {
                     let log = region.log(node)[before..].to_owned();
@@ -251,7 +248,7 @@ async fn a_damaged_file_is_repaired_or_reported() {
                         Err(format!("the damage is not reported: {log}"))
                     };
                 }
-                match encrypt(&own, &keys[0]).await {
+                match support::encrypt(&own, &keys[0]).await {
                     Ok(_) => break Ok("serves"),
                     Err(error) if RealEnv.boot_now() >= end => {
                         let log = &region.log(node)[before..];

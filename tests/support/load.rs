@@ -67,14 +67,6 @@ impl Load {
         }
         all
     }
-
-    /// Stops all clients, and expects that calls were made and none failed.
-    pub async fn stop_expecting_success(self) -> LoadResult {
-        let calls = self.stop().await;
-        assert!(calls.failures.is_empty(), "calls failed: {:?}", calls.failures);
-        assert!(calls.succeeded > 0, "no call was made");
-        calls
-    }
 }
 
 /// An open loop: starts calls at a fixed rate, whether or not earlier calls have completed. It
