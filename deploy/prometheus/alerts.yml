@@ -18,7 +18,7 @@ groups:
           description: >-
             Run `keyward cluster status --check`: it says what each node lacks. If it reports a healthy Region,
             Prometheus cannot reach the nodes.
-          manual: operate/emergencies.md
+          manual: operate/troubleshooting.md
 
       - alert: KeywardNodeNotServing
         expr: (keyward_serving or keyward_lease_serving) == 0
@@ -28,7 +28,7 @@ groups:
           summary: "{{ $labels.instance }} in {{ $labels.kms_region }} runs, but serves no calls"
           description: >-
             The node's /readyz and its log say why: it has no lease, no audit trail or no root.
-          manual: operate/nodes.md
+          manual: operate/troubleshooting.md#why-is-my-node-not-ready
 
       - alert: KeywardNodeDown
         expr: up{kms_region!=""} == 0
@@ -65,7 +65,7 @@ groups:
           description: >-
             Run `keyward cluster status --check`. `keyward audit query --outcome failure` shows the calls and their
             errors.
-          manual: operate/emergencies.md
+          manual: operate/troubleshooting.md
 
       - alert: KeywardCallsSlow
         expr: |-

@@ -271,7 +271,9 @@ class Sample:
 def main():
     parser = argparse.ArgumentParser(description="Writes a screenshot of a key's Access tab, with sample data.")
     parser.add_argument("keyward", help="the binary")
-    parser.add_argument("--out", default=ROOT / "docs/govern/console.png", help="the file (default: that of the manual)")
+    parser.add_argument(
+        "--out", default=ROOT / "docs/govern/console.png", help="the file (default: that of the manual)"
+    )
     arguments = parser.parse_args()
     ignore_aws_configuration()
     with Regions(os.path.abspath(arguments.keyward), names=[REGION]) as regions:

@@ -55,7 +55,7 @@ def test_each_rule_says_what_to_do_with_commands_and_pages_that_exist(binary):
         assert f"[`{name}`]" in manual and f"### {name}\n" in manual
         page, _, anchor = notes["manual"].partition("#")
         headings = re.findall(r"^#+ (.*)", (ROOT / "docs" / page).read_text().lower(), re.MULTILINE)
-        assert not anchor or anchor in [heading.replace(" ", "-") for heading in headings], name
+        assert not anchor or anchor in [heading.rstrip("?").replace(" ", "-") for heading in headings], name
         commands.update(re.findall(r"`keyward ([^`]*)`", notes["description"]))
     for command in commands:
         run(binary, *command.split(), "--help")
