@@ -15,7 +15,7 @@ VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
 LINT_VENV ?= target/venv-lint
 NODE_MODULES = tests/clients/javascript/node_modules
-PYTHON = PYTHONPYCACHEPREFIX=$(abspath target/pycache) $(VENV)/bin/python
+PYTHON = PYTHONDONTWRITEBYTECODE=1 $(VENV)/bin/python
 TIER = PYTHONPATH=tests $(PYTHON) -m tiers.run
 # Builds name the whole workspace, so that libraries have the same features as in tests and benchmarks.
 BUILD = cargo build --locked --workspace

@@ -47,7 +47,7 @@ def test_scenario(regions, page, tmp_path):
     script = "".join(f"{commands}echo '{END}'\n" for commands, _ in steps).replace("# fails\n", "&& exit 1\n")
     result = subprocess.run(["bash", "-euo", "pipefail", "-c", script], cwd=tmp_path, text=True,
                             env=os.environ | dict(PATH=f"{tmp_path}:{os.environ['PATH']}"), stdin=subprocess.DEVNULL,
-                            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=2 * TIMEOUT_SECONDS)
+                            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=5 * TIMEOUT_SECONDS)
     print(result.stdout)
     *outputs, rest = result.stdout.split(END)
     assert result.returncode == 0, steps[len(outputs)][0] + rest
