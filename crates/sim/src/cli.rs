@@ -197,7 +197,7 @@ fn select(bug: Option<Bug>) -> Result<(), String> {
     match bug {
         None => Ok(()),
         Some(bug) => Err(format!(
-            "this build has no known bugs: run cargo run --profile test -p keyward-sim -- --bug {}",
+            "this build has no known bugs: run cargo run --profile long -p keyward-sim -- --bug {}",
             bug.name()
         )),
     }
@@ -297,9 +297,9 @@ pub fn main() -> ExitCode {
 /// Returns the command that repeats a run.
 pub(crate) fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
     let mut command = match bug {
-        None => format!("cargo run --profile test -p keyward-sim -- --seed {seed}"),
+        None => format!("cargo run --profile long -p keyward-sim -- --seed {seed}"),
         Some(bug) => {
-            format!("cargo run --profile test -p keyward-sim -- --bug {} --seed {seed}", bug.name())
+            format!("cargo run --profile long -p keyward-sim -- --bug {} --seed {seed}", bug.name())
         }
     };
     if options.regions {

@@ -77,6 +77,7 @@ where
 #[cfg(test)]
 mod tests {
     mod between_regions;
+    mod few_seeds;
     mod founding;
     mod key_stores;
     #[cfg(any(debug_assertions, feature = "sabotage"))]

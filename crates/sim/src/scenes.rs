@@ -76,6 +76,9 @@ pub enum Scene {
     SecondElection,
     /// Grants reach a follower late, and then the follower is isolated.
     LateGrant,
+    /// A call waits for a follower's disk while that follower loses its lease, and the key is
+    /// disabled.
+    HeldCall,
     /// A restarted follower asks a new leader for a lease, just before that leader applies the last
     /// acknowledged change.
     EarlyRequest,
@@ -129,7 +132,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -142,6 +145,7 @@ impl Scene {
         Self::BelowQuota,
         Self::SecondElection,
         Self::LateGrant,
+        Self::HeldCall,
         Self::EarlyRequest,
         Self::MinorityFollower,
         Self::LateAcknowledgement,
@@ -189,6 +193,7 @@ impl Scene {
             Self::BelowQuota => "below-quota",
             Self::SecondElection => "second-election",
             Self::LateGrant => "late-grant",
+            Self::HeldCall => "held-call",
             Self::EarlyRequest => "early-request",
             Self::MinorityFollower => "minority-follower",
             Self::LateAcknowledgement => "late-acknowledgement",
@@ -281,6 +286,7 @@ impl Scene {
             (Self::UncommittedRemoval, _) => context.an_uncommitted_removal().await,
             (Self::StaleDisk, _) => context.a_stale_disk_that_waits().await,
             (Self::LateGrant, _) => context.a_late_grant().await,
+            (Self::HeldCall, _) => context.a_held_call().await,
             (Self::EarlyRequest, _) => context.an_early_request().await,
             (Self::MinorityFollower, _) => context.a_follower_with_the_old_leader().await,
             (Self::SlowDisk, _) => context.a_slow_disk().await,

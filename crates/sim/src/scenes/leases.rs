@@ -1,13 +1,20 @@
-//! Critical moments of leases (rules 1 and 2 in `docs/decisions/0006-serving-leases.md`).
+//! Critical moments of leases (rules 1 to 3 in `docs/decisions/0006-serving-leases.md`).
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::{AFTERMATH, SceneContext};
+use keyward_api::{CreateKeyRequest, DisableKeyRequest, EncryptRequest};
+
+use super::{AFTERMATH, SETTLE_TIME, SceneContext};
 use crate::cluster::CrashKind;
+use crate::runtime::HARNESS;
+use crate::simulation::described_key;
 use crate::sleep;
 
 /// Only some requests arrive at the right time.
 const TRIES: usize = 4;
+/// How long a disk holds a call: longer than a lease, and shorter than the call's deadline.
+const HELD_FOR: Duration = Duration::from_secs(4);
 
 impl SceneContext {
     /// The time that a grant was in flight must not extend the lease.
@@ -20,6 +27,34 @@ impl SceneContext {
         self.isolate(follower);
         self.create_key_through(leader).await?;
         sleep(AFTERMATH).await;
+        Some(())
+    }
+
+    /// A follower admits the first use of a key, and waits for its disk to read the key's material.
+    /// Its lease ends meanwhile, and the key is disabled. The call must not succeed after that.
+    pub(super) async fn a_held_call(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (follower, _) = self.others(leader)?;
+        let created = self.sim.call_node(leader, CreateKeyRequest::default().into()).await?.ok()?;
+        let key_id = described_key(&created)?.key_id.clone();
+        sleep(SETTLE_TIME).await;
+
+        let world = &self.sim.cluster.world;
+        self.sim.cluster.stall_disk(follower, HELD_FOR);
+        let released = world.now() + HELD_FOR;
+        self.isolate(follower);
+        let (sim, plaintext) = (Arc::clone(&self.sim), b"a held plaintext".to_vec());
+        let encrypt = EncryptRequest { key_id: key_id.clone(), plaintext, ..Default::default() };
+        let held =
+            world.spawn_in(HARNESS, async move { sim.call_node(follower, encrypt.into()).await });
+        self.sim.call_node(leader, DisableKeyRequest { key_id }.into()).await?.ok()?;
+        if world.now() >= released {
+            return None;
+        }
+        if held.await.ok()??.is_ok() {
+            let what = format!("A HELD CALL OUTLIVES ITS LEASE: Encrypt on machine {follower}");
+            self.sim.model.lock().add_violation(what);
+        }
         Some(())
     }
 

@@ -24,7 +24,7 @@ fn no_seed_violates_an_invariant_between_regions() {
         if !outcome.violations.is_empty() {
             let violations = outcome.violations.join("\n  ");
             broken += &format!(
-                "\nreplay: cargo run --profile test -p keyward-sim -- --seed {seed} --regions\n  {violations}"
+                "\nreplay: cargo run --profile long -p keyward-sim -- --seed {seed} --regions\n  {violations}"
             );
         }
     }

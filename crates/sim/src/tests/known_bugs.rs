@@ -1,5 +1,5 @@
 //! Proof that the simulator finds bugs. Each known bug must violate the expected invariant
-//! (docs/internals/simulation.md, "Known bugs"). `make test-sim` runs this test.
+//! (docs/internals/simulation.md, "Known bugs"). `make test-long` runs this test.
 //!
 //! Any change of the code gives every seed another run. So no case names a seed: the search starts
 //! at seed 0, and a bug that random faults rarely find has a scene.
@@ -164,6 +164,7 @@ const FOUND: &[Case] = &[
     staged(Bug::ClockJudgedByMinority, Scene::StopsWithWrongClock, "A PLANNED STOP DISRUPTS"),
     staged(Bug::StopIgnoresTransfer, Scene::StopDuringTransfer, "A PLANNED STOP DISRUPTS"),
     staged(Bug::LeaseFromResponse, Scene::LateGrant, "STALE"),
+    staged(Bug::NoLeaseRecheck, Scene::HeldCall, "A HELD CALL OUTLIVES ITS LEASE"),
     staged(Bug::GrantBesideFence, Scene::EarlyRequest, "STALE"),
     staged(Bug::NoQuorumBound, Scene::MinorityFollower, "STALE"),
     staged(Bug::DifferentTimers, Scene::MinorityFollower, "STALE"),
@@ -210,7 +211,6 @@ const NOT_FOUND: &[(Bug, &str)] = &[
     (Bug::SealerOpensAlone, "simulated callers do not use break-glass"),
     (Bug::ApprovalIgnoresPublicKey, "no simulated Region has the two-person rule"),
     (Bug::ObtainedCredentialIsAnotherPerson, "no simulated Region has the two-person rule"),
-    (Bug::NoLeaseRecheck, "the delayed call started before the change was acknowledged"),
     (
         Bug::PingForgotten,
         "an append that waits for a disk is sent again, and openraft remembers it",

@@ -66,7 +66,7 @@ fn no_scene_violates_an_invariant() {
                     if !outcome.violations.is_empty() {
                         let (name, violations) = (scene.name(), outcome.violations.join("\n  "));
                         *broken.lock() += &format!(
-                            "\nreplay: cargo run --profile test -p keyward-sim -- --scene {name} --seed {seed}\n  {violations}"
+                            "\nreplay: cargo run --profile long -p keyward-sim -- --scene {name} --seed {seed}\n  {violations}"
                         );
                     }
                 }
@@ -88,7 +88,7 @@ fn no_seed_violates_an_invariant() {
         if !outcome.violations.is_empty() {
             let (seed, violations) = (outcome.seed, outcome.violations.join("\n  "));
             broken += &format!(
-                "\nreplay: cargo run --profile test -p keyward-sim -- --seed {seed}\n  {violations}"
+                "\nreplay: cargo run --profile long -p keyward-sim -- --seed {seed}\n  {violations}"
             );
         }
     }
@@ -126,7 +126,7 @@ fn no_call_succeeds_on_revoked_access() {
     let outcomes = run_all(ACCESS_SEEDS, &options);
     let mut sum = Counters::default();
     for Outcome { seed, violations, counters, .. } in &outcomes {
-        let replay = format!("cargo run --profile test -p keyward-sim -- --access --seed {seed}");
+        let replay = format!("cargo run --profile long -p keyward-sim -- --access --seed {seed}");
         assert!(violations.is_empty(), "replay: {replay}\n  {}", violations.join("\n  "));
         sum.add(counters);
     }
