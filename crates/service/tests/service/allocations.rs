@@ -79,6 +79,7 @@ static ALLOCATOR: Counting = Counting;
 
 /// Makes calls as a connection does.
 struct Calls {
+    kms: Arc<Kms<RealEnv>>,
     pipeline: Pipeline<RealEnv>,
     origin: ConnectionInfo,
     caller: Arc<Caller>,
@@ -90,7 +91,7 @@ impl Calls {
         let origin = ConnectionInfo::new([127, 0, 0, 1].into(), "TLSv1.3", suite);
         let facts = kms.node().state().region.clone().expect("initialized");
         let caller = caller(arn, Issuer::Outside(fingerprint(&facts.ca_certificate)));
-        Self { pipeline: Pipeline::new(Arc::clone(kms)), origin, caller }
+        Self { kms: Arc::clone(kms), pipeline: Pipeline::new(Arc::clone(kms)), origin, caller }
     }
 
     fn call(&self, request: Request) -> Call {
@@ -108,8 +109,9 @@ impl Calls {
     /// Returns the median and the maximum number of allocations of many calls that end as expected.
     /// (A quota may admit some calls that should be throttled.) All layers and the response count.
     /// The request does not, because the API creates it. The calls do not wait for anything, so
-    /// nothing else is counted.
-    fn counts(
+    /// nothing else is counted. But they keep the node from renewing its lease. A call that finds it
+    /// expired may wait, and is not counted.
+    async fn counts(
         &self,
         request: impl Fn() -> Request,
         expected: impl Fn(&Result<Response, KmsError>) -> bool,
@@ -119,9 +121,12 @@ impl Calls {
             let request = request();
             let before = ALLOCATIONS.get();
             let call = self.call(request);
-            let future = pin!(self.pipeline.handle(call));
-            let Poll::Ready(response) = future.poll(&mut Context::from_waker(Waker::noop())) else {
-                panic!("the call waits for something")
+            let mut future = pin!(self.pipeline.handle(call));
+            let polled = future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+            let Poll::Ready(response) = polled else {
+                assert!(!self.kms.node().still_serving(), "the call waits for something");
+                drop(future.await);
+                continue;
             };
             let allocations = ALLOCATIONS.get() - before;
             if expected(&response) {
@@ -173,11 +178,11 @@ async fn a_call_allocates_its_response_and_two_more() {
 
     let served = |response: &Result<Response, KmsError>| response.is_ok();
     let throttled = |response: &Result<Response, KmsError>| matches!(response, Err(error) if error.code == ErrorCode::ThrottlingException);
-    let throttled = busy.counts(encrypt, throttled);
+    let throttled = busy.counts(encrypt, throttled).await;
     let counts = [
-        ("Encrypt", user.counts(encrypt, served)),
-        ("Decrypt", user.counts(decrypt, served)),
-        ("GenerateDataKey", user.counts(data_key, served)),
+        ("Encrypt", user.counts(encrypt, served).await),
+        ("Decrypt", user.counts(decrypt, served).await),
+        ("GenerateDataKey", user.counts(data_key, served).await),
         // An error with another retry time than the last one has to be created.
         ("a throttled call", (throttled.0, throttled.1.max(3))),
     ];
@@ -216,11 +221,11 @@ async fn a_call_allocates_its_response_and_two_more() {
     };
     user.response(grant.into()).await.unwrap();
     grantee.response(encrypt()).await.unwrap();
-    assert_eq!(grantee.counts(encrypt, served), limits[0].1);
+    assert_eq!(grantee.counts(encrypt, served).await, limits[0].1);
 
     let workload = Calls { caller: web_identity_session(&kms).await, ..grantee };
     workload.response(encrypt()).await.unwrap();
-    assert_eq!(workload.counts(encrypt, served), limits[0].1);
+    assert_eq!(workload.counts(encrypt, served).await, limits[0].1);
 }
 
 /// Returns a session whose permissions depend on the subject of its token.
