@@ -66,7 +66,7 @@ def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
         key = keys(k)
         cryptography(k, key)
         identities(k, key)
-        oidc_providers(k, root)
+        oidc_providers(k)
         credentials(k)
         key_stores(k)
         quotas(k, key)
@@ -218,8 +218,8 @@ def identities(k: Shell, key: str) -> None:
     """)
 
 
-def oidc_providers(k: Shell, root: pathlib.Path) -> None:
-    with Issuer(root) as issuer:
+def oidc_providers(k: Shell) -> None:
+    with Issuer(k.directory) as issuer:
         k.write("issuer-keys", issuer.jwks())
         k.write("issuer-ca", issuer.ca_pem)
     url = "https://issuer.example"

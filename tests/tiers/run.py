@@ -47,7 +47,7 @@ LONG_TARGETS = {
 }
 TIERS = {
     "quick": Tier("test", "debug", {}, workers=3),
-    "long": Tier("long", "long", LONG_TARGETS, workers=4),
+    "long": Tier("long", "long", LONG_TARGETS, workers=3),
     "timing": Tier("release", "release", {}, workers=0),
 }
 
