@@ -92,7 +92,7 @@ test: test-binaries $(VENV)/ready ## Test every crate, the formats, the surface,
 test-long: long-binaries $(VENV)/long-ready $(NODE_MODULES)/ready ## Run all other functional tests: sweeps, faults, drills, clients, the browser
 	@$(TIER) long
 
-test-timing: build setup-long $(VENV)/long-ready ## Check rates and latencies with an optimised build; needs a quiet machine
+test-timing: build setup-long $(VENV)/ready ## Check rates and latencies with an optimised build; needs a quiet machine
 	@$(TIER) timing
 
 test-binaries: setup-tests

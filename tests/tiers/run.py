@@ -36,7 +36,7 @@ class Tier:
     directory: str
     # The test executables that are built, by their ids in cargo-nextest. Without any, all are.
     targets: dict[str, list[str]]
-    # The processes of pytest-xdist. With none, the Python tests run one at a time.
+    # The processes of pytest-xdist. No Python test bounds a time, so the timing tier has none.
     workers: int
 
 
@@ -132,7 +132,9 @@ class Run:
         return "pytest", stream([*PYTEST, *paths, *options], self.env), report
 
     def stages(self) -> list[Outcome]:
-        if self.name != "long":
+        if self.name == "timing":
+            return [self.rust("all()", self.name)]
+        if self.name == "quick":
             return [self.rust("all()", self.name), self.python()]
         costs = self.rust(COSTS, "costs")
         with ThreadPoolExecutor(1) as pool:

@@ -27,8 +27,7 @@ RUN_ELSEWHERE = {
 
 def python_tier(test_id: str, markers: set[str]) -> str:
     """Returns the marker of a Python test's tier."""
-    for tier in ["integration", "timing"]:
-        if tier in markers:
-            return tier
+    if "integration" in markers:
+        return "integration"
     is_quick = any(test_id.startswith(path) and text in test_id for path, text in QUICK_PYTHON.items())
     return "quick" if is_quick else "long"
