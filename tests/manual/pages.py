@@ -4,6 +4,7 @@ import collections
 import pathlib
 import re
 import subprocess
+import tempfile
 from collections.abc import Iterator
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -13,9 +14,11 @@ TARGETS = re.compile(r'(?m)\]\(<?([^\s)>]+)>?(?: "[^"]*")?\)|^\[[^\]^]+\]: +(\S+
 
 
 def files(root: pathlib.Path) -> list[pathlib.Path]:
-    """Returns the files that git tracks or would add."""
-    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-    names = subprocess.run(command, cwd=root, check=True, capture_output=True, text=True).stdout.split("\0")
+    """Returns the files that git would add. It uses an empty repository, because CI's copy of the sources has none."""
+    with tempfile.TemporaryDirectory() as empty:
+        subprocess.run(["git", "init", "--quiet", "--bare", empty], check=True)
+        command = ["git", "--git-dir", empty, "--work-tree", ".", "ls-files", "-z", "--others", "--exclude-standard"]
+        names = subprocess.run(command, cwd=root, check=True, capture_output=True, text=True).stdout.split("\0")
     return sorted({root / name for name in names if (root / name).is_file()})
 
 

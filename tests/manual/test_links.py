@@ -1,7 +1,5 @@
 """Every link, and every mention of a page in code, alerts and messages, leads somewhere."""
 
-import subprocess
-
 import links
 import pages
 import pytest
@@ -48,7 +46,6 @@ def test_no_link_or_mention_is_dead():
     ],
 )
 def test_the_checker_tells_a_dead_link_from_a_live_one(tmp_path, name, text, good, bad):
-    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
     (tmp_path / "docs/operate").mkdir(parents=True)
     (tmp_path / "docs/operate/backup.md").write_text(PAGE)
     (tmp_path / name).write_text(text.format(good))
