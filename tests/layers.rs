@@ -162,10 +162,10 @@ const SERVICE_MODULES: &[&[&str]] = &[
     &["searches", "quota", "certificates", "issuers", "key_stores"],
     &["usage", "trails", "identities"],
     &["links"],
-    &["keys", "cluster"],
+    &["keys", "cluster", "secrets"],
     &["analysis"],
     // These only compose the parts, and are one unit: `Kms` holds the pipeline's counters.
-    &["kms", "pipeline", "peer", "housekeeping", "multiplex", "readiness", "formats", "lib"],
+    &["kms", "pipeline", "peer", "housekeeping", "history", "multiplex", "readiness", "formats", "lib"],
 ];
 
 #[test]

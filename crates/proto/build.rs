@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "keyward/v1/quota.proto",
         "keyward/v1/region.proto",
         "keyward/v1/data_plane.proto",
+        "keyward/v1/secrets.proto",
         "keyward/v1/snapshot.proto",
         "google/rpc/status.proto",
     ];

@@ -20,6 +20,7 @@ NOT_RUN = {
     "keyward server": "it prints a log",
     "keyward kubernetes-plugin": "it prints a log",
     "keyward ui": "it does not end; test_console_guards.py reads its address",
+    "keyward region confirm-deletions": "it needs an outage of days; test_old_timers.py reads its field",
     "keyward completions": "it prints a script",
     "keyward manual": "it prints no fields",
     "keyward drill vault-of-files": "it is hidden, and only a drill calls it",
@@ -76,8 +77,12 @@ def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
         k("parity")
         k("cluster status --check")
         k("diagnose", status=1)
+        k("secrets status")
         approvals(k, key)
         replication(k, regions)
+        k.env = regions.env[REGION]
+        k("secrets replace --yes", status=1)
+        k("secrets status", status=1)
     return found
 
 
@@ -393,6 +398,10 @@ def replication(k: Shell, regions: Regions) -> None:
     wait_until(lambda: k("region report")["Reconciliations"])
     k(f"region reconcile {key} separate")
     k("region admit")
+    k("region history")
+    k("region dismiss-conflicts 0")
+    k.write("reopened.json", k(f"key policy show {key}"))
+    k(f"key reopen {key} reopened.json")
     # Only now, because the bundle has the nodes' own addresses, past the proxies that cut the link.
     k(f"region add bundle --accounts {ACCOUNT} --keys all")
     k(f"region trust {OTHER_REGION} --accounts {ACCOUNT} --keys replicated")
@@ -455,6 +464,7 @@ def cluster(k: Shell) -> None:
             cluster recover-operator {config} --out rescue
         """)
         (k.directory / "one/data").rename(k.directory / "lost")
+        k(f"snapshot restore snapshot {config} --merge lost --dry-run")
         k(f"snapshot restore snapshot {config} --tombstones lost --operator-out restored")
 
 

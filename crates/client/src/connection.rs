@@ -22,6 +22,7 @@ use keyward_proto::v1::key_service_client::KeyServiceClient;
 use keyward_proto::v1::operator_service_client::OperatorServiceClient;
 use keyward_proto::v1::quota_service_client::QuotaServiceClient;
 use keyward_proto::v1::region_service_client::RegionServiceClient;
+use keyward_proto::v1::secrets_service_client::SecretsServiceClient;
 use keyward_proto::v1::snapshot_service_client::SnapshotServiceClient;
 use keyward_proto::{rpc, v1};
 use prost::Message;
@@ -541,6 +542,8 @@ services! {
     snapshot: SnapshotServiceClient, run;
     /// Calls the service that registers tokens for custom key stores.
     hsm: HsmServiceClient, run;
+    /// Calls the service that replaces exposed secrets.
+    secrets: SecretsServiceClient, run;
     /// Calls the audit service.
     audit: AuditServiceClient, run;
     /// Calls the join service.

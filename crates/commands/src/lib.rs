@@ -39,14 +39,15 @@ mod quotas;
 mod regions;
 mod root_probe;
 mod roots;
+mod secrets;
 mod signals;
+mod snapshot;
 mod upgrade;
 mod usage;
 
 use clap::Subcommand;
 use keyward_console::{ConnectArgs, Failure};
 use keyward_env::LocalBoxFuture;
-use keyward_node::SnapshotCommand;
 use keyward_node::recovery_key::{RecoveryKeyCommand, recovery_key};
 
 pub use access::{AccessCommand, Request};
@@ -67,7 +68,9 @@ pub use principals::PrincipalCommand;
 pub use quotas::{QuotaCommand, quota_usage};
 pub use regions::{RegionCommand, add as add_region, peer_bundle};
 pub use roots::RootCommand;
+pub use secrets::SecretsCommand;
 pub use signals::on_stop_signal;
+pub use snapshot::SnapshotCommand;
 pub use usage::UsageCommand;
 
 /// A command.
@@ -124,6 +127,9 @@ pub enum Command {
     /// Manage the offline key that opens backups after all machines are lost
     #[command(subcommand)]
     RecoveryKey(RecoveryKeyCommand),
+    /// Replace the secrets that a stolen disk or an old snapshot opens (operators only)
+    #[command(subcommand)]
+    Secrets(SecretsCommand),
     /// Check a Region for what will hurt later (operators only)
     Diagnose(DiagnoseArgs),
     /// Copy snapshots and audit trails to a directory or S3, unattended, and read them back
@@ -203,8 +209,9 @@ impl Command {
             Self::Region(command) => regions::region(&connect.operator()?, format, command).await,
             Self::Root(command) => roots::root(connect, format, command).await,
             Self::Hsm(command) => command.run(&connect.operator()?, format).await,
-            Self::Snapshot(command) => keyward_node::snapshot(connect, format, command).await,
+            Self::Snapshot(command) => snapshot::snapshot(connect, format, command).await,
             Self::RecoveryKey(command) => recovery_key(connect, command).await,
+            Self::Secrets(command) => command.run(&connect.operator()?, format).await,
             Self::Diagnose(args) => diagnose::diagnose(connect, args).await,
             Self::Backup(command) => Box::pin(backup::backup(connect, command)).await,
             Self::KubernetesPlugin(args) => Box::pin(kubernetes_plugin::run(connect, *args)).await,

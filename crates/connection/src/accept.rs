@@ -268,11 +268,13 @@ impl Terminator {
             .map(|name| name.replace("TLS13_", "TLS_"))
             .unwrap_or_default();
         let origin = Arc::new(ConnectionInfo::new(peer.ip(), tls_version, cipher_suite));
+        // Read first, so that a certificate of a replaced authority never counts as one of the new.
+        let context = self.context.load_full();
         let identity = match session.peer_certificates().and_then(<[_]>::split_first) {
             Some((leaf, intermediates)) => self.identify(leaf, intermediates),
             None => no_certificate(),
         };
-        let authority = Arc::new(self.context.load().authority_of(&identity));
+        let authority = Arc::new(context.authority_of(&identity));
         let stream = Stream::Tls(Box::new(stream));
         Ok((BufWriter::new(stream), PeerInfo { identity, origin, authority }))
     }

@@ -17,7 +17,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The services that a client can ask about. The empty name stands for the whole process.
-const SERVICES: [&str; 10] = [
+const SERVICES: [&str; 11] = [
     "",
     "keyward.v1.KeyService",
     "keyward.v1.DataPlane",
@@ -28,6 +28,7 @@ const SERVICES: [&str; 10] = [
     "keyward.v1.SnapshotService",
     "keyward.v1.AuditService",
     "keyward.v1.HsmService",
+    "keyward.v1.SecretsService",
 ];
 
 /// The health of one node.

@@ -11,7 +11,8 @@
 //! * `server.rs` assembles the services, and `connection.rs` routes requests to them.
 //! * `key_service.rs` serves the operations of AWS KMS, and `data_plane.rs` their streams.
 //! * `access.rs` serves the actions of IAM and STS.
-//! * `operator.rs`, `quota.rs`, `region.rs`, `audit.rs` and `snapshot.rs` serve operators.
+//! * `operator.rs`, `quota.rs`, `region.rs`, `audit.rs`, `secrets.rs` and `snapshot.rs` serve
+//!   operators.
 //! * `peer.rs` and `link.rs` carry the messages between nodes and between Regions. `join.rs` serves
 //!   machines that join.
 //! * `errors.rs` maps each error to a gRPC status. `health.rs` serves health checks.
@@ -40,6 +41,7 @@ mod quota;
 mod region;
 mod request_body;
 mod request_fields;
+mod secrets;
 mod server;
 mod snapshot;
 

@@ -20,6 +20,7 @@ use keyward_proto::v1::operator_service_server::OperatorServiceServer;
 use keyward_proto::v1::peer_service_server::PeerServiceServer;
 use keyward_proto::v1::quota_service_server::QuotaServiceServer;
 use keyward_proto::v1::region_service_server::RegionServiceServer;
+use keyward_proto::v1::secrets_service_server::SecretsServiceServer;
 use keyward_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use keyward_service::{Kms, Pipeline};
 use keyward_state::Timers;
@@ -40,6 +41,7 @@ use crate::operator::OperatorServiceHandler;
 use crate::peer::{PEER_BYTES_MAX, PeerServiceHandler};
 use crate::quota::QuotaServiceHandler;
 use crate::region::RegionServiceHandler;
+use crate::secrets::SecretsServiceHandler;
 use crate::snapshot::SnapshotServiceHandler;
 use keyward_connection::{Terminator, TlsFiles, TlsMode, TrustedAuthorities};
 
@@ -149,6 +151,9 @@ impl GrpcServer {
             .max_decoding_message_size(REQUEST_BYTES_MAX);
         let hsm = HsmServiceServer::new(HsmServiceHandler(Arc::clone(&operator_service)))
             .max_decoding_message_size(REQUEST_BYTES_MAX);
+        let secrets = SecretsServiceHandler(Arc::clone(&operator_service));
+        let secrets =
+            SecretsServiceServer::new(secrets).max_decoding_message_size(REQUEST_BYTES_MAX);
         let snapshot = SnapshotServiceHandler {
             operator: Arc::clone(&operator_service),
             spool: self.config.spool,
@@ -182,6 +187,7 @@ impl GrpcServer {
             .add_service(snapshot)
             .add_service(audit)
             .add_service(hsm)
+            .add_service(secrets)
             .add_service(link)
             .add_service(join)
             .add_service(peer)

@@ -87,13 +87,14 @@ impl SnapshotService for SnapshotServiceHandler {
         &self,
         request: Request<v1::SaveSnapshotRequest>,
     ) -> Result<Response<SnapshotStream>, Status> {
+        let witness = crate::secrets::SnapshotWitness::new(&self.operator.kms);
         let prepare = |call| async move {
             let job = self.operator.kms.cluster.begin_snapshot(call).await?;
             Ok((job, create_spool(&self.spool).await?))
         };
         // The audit record is written before the first byte is sent.
         let prepared = self.operator.serve(&request, Vec::new(), prepare).await?;
-        Ok(prepared.map(|(job, file)| spool(job, file, &self.spool)))
+        Ok(prepared.map(|(job, file)| witness.watch(spool(job, file, &self.spool))))
     }
 
     async fn record_backup(
@@ -132,6 +133,27 @@ impl SnapshotService for SnapshotServiceHandler {
             Ok(v1::GetLastBackupResponse { last })
         };
         self.operator.serve(&request, Vec::new(), read).await
+    }
+
+    async fn test_key_materials(
+        &self,
+        request: Request<v1::TestKeyMaterialsRequest>,
+    ) -> Result<Response<v1::TestKeyMaterialsResponse>, Status> {
+        let (r, cluster) = (request.get_ref(), &self.operator.kms.cluster);
+        let test = |call| async move {
+            let page = cluster.test_key_materials(call, r.marker.as_deref()).await?;
+            let [failed, untested] = [page.failed, page.untested].map(|findings| {
+                let findings = findings.into_iter().map(|finding| v1::MaterialFinding {
+                    key_arn: finding.key_arn,
+                    key_material_id: finding.material.map(|id| id.to_string()),
+                    reason: finding.reason,
+                });
+                findings.collect()
+            });
+            let (keys, passed, next_marker) = (page.keys, page.passed, page.next_marker);
+            Ok(v1::TestKeyMaterialsResponse { keys, passed, failed, untested, next_marker })
+        };
+        self.operator.serve(&request, Vec::new(), test).await
     }
 }
 

@@ -23,6 +23,7 @@ use crate::pipeline::metrics::CallMetrics;
 use crate::quota::Quotas;
 use crate::readiness::PassedChecks;
 use crate::searches::Searches;
+use crate::secrets::Secrets;
 use crate::trails::Trails;
 use crate::usage::Usage;
 
@@ -38,6 +39,7 @@ pub struct Kms<E: Env> {
     pub cluster: Arc<Cluster<E>>,
     pub quotas: Arc<Quotas<E>>,
     pub links: Arc<RegionLinks<E>>,
+    pub secrets: Arc<Secrets<E>>,
     pub trails: Arc<Trails<E>>,
     pub usage: Arc<Usage<E>>,
     pub(crate) analyses: Arc<Analyses<E>>,
@@ -75,6 +77,7 @@ impl<E: Env> Kms<E> {
                 keys: Keys::new(&host, &key_stores, &links, &trails),
                 identities: Identities::new(&host, &certificates),
                 cluster: Cluster::new(&host, &certificates, &links, &roots),
+                secrets: Secrets::new(&host, &certificates, &links),
                 issuers: Issuers::new(&host),
                 analyses: Analyses::new(&host, &searches, &usage),
                 host,

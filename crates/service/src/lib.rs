@@ -11,7 +11,7 @@
 //! * `host`: the node, the HSM and the audit trail, which all parts use.
 //! * `access`: authentication and authorization.
 //! * The parts, each with its own state: `searches`, `quota`, `usage`, `trails`, `certificates`,
-//!   `issuers`, `key_stores`, `identities`, `links`, `keys`, `cluster`, `analysis`.
+//!   `issuers`, `key_stores`, `identities`, `links`, `keys`, `cluster`, `secrets`, `analysis`.
 //! * [`Kms`] composes the parts. `pipeline` serves calls with them, `peer` the requests of other
 //!   nodes, and `housekeeping` does their periodic work. `multiplex` serves streams of calls,
 //!   and `readiness` health checks.
@@ -27,6 +27,7 @@ mod digest;
 mod errors;
 #[cfg(test)]
 mod formats;
+mod history;
 mod host;
 mod housekeeping;
 mod identities;
@@ -43,6 +44,7 @@ mod quota;
 mod readiness;
 mod resolve;
 mod searches;
+mod secrets;
 mod trails;
 mod usage;
 
@@ -51,7 +53,7 @@ pub use audit::budgets::RecordBudget;
 pub use audit::{Audit, Trace, uuid};
 pub use buckets::bucket::BucketStats;
 pub use certificates::Certificates;
-pub use certificates::authority::open_authority;
+pub use certificates::authority::{open_authority, seal_authority};
 pub use certificates::expiry::{Expiries, Expiry, operators_expire};
 pub use certificates::families::ListedFamily;
 pub use certificates::node_certificate::NodeCredentials;
@@ -65,6 +67,7 @@ pub use cluster::snapshot::{SnapshotJob, snapshot_error};
 pub use cluster::status::{ClusterStatus, MemberStatus};
 pub use cluster::{Cluster, InitializationRequest};
 pub use digest::sha256;
+pub use history::HistoryReport;
 pub use identities::Identities;
 pub use identities::access_keys::{AccessKeyScope, AccessKeyUse, SecretKey, SigningKey};
 pub use identities::approvals::PUBLIC_KEY_FIELD;
@@ -93,5 +96,7 @@ pub use quota::budgets::BudgetList;
 pub use quota::operator::{BucketUsage, NodeBucketUsage, NodeLossImpact, QuotaUsage};
 pub use readiness::NotReady;
 pub use resolve::node_hosts;
+pub use secrets::report::{ExposedSecret, OpenStep, ReplacementStatus};
+pub use secrets::{AwaitedSnapshot, Secrets};
 pub use trails::Trails;
 pub use usage::Usage;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use keyward_authority::{Authority, IssuedCertificate, succession_chain};
 use keyward_env::Env;
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
-use keyward_state::{Command, FormerAuthority, State};
+use keyward_state::{Command, FormerAuthority, SealedToken, State};
 
 use super::Certificates;
 use crate::access::call::OperatorCall;
@@ -99,19 +99,8 @@ impl<E: Env> Certificates<E> {
         }
         let state = self.host.admit(deadline).await?;
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
-        let (entropy, now) = (&*self.host.entropy, self.host.now());
-        let is_first = !state.former_authorities.contains_key(&facts.region_id);
-        let (region, former) = (facts.region.as_str(), &facts.ca_certificate);
-        let successor = Authority::generate_successor(region, former, is_first, entropy, now)
-            .map_err(|e| internal_error("failed to create a new certificate authority", &e))?;
-        let domain_key = self.host.active_domain_key(&state).await?;
-        let private_key = self
-            .host
-            .hsm
-            .seal_secret(domain_key, CA_LABEL, &successor.private_key())
-            .map_err(|e| hsm_error(&e))?;
+        let (certificate, private_key) = self.new_authority(&state).await?;
         let former = facts.ca_certificate.clone();
-        let certificate = successor.certificate().to_vec();
         let command = Command::ReplaceAuthority { former, certificate, private_key };
         self.host.change(deadline, command).await?;
         tracing::warn!(
@@ -119,6 +108,39 @@ impl<E: Env> Certificates<E> {
         );
         Ok(())
     }
+
+    /// Creates a successor of the Region's authority. Returns its certificate (DER), and its private
+    /// key, sealed under the active domain key.
+    pub(crate) async fn new_authority(
+        &self,
+        state: &State,
+    ) -> Result<(Vec<u8>, SealedToken), KmsError> {
+        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
+        let (entropy, now) = (&*self.host.entropy, self.host.now());
+        let is_first = !state.former_authorities.contains_key(&facts.region_id);
+        let (region, former) = (facts.region.as_str(), &facts.ca_certificate);
+        let successor = Authority::generate_successor(region, former, is_first, entropy, now)
+            .map_err(|e| internal_error("failed to create a new certificate authority", &e))?;
+        let domain_key = self.host.active_domain_key(state).await?;
+        let private_key = self
+            .host
+            .hsm
+            .seal_secret(domain_key, CA_LABEL, &successor.private_key())
+            .map_err(|e| hsm_error(&e))?;
+        Ok((successor.certificate().to_vec(), private_key))
+    }
+}
+
+/// Seals the private key of an authority under a domain key.
+///
+/// # Errors
+/// The domain key is not open in `hsm`.
+pub fn seal_authority(
+    hsm: &keyward_hsm::Hsm,
+    domain_key: keyward_model::DomainKeyId,
+    authority: &Authority,
+) -> Result<keyward_state::SealedToken, KmsError> {
+    hsm.seal_secret(domain_key, CA_LABEL, &authority.private_key()).map_err(|e| hsm_error(&e))
 }
 
 /// Opens the authority of a Region whose domain keys are open in `hsm`.

@@ -1,5 +1,7 @@
 //! The Region's recovery key: operators set its public part, and each snapshot is sealed to it.
 
+use std::sync::Arc;
+
 use keyward_authority::{Authority, CERTIFICATE_BACKDATED_MS, fingerprint};
 use keyward_env::Env;
 use keyward_hsm::{Hsm, check_recovery_key};
@@ -11,13 +13,15 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::Cluster;
 use crate::access::call::OperatorCall;
 use crate::certificates::authority::open_authority;
-use crate::errors::{internal_error, not_initialized};
+use crate::errors::{internal_error, invalid_state, not_initialized};
 
 /// The recovery key of a snapshot that is about to be written.
 pub(super) struct Recipient {
     public_key: Vec<u8>,
     authority: Vec<u8>,
     endorsement: Option<Vec<u8>>,
+    /// Returns whether a replacement of secrets has removed the key by now.
+    is_exposed: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// Checks the public part of a recovery key for a Region of this version.
@@ -37,13 +41,26 @@ impl<E: Env> Cluster<E> {
     ) -> Result<(), KmsError> {
         validate(call.state.version(), public_key)?;
         let facts = call.state.region.as_ref().ok_or_else(not_initialized)?;
+        if call.state.is_exposed_recovery_key(public_key) {
+            return Err(KmsError::validation(
+                "`keyward secrets replace` has removed this recovery key, because it may be in the \
+                 wrong hands: create another one",
+            ));
+        }
+        if call.state.open_replacement().is_some_and(|row| row.replaced.is_none()) {
+            return Err(invalid_state(
+                "the Region is about to replace the authority that this key would pin: see \
+                 `keyward secrets status`"
+                    .to_owned(),
+            ));
+        }
         let known = call.state.recovery_key.as_ref().filter(|it| it.public_key == public_key);
         let authority = known.map_or(&facts.ca_certificate, |known| &known.authority).clone();
         if pin.is_some_and(|pin| pin != hex::encode(fingerprint(&authority))) {
             return Err(KmsError::validation(
                 "the recovery key pins another authority than the Region's current one, so it would \
-                 reject the Region's snapshots. It is for another Region, or a node's removal has \
-                 replaced the authority: update the CA file with `keyward cluster ca`, and \
+                 reject the Region's snapshots. It is for another Region, or the Region has \
+                 replaced its authority: update the CA file with `keyward cluster ca`, and \
                  create another key",
             ));
         }
@@ -114,7 +131,11 @@ impl<E: Env> Cluster<E> {
             endorsement = Some(certified);
         }
         let (public_key, authority) = (key.public_key.clone(), key.authority.clone());
-        Ok(Some(Recipient { public_key, authority, endorsement }))
+        let (node, key) = (Arc::downgrade(&self.host.node), Arc::clone(key));
+        let is_exposed = Box::new(move || {
+            node.upgrade().is_none_or(|node| node.state().is_exposed_recovery_key(&key.public_key))
+        });
+        Ok(Some(Recipient { public_key, authority, endorsement, is_exposed }))
     }
 }
 
@@ -122,6 +143,10 @@ impl Recipient {
     /// Seals the domain keys of the snapshot's rows. Fails unless it can seal each one that the rows
     /// may need.
     pub(super) fn seal(&self, hsm: &Hsm, rows: &RegionSummary) -> Result<Recovery, SnapshotError> {
+        // The rows are read after the recipient is chosen, and may have the new domain key.
+        if (self.is_exposed)() {
+            return Err(SnapshotError::Rows("the recovery key was removed meanwhile".to_owned()));
+        }
         let active = rows.domain_keys.iter().find(|key| key.sealed.id == rows.domain_key.id);
         let needed = rows.domain_keys.iter().filter(|key| {
             hsm.has_domain_key(key.sealed.id) || active.is_none_or(|active| !key.is_pending(active))

@@ -75,13 +75,15 @@ const GROUPS: [(&str, &[&str]); 4] = [
     ),
     ("Restore", &["AdmitRegion", "Reconcile"]),
 ];
-/// The RPCs with which one operator could become a second person, get a node's power, or make
-/// backups useless.
-const ALWAYS: [&str; 14] = [
+/// The RPCs with which one operator could become a second person, get a node's power, destroy a
+/// key, or make backups useless.
+const ALWAYS: [&str; 16] = [
+    "ConfirmDeletions",
     "RegisterHsm",
     "AddRoot",
     "SetRecoveryKey",
     "RemoveRecoveryKey",
+    "ReplaceSecrets",
     "CreatePrincipal",
     "EnablePrincipal",
     "IssueCertificate",

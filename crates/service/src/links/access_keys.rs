@@ -13,6 +13,7 @@ use keyward_state::{
 };
 
 use super::RegionLinks;
+use super::local::transfer_error;
 use crate::errors::{hsm_error, internal_error, not_initialized};
 use crate::identities::access_keys::SECRET_LABEL;
 use crate::identities::signing_keys::{self, SIGNING_KEYS_LABEL, has_signing_keys};
@@ -123,6 +124,6 @@ impl<E: Env> RegionLinks<E> {
         self.host
             .hsm
             .import_secret(&own, &peer.public_key, &sealed.message, expected, &context, domain)
-            .map_err(|e| hsm_error(&e))
+            .map_err(|e| transfer_error(peer, &e))
     }
 }

@@ -8,13 +8,15 @@ use keyward_api::Operation;
 use keyward_authority::signing_request;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
+use keyward_hsm::HsmError;
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, Region};
 use keyward_raft::BoxFuture;
 use keyward_regions::{
     FeedPage, Links, LocalRegion, MaterialContext, RegionTransport, SealedMaterial, SealedSecret,
 };
 use keyward_state::{
-    AccessKeyView, Command, KeyView, MultiRegionKey, PeerRegion, SealedToken, State,
+    AccessKeyView, Command, KeyView, MultiRegionKey, PeerRegion, RegionVersion, SealedToken,
+    SecretsCommand, State,
 };
 
 use super::{AUTHORITY_REPLACED_AFTER, RegionLinks};
@@ -145,7 +147,7 @@ impl<E: Env> LocalRegion for RegionLinks<E> {
                         &context.bytes(),
                         domain,
                     )
-                    .map_err(|e| hsm_error(&e))?;
+                    .map_err(|e| transfer_error(peer, &e))?;
                 tokens.push((material, token));
             }
             if on(Bug::TokensMixedUp)
@@ -176,28 +178,9 @@ impl<E: Env> LocalRegion for RegionLinks<E> {
         certificate: Vec<u8>,
     ) -> BoxFuture<'a, Result<(), KmsError>> {
         Box::pin(async move {
-            let state = self.host.node.state();
-            if state.peer_region(region).is_some_and(|peer| peer.ca_certificate == certificate) {
-                return Ok(());
-            }
-            // Each node adds the certificate to those that it trusts. So the certificate must be
-            // valid, and the other Region must not replace it all the time.
-            let now = self.host.boot_now();
-            let replaced = self.links.get(region).authority_replaced;
-            if replaced.is_some_and(|at| now < at + AUTHORITY_REPLACED_AFTER) {
-                return Err(invalid_state(format!("{region} has just replaced its authority")));
-            }
-            let parsed = x509_parser::parse_x509_certificate(&certificate);
-            if !parsed.is_ok_and(|(rest, parsed)| rest.is_empty() && parsed.is_ca()) {
-                return Err(KmsError::validation(format!(
-                    "{region} has announced an invalid certificate of its authority"
-                )));
-            }
-            tracing::warn!(%region, "another Region has replaced its certificate authority");
-            let command = Command::ReplacePeerAuthority { region: region.clone(), certificate };
-            LocalRegion::change(self, command).await?;
-            self.links.update(region, |link| link.authority_replaced = Some(now));
-            Ok(())
+            let peer = self.host.node.state().peer_region(region).cloned();
+            let peer = peer.ok_or_else(|| invalid_state(format!("{region} is not linked")))?;
+            self.accept_authority(&peer, certificate).await
         })
     }
 
@@ -247,7 +230,56 @@ impl<E: Env> LocalRegion for RegionLinks<E> {
     }
 }
 
+/// Converts the error of opening what `peer` has sealed for this Region.
+pub(super) fn transfer_error(peer: &PeerRegion, error: &HsmError) -> KmsError {
+    match error {
+        HsmError::RootsUnavailable { .. } => hsm_error(error),
+        _ => invalid_state(format!(
+            "what {} has sealed does not open ({error}). After `keyward secrets replace` in one of \
+             the Regions, the other one needs a new peer bundle",
+            peer.region
+        )),
+    }
+}
+
 impl<E: Env> RegionLinks<E> {
+    /// Trusts a new authority of `peer`, which the authority in that row has authenticated.
+    pub(super) async fn accept_authority(
+        &self,
+        peer: &PeerRegion,
+        certificate: Vec<u8>,
+    ) -> Result<(), KmsError> {
+        if peer.ca_certificate == certificate {
+            return Ok(());
+        }
+        // Each node adds the certificate to those that it trusts. So the certificate must be valid,
+        // and the other Region must not replace it all the time.
+        let (region, now) = (&peer.region, self.host.boot_now());
+        let replaced = self.links.get(region).authority_replaced;
+        if replaced.is_some_and(|at| now < at + AUTHORITY_REPLACED_AFTER) {
+            return Err(invalid_state(format!("{region} has just replaced its authority")));
+        }
+        let parsed = x509_parser::parse_x509_certificate(&certificate);
+        if !parsed.is_ok_and(|(rest, parsed)| rest.is_empty() && parsed.is_ca()) {
+            return Err(KmsError::validation(format!(
+                "{region} has announced an invalid certificate of its authority"
+            )));
+        }
+        tracing::warn!(%region, "another Region has replaced its certificate authority");
+        let command = if self.host.node.state().version() >= RegionVersion::HISTORIES {
+            Command::Secrets(Box::new(SecretsCommand::ReplacePeerAuthority {
+                region: region.clone(),
+                former: peer.ca_certificate.clone(),
+                certificate,
+            }))
+        } else {
+            Command::ReplacePeerAuthority { region: region.clone(), certificate }
+        };
+        LocalRegion::change(self, command).await?;
+        self.links.update(region, |link| link.authority_replaced = Some(now));
+        Ok(())
+    }
+
     /// Charges this Region's quotas for replicas that were created here and primaries that moved
     /// here: two CreateKey calls and one UpdatePrimaryRegion call (AWS KMS developer guide,
     /// "Request quotas").

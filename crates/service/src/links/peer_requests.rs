@@ -8,13 +8,14 @@ use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, PeerAction, PeerR
 use keyward_raft::BoxFuture;
 use keyward_regions::{
     LocalRegion, MATERIALS_PER_REQUEST, MaterialContext, RegionRequest, RegionResponse,
-    SealedMaterial, decode, serve_pull,
+    SealedMaterial, decode, encode, serve_pull,
 };
 use keyward_state::{MultiRegionKey, PeerRegion, SealedToken, State, codec};
 use zeroize::Zeroizing;
 
 use super::RegionLinks;
 use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
+use crate::host::STEP_TIMEOUT;
 
 impl<E: Env> RegionLinks<E> {
     /// Handles a request of another Region's node, which the connection has authenticated.
@@ -25,6 +26,21 @@ impl<E: Env> RegionLinks<E> {
         self: &Arc<Self>,
         from: Region,
         from_id: [u8; 16],
+        body: Vec<u8>,
+    ) -> BoxFuture<'static, Result<Vec<u8>, KmsError>> {
+        self.handle_certified_request(from, from_id, None, body)
+    }
+
+    /// Like [`Self::handle_region_request`]. `authority` is the certificate (DER) of that Region's
+    /// authority when the connection began, if the transport has certificates.
+    ///
+    /// # Errors
+    /// Also fails if that authority was replaced since.
+    pub fn handle_certified_request(
+        self: &Arc<Self>,
+        from: Region,
+        from_id: [u8; 16],
+        authority: Option<Arc<Vec<u8>>>,
         body: Vec<u8>,
     ) -> BoxFuture<'static, Result<Vec<u8>, KmsError>> {
         let this = Arc::clone(self);
@@ -40,9 +56,16 @@ impl<E: Env> RegionLinks<E> {
                 KmsError::new(ErrorCode::DependencyTimeoutException, error.to_string())
             })?;
             let (peer, role) = approved(&state, &from, from_id)?;
+            // A sender can delay the body of its request until an operator has added a new bundle.
+            if authority.is_some_and(|authority| *authority != peer.ca_certificate) {
+                let why = "the Region's authority was replaced: connect again";
+                return Err(KmsError::new(ErrorCode::DependencyTimeoutException, why));
+            }
             let action = match &request {
                 // An announced authority has the same effect as the one in a page of the feed.
-                RegionRequest::Pull(_) | RegionRequest::Announce { .. } => PeerAction::ReadFeed,
+                RegionRequest::Pull(_)
+                | RegionRequest::Announce { .. }
+                | RegionRequest::HasBundle { .. } => PeerAction::ReadFeed,
                 RegionRequest::Materials { .. } => PeerAction::FetchKeyMaterial,
                 RegionRequest::AccessKeySecrets(_) | RegionRequest::SigningKeys { .. } => {
                     PeerAction::FetchAccessKeySecrets
@@ -77,10 +100,17 @@ impl<E: Env> RegionLinks<E> {
                     return Ok(this.forwarded_handler()?.serve(from, request).await.into_message());
                 }
                 RegionRequest::Announce { ca_certificate } => {
-                    match this.trust_authority(&from, ca_certificate).await {
+                    match this.accept_authority(&peer, ca_certificate).await {
                         Ok(()) => RegionResponse::Accepted,
                         Err(error) => RegionResponse::Rejected(error.to_string()),
                     }
+                }
+                // Only an operator's peer bundle changes the key, and it has its authority too.
+                RegionRequest::HasBundle { public_key } if public_key == peer.public_key => {
+                    RegionResponse::Accepted
+                }
+                RegionRequest::HasBundle { .. } => {
+                    RegionResponse::Rejected("another peer bundle was added here".into())
                 }
             };
             let version = codec::version_of(&body).min(state.version());
@@ -91,6 +121,20 @@ impl<E: Env> RegionLinks<E> {
                 invalid_state(format!("the response needs a later link version than {version}"))
             })
         })
+    }
+
+    /// Returns whether a node of `peer` answers that it has a peer bundle with this public key.
+    pub(crate) async fn has_bundle(&self, peer: &Arc<PeerRegion>, public_key: &[u8]) -> bool {
+        let Some(transport) = self.transport.get() else { return false };
+        let request = encode(&RegionRequest::HasBundle { public_key: public_key.to_vec() });
+        for endpoint in &peer.endpoints {
+            let sent =
+                transport.call(Arc::clone(peer), endpoint.clone(), request.clone(), STEP_TIMEOUT);
+            if let Ok(response) = sent.await {
+                return matches!(decode(&response), Ok(RegionResponse::Accepted));
+            }
+        }
+        false
     }
 
     async fn serve_secrets(

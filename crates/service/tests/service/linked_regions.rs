@@ -134,6 +134,33 @@ async fn eventually<T: Send>(find: impl Fn() -> Option<T> + Sync) -> Option<T> {
 }
 
 #[tokio::test]
+async fn a_request_from_a_connection_of_a_replaced_authority_gets_no_answer() {
+    let regions = LinkedRegions::start().await;
+    let (own, other) = (regions.primary.node().state(), regions.replica.node().state());
+    let public_key = other.region_key.as_ref().unwrap().public_key.clone();
+    let send = async |authority: &[u8]| {
+        let request = encode(&RegionRequest::HasBundle { public_key: public_key.clone() });
+        let (region, authority) = (REPLICA.parse().unwrap(), Some(Arc::new(authority.to_vec())));
+        let links = &regions.primary.links;
+        let sent = links.handle_certified_request(region, other.region_id(), authority, request);
+        sent.await.map(|bytes| decode::<RegionResponse>(&bytes).unwrap())
+    };
+    // The lease can expire on a busy machine.
+    let current = &own.peer_region(&REPLICA.parse().unwrap()).unwrap().ca_certificate;
+    let answer = loop {
+        assert!(send(b"replaced").await.is_err());
+        match send(current).await {
+            Ok(answer) => break answer,
+            Err(error) => assert!(!error.message.contains("was replaced"), "{error}"),
+        }
+        RealEnv.sleep(Duration::from_millis(50)).await;
+    };
+    assert_eq!(answer, RegionResponse::Accepted);
+    let earlier = regions.ask(&RegionRequest::HasBundle { public_key: vec![4; 65] }).await;
+    assert!(matches!(earlier, RegionResponse::Rejected(_)), "{earlier:?}");
+}
+
+#[tokio::test]
 async fn a_link_of_an_earlier_version_gets_no_row_that_it_cannot_decode() {
     let LinkedRegions { primary, replica, directory: _directory } = LinkedRegions::start().await;
     let operator = caller(OPERATOR, Issuer::Own);

@@ -387,6 +387,29 @@ fn former_authorities_are_limited_and_come_only_from_the_current_one() {
     assert_eq!(set(&peer.ca_certificate, vec![vec![9; 100_000]]), (false, listed));
 }
 
+#[test]
+fn an_announcement_that_a_new_peer_bundle_overtakes_changes_nothing() {
+    let mut test = MultiRegionTest::new();
+    let (victim, region) = (&mut test.regions[VICTIM], region_name(MALICIOUS));
+    let version = keyward_state::RegionVersion::HISTORIES;
+    victim.run(Command::FinalizeUpgrade { version, nodes: [1].into() }).expect("finalized");
+    let mut peer =
+        keyward_state::PeerRegion::clone(victim.state.peer_region(&region).expect("a link"));
+    let exposed = std::mem::replace(&mut peer.ca_certificate, vec![7]);
+    victim.run(Command::AddRegion { peer }).expect("a new peer bundle");
+    let mut announce = |former: Vec<u8>| {
+        let command = keyward_state::SecretsCommand::ReplacePeerAuthority {
+            region: region.clone(),
+            former,
+            certificate: vec![8],
+        };
+        let is_accepted = victim.run(Command::Secrets(Box::new(command))).is_ok();
+        (is_accepted, victim.state.peer_region(&region).expect("a link").ca_certificate.clone())
+    };
+    assert_eq!(announce(exposed), (false, vec![7]));
+    assert_eq!(announce(vec![7]), (true, vec![8]));
+}
+
 /// Small counters, and extreme ones.
 fn counter() -> impl Strategy<Value = u64> {
     prop_oneof![3 => 0..6_u64, 1 => Just(500_000), 1 => Just(1 << 40), 1 => Just(u64::MAX)]
