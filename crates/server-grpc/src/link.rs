@@ -20,7 +20,7 @@ use keyward_service::Kms;
 use keyward_state::PeerRegion;
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use tower::service_fn;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::{Zeroize, Zeroizing};
@@ -63,10 +63,10 @@ impl LinkService for LinkServiceHandler {
         &self,
         request: Request<v1::LinkFrame>,
     ) -> Result<Response<v1::LinkFrame>, Status> {
-        let identity = request.peer().map(|peer| peer.identity.clone());
-        let (region, id) = match identity {
-            Some(PeerIdentity::Region(region, id)) => (region, id),
-            Some(PeerIdentity::Unrecognized(why)) => {
+        let peer = request.peer().map(|peer| (peer.identity.clone(), Arc::clone(&peer.authority)));
+        let (region, id, authority) = match peer {
+            Some((PeerIdentity::Region(region, id), authority)) => (region, id, authority),
+            Some((PeerIdentity::Unrecognized(why), _)) => {
                 return Err(status(KmsError::new(ErrorCode::AccessDeniedException, why)));
             }
             _ => {
@@ -76,8 +76,8 @@ impl LinkService for LinkServiceHandler {
                 )));
             }
         };
-        let body =
-            self.kms.links.handle_region_request(region, id, body_of(request.into_inner())).await;
+        let body = body_of(request.into_inner());
+        let body = self.kms.links.handle_certified_request(region, id, Some(authority), body).await;
         body.map(|body| Response::new(frame(body))).map_err(status)
     }
 }
@@ -125,7 +125,14 @@ impl GrpcRegionTransport {
         match RealEnv.timeout(timeout, client.call(request)).await {
             None => Err("the request timed out".to_owned()),
             Some(Ok(response)) => Ok(body_of(response.into_inner())),
-            Some(Err(error)) => Err(crate::describe(&error)),
+            Some(Err(error)) => {
+                // The other Region has identified this one when the connection began. Only a new
+                // connection gains from a peer bundle that its operator has added since.
+                if error.code() == Code::PermissionDenied {
+                    self.channels.lock().remove(&(peer.region.clone(), endpoint));
+                }
+                Err(crate::describe(&error))
+            }
         }
     }
 
