@@ -266,7 +266,12 @@ impl Terminator {
             Some(other) => {
                 static LIMIT: LogLimit = LogLimit::new();
                 let why = format!("{host}:{port} is {other}, not node {node}");
-                if let Some(suppressed) = LIMIT.allow(RealEnv.boot_now()) {
+                // The leader keeps calling lost nodes, whose addresses other nodes may have now.
+                let is_lost = self
+                    .clock
+                    .node()
+                    .is_some_and(|own| own.state().lost.contains_key(&node) || own.is_recovering());
+                if !is_lost && let Some(suppressed) = LIMIT.allow(RealEnv.boot_now()) {
                     tracing::warn!(%why, suppressed,
                         "a node's address leads elsewhere: node.advertise must be its own");
                 }
