@@ -10,14 +10,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use keyward_authority::signing_request;
-use keyward_console::output::{Format, outln, print_fields};
+use keyward_console::output::{Format, objects, outln, print_fields, print_list};
 use keyward_console::{Failure, NewFile, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, PrincipalArn, Timestamp};
 use keyward_raft::{RocksStore, state_after_log};
 use keyward_service::{QueuedOperator, open_authority};
-use keyward_state::Table;
-use serde_json::json;
+use keyward_state::{State, Table};
+use serde_json::{Value, json};
 
 use crate::config::{Config, Overrides};
 use crate::credentials::queue_operator;
@@ -91,6 +91,7 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
     key_file.write(pem::encode("PRIVATE KEY", &key).as_bytes())?;
     let queued = QueuedOperator { arn, serial: issued.serial, not_after: issued.not_after };
     queue_operator(&data, &queued)?;
+    let earlier = valid_certificates(&state, now);
     match format {
         Format::Json => print_fields(
             format,
@@ -98,14 +99,39 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
                 ("OperatorArn", json!(queued.arn.to_string())),
                 ("OperatorCert", json!(cert_path)),
                 ("OperatorKey", json!(key_path)),
+                ("StillValid", json!(objects(&["OperatorArn", "SerialNumber"], &earlier))),
             ],
         ),
-        Format::Table => outln!(
-            "wrote {} and {}\nStart this node: it registers {} as soon as the Region has a leader.",
-            cert_path.display(),
-            key_path.display(),
-            queued.arn
-        ),
+        Format::Table => {
+            outln!("wrote {} and {}", cert_path.display(), key_path.display());
+            outln!(
+                "Start this node: it registers {} as soon as the Region has a leader.",
+                queued.arn
+            );
+            warn_of_valid_certificates(&earlier);
+        }
     }
     Ok(())
+}
+
+/// Returns the ARN and the serial number of each certificate that an operator can still call with.
+fn valid_certificates(state: &State, now: Timestamp) -> Vec<Vec<Value>> {
+    let operators = state.operators().filter(|operator| !operator.is_disabled());
+    let rows = operators.flat_map(|operator| {
+        let valid = operator.certificates.iter().filter(move |(_, record)| record.is_valid(now));
+        valid.map(|(serial, _)| vec![json!(operator.arn.as_str()), json!(hex::encode(serial))])
+    });
+    rows.collect()
+}
+
+fn warn_of_valid_certificates(rows: &[Vec<Value>]) {
+    if rows.is_empty() {
+        return;
+    }
+    outln!("\nA lost certificate stays valid. These still work:\n");
+    print_list(Format::Table, "StillValid", &["OperatorArn", "SerialNumber"], rows);
+    outln!(
+        "\nRevoke each lost one: keyward principal revoke ARN SERIAL\n\
+         If somebody else may have its key, also run `keyward secrets replace`."
+    );
 }
