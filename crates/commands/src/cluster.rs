@@ -249,6 +249,12 @@ fn print_status(format: Format, status: &v1::ClusterStatusResponse, verdict: Opt
             ms => format!(" (moved ahead by {} h)", ms / 3_600_000),
         };
         let leader = status.leader_id.map_or("none".to_owned(), |id| format!("node {id}"));
+        if status.rehearsal {
+            outln!(
+                "This is a rehearsal: a copy that tests a backup. It has no contact with the real \
+                 Region, and its changes are never backed up.\n"
+            );
+        }
         if status.voters_change {
             outln!(
                 "The voters are changing: until that is done, the Region needs a majority of the \
@@ -279,6 +285,7 @@ fn print_status(format: Format, status: &v1::ClusterStatusResponse, verdict: Opt
             "Nodes": objects(&columns, &rows),
             "RegionVersion": versions.region(),
             "UpgradePending": versions.is_pending(),
+            "Rehearsal": status.rehearsal,
         });
         if let Some(verdict) = verdict {
             shown["Health"] = json!(verdict.health.name());

@@ -3,7 +3,7 @@
 //! * [`Config`] is its configuration, from a file and variables (`config/`), and [`RootSpec`] one of its root keys.
 //! * [`run`] starts it, and runs it until shutdown.
 //! * [`init`] creates a Region, and [`join`] adds a node to one.
-//! * [`recover`], [`resume`], [`recover_operator`], [`readdress`] and [`SnapshotCommand`] are for
+//! * [`recover`], [`resume`], [`recover_operator`], [`readdress`] and [`restore`] are for
 //!   disasters.
 //!
 //! **Invariant:** this crate reads files and starts the layers below. Those layers decide what a
@@ -19,6 +19,7 @@
 //! * `snapshot/` saves, verifies and restores backups. `recovery_key/` has the key that opens them.
 //! * `issuer_client.rs` fetches the keys of OpenID Connect issuers, and `store_connector.rs` reaches
 //!   custom key stores. Both connect through `outbound.rs`.
+//! * `rehearsal.rs` keeps a copy that only tests a backup on its machine.
 //! * `stopped.rs` opens the disks of a stopped node, for the commands that repair it.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -44,6 +45,7 @@ mod readdress;
 mod recover;
 mod recover_operator;
 pub mod recovery_key;
+mod rehearsal;
 mod resume;
 mod roots;
 mod server;
@@ -69,11 +71,13 @@ pub use observe::{start_log, start_metrics};
 pub use readdress::{ReaddressArgs, readdress};
 pub use recover::{RecoverArgs, recover};
 pub use recover_operator::{RecoverOperatorArgs, recover_operator};
+pub use rehearsal::{PARENT_VARIABLE, end_with_parent};
 pub use resume::{ResumeArgs, resume};
-pub use roots::{AwsKmsOptions, TpmOptions};
+pub use roots::{AwsKmsOptions, TpmOptions, record_of_roots};
 pub use roots::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirOptions};
 pub use server::{RunMode, check, run, run_for_development};
 pub use setup::{InitArgs, JoinArgs, NodeArgs, init, invite, join};
-pub use snapshot::{NodeRootsArgs, SnapshotCommand, snapshot, verify_signer};
+pub use snapshot::{NodeRootsArgs, SnapshotFileCommand, snapshot, verify_signer};
+pub use snapshot::{RestoreArgs, StoreContents, restore};
 pub use stop::shutdown_signal;
 pub use watch::CLOCK_OFFSET_WARNING_MS;

@@ -276,6 +276,11 @@ async fn run_node(
     let node = start_node(&config, id, transport).await?;
     let certificate_reloader = CertificateReloader { id, tls: grpc_server.terminator() };
     let state = node.state();
+    // No listener has accepted a connection yet.
+    let is_rehearsal = state.is_rehearsal();
+    if is_rehearsal {
+        crate::rehearsal::check_config(&config)?;
+    }
     if development.is_some() {
         Development::check(&config, &state)?;
     }
@@ -309,14 +314,20 @@ async fn run_node(
     drop(state);
     let audit = open_trail(&config, id).await?;
     let kms = Kms::new(node, hsm, roots, audit, mode == RunMode::Serve);
-    let links = Arc::new(GrpcRegionTransport::default());
-    links.use_region_time(kms.node());
-    kms.links.set_region_transport(links);
-    kms.links.set_region_delays(config.regions.delays());
     let (latest, reloaded) = tokio::sync::watch::channel(config.clone());
-    if mode == RunMode::Serve {
-        kms.issuers.set_client(Arc::new(HttpsIssuers(reloaded.clone())));
-        kms.key_stores.set_connector(Arc::clone(&stores) as _);
+    if is_rehearsal {
+        tracing::warn!("this node is a rehearsal: it contacts no Region, key store or issuer");
+        kms.cluster.admit_rehearsal();
+    } else {
+        // Every connection that leaves the Region belongs here.
+        let links = Arc::new(GrpcRegionTransport::default());
+        links.use_region_time(kms.node());
+        kms.links.set_region_transport(links);
+        kms.links.set_region_delays(config.regions.delays());
+        if mode == RunMode::Serve {
+            kms.issuers.set_client(Arc::new(HttpsIssuers(reloaded.clone())));
+            kms.key_stores.set_connector(Arc::clone(&stores) as _);
+        }
     }
     if aws_server.is_some() {
         RealEnv.spawn(aws_certificate::keep_current(grpc_server.terminator(), reloaded.clone()));
@@ -328,7 +339,7 @@ async fn run_node(
         development.start(&kms);
     }
     if mode == RunMode::Serve {
-        if std::env::var_os(LAZY_RSA_STOCK).is_none_or(|value| value.is_empty()) {
+        if !is_rehearsal && std::env::var_os(LAZY_RSA_STOCK).is_none_or(|value| value.is_empty()) {
             kms.stock_rsa_keys();
         }
         kms.open_domain_keys_early();
@@ -485,8 +496,9 @@ async fn start_node(
         Failure::new(format!("cannot open the data directory {}: {e}", config.node.data.display()))
             .next(
                 "check whether another keyward process uses it, and whether the disk is full. If a \
-                 file is damaged or missing: remove the node (`keyward cluster remove`), empty its \
-                 data directory, and join it again with a new id (`keyward cluster invite`)",
+                 file is damaged or missing: remove the node (`keyward cluster remove`), move its \
+                 data directory aside, and join it again with a new id (`keyward cluster invite`). \
+                 Keep the old directory, since it may hold the only copy of a key",
             )
     })?;
     let node_config = NodeConfig::new(id, config.address(), config.timers.timers());

@@ -253,6 +253,7 @@ impl OperatorService for OperatorServiceHandler {
                 voters_change: cluster.voters_change,
                 operators_not_after: cluster.operators_expire.map(date),
                 region_version: cluster.version.number().into(),
+                rehearsal: cluster.is_rehearsal,
             })
         })
         .await

@@ -1,4 +1,5 @@
-//! Operation of the cluster: its creation, members, domain keys, roots, upgrades and backups.
+//! Operation of the cluster: its creation, members, domain keys, roots, upgrades, backups and
+//! their rehearsals.
 
 pub(crate) mod domain_keys;
 pub(crate) mod founding;
@@ -6,6 +7,7 @@ pub(crate) mod joining;
 pub(crate) mod last_backup;
 pub(crate) mod members;
 mod recovery_key;
+mod rehearsal;
 pub(crate) mod root_needs;
 pub(crate) mod roots;
 pub(crate) mod snapshot;

@@ -9,6 +9,7 @@ pub(crate) mod metrics;
 pub(crate) mod operator_call;
 pub(crate) mod parameters;
 pub(crate) mod record;
+mod rehearsal;
 mod retries;
 mod web_identity_call;
 
@@ -202,6 +203,9 @@ async fn under_lease<E: Env, K: Kind<E>>(
             caller.inspect(|caller| kms.identities.record_use(caller));
             progress.identify(identity.as_ref());
             confine_backup(name, identity.as_ref())?;
+            if state.is_rehearsal() {
+                rehearsal::confine(name)?;
+            }
             let date = Timestamp(wall.0 + state.clock_offset_ms);
             let is_holder_key = false;
             let attempt = &mut Attempt {

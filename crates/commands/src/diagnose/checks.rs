@@ -110,7 +110,15 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(Check::run("nodes", &facts.status, |c, status| nodes(c, status, now)));
     findings.extend(Check::run("roots", &facts.roots, roots));
-    if has_backups {
+    if status.is_some_and(|status| status.rehearsal) {
+        // It refuses backups and recovery keys, so their checks could give no advice.
+        findings.push(Finding {
+            check: "rehearsal",
+            severity: Severity::Warning,
+            detail: "this is a rehearsal: these findings say nothing about the real Region".into(),
+            next: Some("stop it when you are done (docs/operate/rehearsals.md)"),
+        });
+    } else if has_backups {
         findings.extend(Check::run("recovery-key", &facts.recovery_key, |c, key| {
             recovery_key(c, key.as_ref())
         }));
@@ -160,7 +168,7 @@ fn nodes(check: &mut Check, status: &v1::ClusterStatusResponse, now: i64) -> Str
         check.add(Severity::Problem, verdict.reasons.join("; "), "keyward cluster status");
     }
     let voters = status.nodes.iter().filter(|node| node.role == "voter").count();
-    if voters < 3 {
+    if voters < 3 && !status.rehearsal {
         let detail = format!("with {voters} of 3 voters, the loss of any node stops the Region");
         check.add(Severity::Warning, detail, "keyward cluster invite");
     }
@@ -257,7 +265,10 @@ fn operators(check: &mut Check, all: &[v1::Principal], has_outside: bool, now: i
         principal.kinds.iter().any(|kind| kind == "operator") && !principal.disabled && is_certified
     };
     let count = all.iter().filter(can_call).count();
-    if count < 2 {
+    // The operator that a restore creates stands in for one whose key may be lost.
+    let named =
+        all.iter().filter(can_call).filter(|it| !keyward_state::is_operator_of_restore(&it.arn));
+    if named.count() < 2 {
         check.add(
             Severity::Warning,
             "there is only one operator: if that key is lost, a node must be stopped to get another",

@@ -38,6 +38,8 @@ pub struct ClusterStatus {
     /// When the last certificate of an operator expires.
     pub operators_expire: Option<Timestamp>,
     pub version: RegionVersion,
+    /// Whether the Region is a copy that was restored only to test a backup.
+    pub is_rehearsal: bool,
 }
 
 /// The status of one node. `status` is None if the node does not respond.
@@ -111,6 +113,7 @@ impl<E: Env> Cluster<E> {
             voters_change: self.host.node.in_joint_consensus(),
             operators_expire: operators_expire(&state),
             version: state.version(),
+            is_rehearsal: state.is_rehearsal(),
         })
     }
 
