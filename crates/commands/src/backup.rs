@@ -4,9 +4,11 @@
 //! * `layout.rs`: the names of the objects, and the manifest.
 //! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs` and `retention.rs`.
 //! * `contents.rs` lists and fetches, and `verify.rs` verifies. They need no Region.
+//! * `rehearse.rs`: restores a snapshot, and uses its keys.
 
-mod contents;
-mod layout;
+pub(crate) mod contents;
+pub(crate) mod layout;
+mod rehearse;
 mod retention;
 mod run;
 mod snapshots;
@@ -46,6 +48,14 @@ The exit status is 0 only if everything was stored. If a node is down, the rest 
   keyward backup fetch --from /mnt/backups/eu-west-1 --snapshot newest.snapshot
   keyward backup fetch --from /mnt/backups/eu-west-1 --audit trails && keyward audit query --directory trails/node-1")]
     Fetch(contents::FetchArgs),
+    /// Prove that the newest snapshot restores, and that every key in it works. Touches no Region
+    #[command(after_help = "Examples:
+  keyward backup rehearse --from /mnt/backups/eu-west-1 --config /etc/keyward/keyward.toml --max-age 2h
+  keyward backup rehearse --from /mnt/backups/eu-west-1 --recovery-key recovery.key
+
+The command restores a copy in memory, starts it on loopback, uses every key material, and removes the copy.
+The exit status is 0 only if no material failed, and at least one passed if the snapshot has keys.")]
+    Rehearse(Box<rehearse::RehearseArgs>),
 }
 
 /// The store that a command reads.
@@ -58,7 +68,11 @@ pub struct StoreArgs {
     s3: S3Options,
 }
 
-fn open(connect: &ConnectArgs, location: &str, s3: &S3Options) -> Result<Store, Failure> {
+pub(crate) fn open(
+    connect: &ConnectArgs,
+    location: &str,
+    s3: &S3Options,
+) -> Result<Store, Failure> {
     Store::open(location, s3, Duration::from_secs(STORE_TIMEOUT_FACTOR * connect.timeout))
 }
 
@@ -100,5 +114,6 @@ pub async fn backup(connect: &ConnectArgs, command: BackupCommand) -> Result<(),
         BackupCommand::List(store) => contents::list(connect, &store).await,
         BackupCommand::Verify(args) => verify::verify(connect, &args).await,
         BackupCommand::Fetch(args) => contents::fetch(connect, &args).await,
+        BackupCommand::Rehearse(args) => Box::pin(rehearse::rehearse(connect, &args)).await,
     }
 }

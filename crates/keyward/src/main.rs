@@ -89,6 +89,7 @@ fn start(cli: Cli) -> ExitCode {
 }
 
 async fn run(cli: Cli) -> Result<(), Failure> {
+    keyward_node::end_with_parent()?;
     let format = cli.format();
     match cli.command {
         Command::Server { file, overrides } => {

@@ -11,6 +11,7 @@ use keyward_console::output::{
 use keyward_console::{AtomicFile, ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_object_store::{Object, Store, file_failure};
+use keyward_snapshot::Header;
 use serde_json::{Value, json};
 
 use super::layout::{self, Manifest, StoredSnapshot, Trails};
@@ -106,7 +107,7 @@ pub async fn list(connect: &ConnectArgs, args: &StoreArgs) -> Result<(), Failure
 pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failure> {
     let (store, mut fields) = (args.store.open(connect)?, Vec::new());
     if let Some(path) = &args.snapshot {
-        let snapshot = fetch_snapshot(&store, args.name.as_deref(), path).await?;
+        let (snapshot, _) = fetch_snapshot(&store, args.name.as_deref(), path).await?;
         let taken = format_time(snapshot.taken_ms);
         fields.extend([
             ("File", json!(path)),
@@ -148,11 +149,12 @@ fn newest(
     .next("correct this machine's clock, or pass --name a snapshot of `keyward backup list`"))
 }
 
-async fn fetch_snapshot(
+/// Copies the named snapshot, or else the newest, to a new file, and checks that it is complete.
+pub async fn fetch_snapshot(
     store: &Store,
     name: Option<&str>,
     path: &Path,
-) -> Result<StoredSnapshot, Failure> {
+) -> Result<(StoredSnapshot, Header), Failure> {
     if path.symlink_metadata().is_ok() {
         return Err(Failure::new(format!("{} already exists", path.display()))
             .next("pass --snapshot a new file"));
@@ -169,15 +171,15 @@ async fn fetch_snapshot(
     store.download(&snapshot.object.name, file.draft().0).await?;
     let written = std::fs::File::open(file.draft().1).map_err(file_failure("read", path))?;
     // An older snapshot loses changes, so only a person may choose one.
-    snapshots::check(&written).and_then(|(header, _)| snapshot.check_name(&header)).map_err(
-        |failure| {
-            failure.about(store.url(&snapshot.object.name)).next(
-                "`keyward backup verify` shows which snapshots are intact: fetch one with --name",
-            )
-        },
-    )?;
+    let checked = snapshots::check(&written)
+        .and_then(|(header, _)| snapshot.check_name(&header).map(|()| header));
+    let header = checked.map_err(|failure| {
+        failure
+            .about(store.url(&snapshot.object.name))
+            .next("`keyward backup verify` shows which snapshots are intact: fetch one with --name")
+    })?;
     file.commit().map_err(file_failure("write", path))?;
-    Ok(snapshot)
+    Ok((snapshot, header))
 }
 
 pub async fn fetch_trail(

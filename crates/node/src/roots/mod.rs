@@ -162,8 +162,6 @@ pub struct OfflineRoots {
     pub others: Vec<Arc<dyn RootProvider>>,
     /// Roots that could not be opened, with the reason.
     pub unavailable: Vec<String>,
-    /// The descriptions of the roots in `own`.
-    pub own_specs: Vec<RootSpec>,
 }
 
 fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, InputError> {
@@ -200,6 +198,12 @@ fn open_configured(config: &Config) -> Result<OpenedRoot, Failure> {
     }
     let first_start = !config.node.data.join("state").exists();
     config.root.open(first_start, config.hsm.allow_unlocked)
+}
+
+/// Returns the file that lists a node's roots. It exists from the node's first start on.
+#[must_use]
+pub fn record_of_roots(config: &Config) -> PathBuf {
+    config.node.data.join(ROOTS_FILE)
 }
 
 /// Returns the record of a node's roots, a table with the entry `root`. It is empty before the
@@ -303,10 +307,7 @@ pub fn open_offline(
             None => Ok(opened),
         });
         match opened {
-            Ok(opened) if is_own => {
-                roots.own.push(opened.provider);
-                roots.own_specs.push(spec.clone());
-            }
+            Ok(opened) if is_own => roots.own.push(opened.provider),
             Ok(opened) => roots.others.push(opened.provider),
             Err(why) => roots.unavailable.push(format!("{}: {why}", spec.location())),
         }
