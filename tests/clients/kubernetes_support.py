@@ -179,6 +179,16 @@ def inside(network):
             assert setns(own.fileno(), 0) == 0
 
 
+def mounted_path(volumes, mount):
+    """As the kubelet does, this creates a missing `subPath` with the mode of its volume."""
+    volume = volumes[mount["name"]]
+    path = volume / mount.get("subPath", "")
+    if not path.exists():
+        path.mkdir()
+        path.chmod(volume.stat().st_mode)
+    return path
+
+
 class Kubelet:
     """Runs pods as the API server has them: arguments, variables, volumes and security context, but no seccomp profile.
 
@@ -294,7 +304,7 @@ class Kubelet:
         config["process"]["rlimits"] = [
             {"type": "RLIMIT_MEMLOCK", "soft": self.locked_bytes, "hard": self.locked_bytes}
         ]
-        mounts = [(volumes[one["name"]], one["mountPath"], one.get("readOnly")) for one in spec["volumeMounts"]]
+        mounts = [(mounted_path(volumes, one), one["mountPath"], one.get("readOnly")) for one in spec["volumeMounts"]]
         for source, destination, is_read_only in [*mounts, (self.hosts, "/etc/hosts", True)]:
             flags = ["bind", "ro" if is_read_only else "rw"]
             config["mounts"].append({"source": str(source), "destination": destination, "options": flags})
@@ -318,6 +328,11 @@ class Kubelet:
             output += container.log.read_text()
             assert status == 0, output
         return output
+
+    def report(self, pod, **status):
+        """Tells the API server the status of a pod."""
+        patch = ["--subresource=status", "--type=merge", "--patch", json.dumps({"status": status})]
+        self.namespace.kubectl("patch", "pod", pod["metadata"]["name"], *patch)
 
     def stop(self, *names):
         """Ends pods as a deletion does. Each must exit with 0."""

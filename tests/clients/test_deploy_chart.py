@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import re
+import shutil
 import subprocess
 import tomllib
 
@@ -15,6 +16,7 @@ from programs import program
 from support import ACCOUNT, REGION, ROOT, TIMEOUT_SECONDS, run, wait_until
 
 CHART = ROOT / "deploy/helm/keyward"
+PAGE = ROOT / "docs/operate/kubernetes.md"
 NODES = ["keyward-0", "keyward-1", "keyward-2"]
 WITHOUT_KEY = f"region={REGION},withoutRecoveryKey=true"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="runc and network namespaces need root")
@@ -113,6 +115,37 @@ class Release:
     def back_up(self, job):
         self.namespace.kubectl("create", "job", job, "--from=cronjob/keyward-backup")
         return self.run_job(job)
+
+    def paste(self, title, changes=("", "")):
+        """Runs a section's block in an ordinary shell, and the pod of a restore that it starts. Returns the status."""
+        block = re.search(f"^## {title}\n.*?^```sh\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)[1]
+        if not (self.directory / "deploy").exists():
+            (self.directory / "deploy").symlink_to(ROOT / "deploy")
+        network = f"--net=/run/netns/{self.kubelet.networks[NODES[0]]}"
+        commands = {name: f"{program(name)} -n {self.namespace.name}" for name in ["kubectl", "helm"]}
+        commands["keyward"] = f"nsenter {network} {self.binary}"
+        script = "".join(f'{name}() {{ command {command} "$@"; }}\n' for name, command in commands.items())
+        variables = {"PATH": os.environ["PATH"], **self.namespace.variables, **self.variables}
+
+        def restores():
+            pods = self.namespace.get("pods", "?labelSelector=job-name=keyward-restore")["items"]
+            return {pod["metadata"]["uid"]: pod for pod in pods}
+
+        earlier = restores().keys()
+        command = ["bash", "-c", script + block.replace(*changes)]
+        with subprocess.Popen(command, cwd=self.directory, env=variables) as shell:
+            try:
+                wait_until(lambda: shell.poll() is not None or restores().keys() - earlier)
+                for pod in [pod for uid, pod in restores().items() if uid not in earlier]:
+                    phase = "Succeeded"
+                    try:
+                        self.kubelet.complete(pod)
+                    except AssertionError as failure:
+                        phase, self.failure = "Failed", str(failure)
+                    self.kubelet.report(pod, phase=phase)
+                return shell.wait(TIMEOUT_SECONDS)
+            finally:
+                shell.kill()
 
 
 @pytest.fixture
@@ -258,6 +291,87 @@ def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
         release.invite(name)
     assert_served(*NODES)
     release.back_up("after-restore")
+
+
+@needs_root
+@pytest.mark.integration
+def test_the_repairs_of_the_page_run_twice_and_lose_nothing_with_a_wrong_key(release, namespace):
+    kubelet, files = release.kubelet, release.directory
+    for name in ["recovery.key", "wrong.key"]:
+        release.offline("recovery-key", "create", name)
+    public = f"recoveryKey={files}/recovery.key.pub"
+    namespace.helm("install", "keyward", CHART, "--set", f"region={REGION},drainSeconds=0", "--set-file", public)
+    release.start(*NODES)
+    release.wait(*NODES)
+    release.write("bootstrap.secret", namespace.secret("keyward-bootstrap")["bootstrap.secret"])
+    release.write("operator.key", namespace.secret("keyward-operator")["operator.key"])
+    release.claim("--recovery-key=recovery.key")
+    release.upgrade("bootstrap.found=false")
+    app, blobs = release.access_key(), []
+
+    def back_up_new_key(job):
+        key = release.kms(app, NODES[0], "create_key")["KeyMetadata"]["KeyId"]
+        blobs.append(release.kms(app, NODES[0], "encrypt", KeyId=key, Plaintext=b"kept")["CiphertextBlob"])
+        release.back_up(job)
+
+    def assert_served(name):
+        for blob in blobs:
+            assert release.kms(app, name, "decrypt", CiphertextBlob=blob)["Plaintext"] == b"kept"
+
+    def claims():
+        return {claim["metadata"]["uid"] for claim in namespace.get("persistentvolumeclaims")["items"]}
+
+    def contents():
+        return {file: file.read_bytes() for file in kubelet.claim("").rglob("*") if file.is_file()}
+
+    # The id of another pod's node, and a second paste, delete no volume.
+    back_up_new_key("before")
+    wait_until(lambda: [node["Role"] for node in release.keyward("cluster", "status")["Nodes"]] == ["voter"] * 3)
+    ids = {node["Address"].split(".")[0]: node["Node"] for node in release.keyward("cluster", "status")["Nodes"]}
+    kubelet.stop(NODES[2])
+    release.wait(*NODES[:2])
+    for node, works in (NODES[1], False), (NODES[2], True), (NODES[2], False):
+        before = claims()
+        assert (release.paste("Replace a volume", ("node=3", f"node={ids[node]}")) == 0) is works
+        assert len(before - claims()) == works
+    shutil.rmtree(kubelet.claim(f"data-{NODES[2]}"))
+    release.keyward("cluster", "ca", "--out=ca.pem")
+    release.start(NODES[2])
+    release.wait(NODES[2])
+    assert_served(NODES[2])
+
+    for attempt in ["first", "second"]:
+        back_up_new_key(attempt)
+        kubelet.stop(*kubelet.running)
+        volumes, data = claims(), contents()
+        if attempt == "first":
+            (files / "recovery.key").rename(files / "right.key")
+            shutil.copy(files / "wrong.key", files / "recovery.key")
+            assert release.paste("Restore") != 0
+            assert "recovery key" in release.failure
+            assert (claims(), contents(), namespace.secret("recovery")) == (volumes, data, None)
+            (files / "right.key").rename(files / "recovery.key")
+        assert release.paste("Restore") == 0
+        assert claims() == volumes and contents().items() > data.items() and not namespace.secret("recovery")
+        release.start(*NODES)
+        release.wait(NODES[0])
+        (files / "certificate.pem").unlink()
+        release.claim()
+        for name in NODES[1:]:
+            release.invite(name)
+            assert_served(name)
+
+    with pytest.raises(AssertionError, match="pass --set storage.directory=restored-"):
+        release.upgrade("storage.directory=")
+
+    # Pasted again, the block leaves a Region that serves alone.
+    pod = namespace.pod(NODES[0])
+    kubelet.report(pod, phase="Running", conditions=[{"type": "Ready", "status": "True"}])
+    wait_until(lambda: namespace.get("statefulsets", "keyward")["status"].get("readyReplicas"))
+    values = namespace.helm("get", "values", "keyward")
+    assert release.paste("Restore") != 0
+    assert namespace.helm("get", "values", "keyward") == values
+    assert namespace.get("statefulsets", "keyward")["spec"]["replicas"] == len(NODES)
 
 
 @needs_root

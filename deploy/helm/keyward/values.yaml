@@ -57,6 +57,7 @@ settings: {}
 storage:
   size: 20Gi
   className: ""         # default: the cluster's
+  directory: ""         # the directory of each volume that its node uses; default: the whole volume
 
 backup:
   enabled: true
@@ -88,6 +89,7 @@ restore:
   keyFiles: [recovery.key] # the Secret's keys with the recovery key, or with its shares
   caFile: ""            # the Secret's key with the Region's CA file, if the recovery key is not pinned
   snapshot: ""          # a name from `keyward backup list`; default: the newest
+  directory: ""         # a new directory of that volume, so that its data stays; default: storage.directory
 
 resources:
   requests: {cpu: 500m, memory: 512Mi}

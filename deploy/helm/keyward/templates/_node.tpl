@@ -59,6 +59,11 @@
 {{- end }}
 {{- end }}
 
+{{/* The mount of a node's volume. Takes the directory in it, or nothing or a dot for all of it. */}}
+{{- define "keyward.dataMount" -}}
+- {name: data, mountPath: /var/lib/keyward{{ if and . (ne . ".") }}, subPath: {{ quote . }}{{ end }}}
+{{- end }}
+
 {{/* The volumes that a node's root needs, and their mounts. */}}
 {{- define "keyward.rootVolumes" -}}
 {{- with .Values.root.passphraseSecret }}

@@ -34,3 +34,11 @@
 {{- fail (print "settings." $setting " would disagree with the rest of the chart: set " $value " instead") }}
 {{- end }}
 {{- end }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- range dig "spec" "template" "spec" "containers" list $running }}
+{{- range .volumeMounts }}
+{{- if and (eq .name "data") .subPath (not $values.storage.directory) }}
+{{- fail (print "storage.directory is not set, so the nodes would return to their data from before a restore: pass --set storage.directory=" .subPath ", or a dot if you want that") }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -62,7 +62,7 @@ spec:
             failureThreshold: 3
           resources: {{ toJson .Values.resources }}
           volumeMounts:
-            - {name: data, mountPath: /var/lib/keyward}
+            {{- include "keyward.dataMount" (.Values.storage.directory | default "") | nindent 12 }}
             {{- range list "bootstrap" "founding" "invitations" }}
             {{- include "keyward.mount" . | nindent 12 }}
             {{- end }}

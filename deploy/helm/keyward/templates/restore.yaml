@@ -1,7 +1,8 @@
 {{- $restore := .Values.restore }}
 {{- $name := include "keyward.name" . }}
 {{- if $restore.keySecret }}
-# The volume of the first pod. The StatefulSet finds it by its name.
+{{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print "data-" $name "-0")) }}
+# The volume of the first pod, unless that has one. The StatefulSet finds it by its name.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -11,6 +12,7 @@ metadata:
   annotations: {helm.sh/resource-policy: keep}
 spec: {{- include "keyward.claim" .Values.storage | nindent 2 }}
 ---
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata: {{- include "keyward.metadata" (list . "-restore") | nindent 2 }}
@@ -56,7 +58,7 @@ spec:
             {{- include "keyward.settings" . | trim | nindent 12 }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
-            - {name: data, mountPath: /var/lib/keyward}
+            {{- include "keyward.dataMount" ($restore.directory | default .Values.storage.directory | default "") | nindent 12 }}
             - {name: work, mountPath: /tmp}
             - {name: discarded, mountPath: /run/discarded}
             {{- include "keyward.mount" "recovery" | nindent 12 }}
