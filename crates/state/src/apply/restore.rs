@@ -1,44 +1,75 @@
 //! Restoring a Region from a backup: how its state changes before the first node starts. This is
 //! not a command, because the restored Region has no log yet.
+//!
+//! * `restore/sources.rs` reads what else is left of the Region, and `restore/timeline.rs` orders it.
+//! * `restore/keys.rs` merges its keys, with `restore/materials.rs` and `restore/attachments.rs`.
+//! * `restore/entities.rs` merges IAM entities, and `revocations.rs` the other restrictions.
+//! * `restore/operators.rs` adds an operator, and `restore/rehearsal.rs` isolates a test copy.
+
+mod attachments;
+mod entities;
+mod keys;
+mod materials;
+mod operators;
+mod rehearsal;
+mod sources;
+mod timeline;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use keyward_model::{
-    DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, NodeId, PrincipalArn,
-    Timestamp,
+    CustomKeyStoreId, DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, NodeId,
+    PrincipalArn, Timestamp,
 };
-use keyward_sealed::{RootCopy, RootId};
+use keyward_sealed::{RootCopy, RootId, SealedToken};
 
+pub use self::keys::{LossCause, MergedKeys};
+pub use self::operators::{RESTORED_NODE_DISTANCE, is_operator_of_restore};
+pub use self::rehearsal::RehearsalAuthority;
+pub use self::sources::{RestoreSource, SourceRows, SourceSecret, is_deleted_later};
+use self::timeline::Timeline;
 use super::{EndedAccess, Tx};
+use crate::history::{HistoryCause, HistoryStart};
+use crate::key_store::KeyStore;
 use crate::multi_region::HistoryId;
-use crate::rows::{DomainKey, Key, PrincipalKinds, Root, Tombstone};
+use crate::rows::{DomainKey, Key, Root, Tombstone};
 use crate::state::State;
 use crate::store::Batch;
 
-/// How a restored Region differs from its backup.
+/// How a restored Region differs from its backup. Begin with [`RestorePlan::from_sources`].
 #[derive(Clone, Debug, Default)]
 pub struct RestorePlan {
     /// The id of the Region's new history. A Region begins one whenever it is restored, because it
     /// may have lost changes that other Regions know.
     pub history: HistoryId,
+    /// When the restore takes place, in Region time.
+    pub began: Timestamp,
     /// The id of the restored Region's only node. No node of the Region ever had this id.
     pub node: NodeId,
     /// The nodes that the Region had before, and their addresses. They count as lost.
     pub lost: BTreeMap<NodeId, String>,
     /// The roots of the new node. All other roots are removed.
     pub roots: Vec<RootId>,
-    /// Copies of domain keys, sealed for the roots in `roots` that have no copy in the backup.
+    /// Copies of domain keys, sealed for the roots in `roots` that have no copy in the backup. The
+    /// state of [`preview_restore`] shows which are needed.
     pub copies: Vec<(DomainKeyId, RootCopy)>,
     /// Tombstones of keys that were deleted after the backup. The restored Region deletes these
     /// keys. The number is zero if only a log has the deletion.
     pub deleted: Vec<Tombstone>,
-    /// Imported materials that were deleted after the backup ([`State::imports_deleted_later`]).
+    /// Imported materials that were deleted after the backup.
     pub deleted_materials: Vec<(KeyId, KeyMaterialId)>,
-    /// States of the Region that are not older than the backup. What they have revoked stays
-    /// revoked.
+    /// Other states of the Region, from any time and any history. Their keys are merged, and what
+    /// they have revoked stays revoked.
     pub later: Vec<State>,
+    /// The tokens of their materials that the backup lacks. Each is known to open.
+    pub tokens: BTreeMap<(KeyId, KeyMaterialId), SealedToken>,
+    /// Their custom key stores that the backup lacks. Each credential is known to open.
+    pub key_stores: BTreeMap<CustomKeyStoreId, Arc<KeyStore>>,
     /// A new operator, with the serial number and the expiry of its certificate.
     pub operator: Option<(PrincipalArn, (Vec<u8>, Timestamp))>,
+    /// Makes the Region a rehearsal, with this authority.
+    pub rehearsal: Option<RehearsalAuthority>,
 }
 
 /// Changes `state` as the plan says, and adds the changed rows to `batch`. Sessions, approvals,
@@ -54,53 +85,95 @@ pub fn restore(
 ) -> Result<EndedAccess, KmsError> {
     let now = state.time;
     let mut tx = Tx { state, batch, now };
-    let mut certainly_deleted = BTreeSet::new();
-    for tombstone in &plan.deleted {
-        tx.keep_deleted(tombstone)?;
-        match tombstone.number {
-            0 => tx.leave_in_token(tombstone.key),
-            _ => drop(certainly_deleted.insert(tombstone.key)),
-        }
-    }
-    for (key, material) in &plan.deleted_materials {
-        if let Some(key) = tx.state.key(key) {
-            tx.remove_import(Key::clone(key), *material);
-        }
-    }
     tx.replace_roots(plan)?;
-    // A node with a counter and without a root counts as removed (`State::was_removed`).
-    let mut disk_counters = BTreeMap::clone(&tx.state.counters);
-    // An invitation may have been used since the backup.
-    for node in plan.lost.keys().chain(tx.state.invitations.values().map(|one| &one.node)) {
-        disk_counters.entry(*node).or_default();
+    let ended = tx.restore_contents(plan)?;
+    match tx.state.domain_keys.values().find(|key| key.sealed.copies.is_empty()) {
+        Some(key) => Err(unsealable(key.sealed.id)),
+        None => Ok(ended),
     }
-    tx.put_counters(disk_counters);
-    tx.remove_invitations(|_| true);
-    let mut lost = BTreeMap::clone(&tx.state.lost);
-    lost.extend(plan.lost.iter().map(|(node, address)| (*node, address.clone())));
-    tx.put_recovery(plan.history, lost);
-    let mut ended = EndedAccess::default();
-    tx.end_temporary_access(&mut ended)?;
-    tx.disconnect_restored_stores(&mut ended);
-    tx.cancel_restored_deletions(&mut ended)?;
-    for later in &plan.later {
-        tx.keep_revoked(later, &mut ended);
-        tx.keep_store_restrictions(later, &certainly_deleted);
-        // A recovery key that was replaced may be in the wrong hands.
-        if let Some(known) = tx.state.recovery_key.clone()
-            && later.recovery_key.as_ref().is_none_or(|key| key.public_key != known.public_key)
-        {
-            tx.remove_recovery_key(&known.public_key)?;
-        }
-    }
-    if let Some((arn, certificate)) = &plan.operator {
-        let kinds = PrincipalKinds { operator: true, ..PrincipalKinds::default() };
-        tx.create_principal(arn, kinds, Some(certificate))?;
-    }
-    Ok(ended)
+}
+
+/// Returns what [`restore`] would make of `backup`, except for the roots. So the new node's root need
+/// not exist yet.
+///
+/// # Errors
+/// The rows contradict each other.
+pub fn preview_restore(
+    backup: &State,
+    plan: &RestorePlan,
+) -> Result<(State, EndedAccess), KmsError> {
+    let (mut state, batch) = (backup.clone(), &mut Batch::default());
+    let ended = Tx { state: &mut state, batch, now: backup.time }.restore_contents(plan)?;
+    Ok((state, ended))
+}
+
+fn unsealable(id: DomainKeyId) -> KmsError {
+    let message = format!("domain key {id} is sealed for none of the available roots");
+    KmsError::new(ErrorCode::KeyUnavailableException, message)
 }
 
 impl Tx<'_> {
+    fn restore_contents(&mut self, plan: &RestorePlan) -> Result<EndedAccess, KmsError> {
+        let mut certainly_deleted = BTreeSet::new();
+        for tombstone in &plan.deleted {
+            self.keep_deleted(tombstone)?;
+            match tombstone.number {
+                0 => self.leave_in_token(tombstone.key),
+                _ => drop(certainly_deleted.insert(tombstone.key)),
+            }
+        }
+        for (key, material) in &plan.deleted_materials {
+            if let Some(key) = self.state.key(key) {
+                self.remove_import(Key::clone(key), *material);
+            }
+        }
+        let backup = self.state.clone();
+        let timeline = Timeline::new(&backup, &plan.later);
+        self.give_up_nodes(plan);
+        let mut ended = EndedAccess::default();
+        self.end_temporary_access(&mut ended)?;
+        for later in timeline.news() {
+            self.keep_revoked(later, &mut ended)?;
+            self.keep_store_restrictions(later, &certainly_deleted);
+        }
+        if !plan.later.is_empty() {
+            self.merge_entities(&timeline, &mut ended);
+            self.merge_keys(&timeline, plan, &mut ended)?;
+            entities::list_lost_callers(&timeline, &mut ended);
+        }
+        self.disconnect_restored_stores(&mut ended);
+        self.cancel_restored_deletions(&mut ended)?;
+        let mut cause = HistoryCause::Restore;
+        if let Some(authority) = &plan.rehearsal {
+            self.isolate(authority)?;
+            cause = HistoryCause::Rehearsal;
+        }
+        if let Some(operator) = &plan.operator {
+            self.replace_operators(operator, plan.began, &mut ended)?;
+        }
+        self.record_history_start(cause, plan.began.max(self.now));
+        if let Some(start) = self.state.history_start.clone() {
+            let parent = Some((backup.history_id(), backup.time));
+            self.put_history_start(HistoryStart { parent, ..HistoryStart::clone(&start) });
+        }
+        Ok(ended)
+    }
+
+    /// Begins the new history, in which all former nodes are lost.
+    fn give_up_nodes(&mut self, plan: &RestorePlan) {
+        // A node with a counter and without a root counts as removed (`State::was_removed`).
+        let mut disk_counters = BTreeMap::clone(&self.state.counters);
+        // An invitation may have been used since the backup.
+        for node in plan.lost.keys().chain(self.state.invitations.values().map(|one| &one.node)) {
+            disk_counters.entry(*node).or_default();
+        }
+        self.put_counters(disk_counters);
+        self.remove_invitations(|_| true);
+        let mut lost = BTreeMap::clone(&self.state.lost);
+        lost.extend(plan.lost.iter().map(|(node, address)| (*node, address.clone())));
+        self.put_recovery(plan.history, lost);
+    }
+
     /// Deletes a key that was deleted after the backup. Keeps its tombstone even if the key is not
     /// in the backup.
     fn keep_deleted(&mut self, tombstone: &Tombstone) -> Result<(), KmsError> {
@@ -127,8 +200,11 @@ impl Tx<'_> {
         let scheduled = self.state.keys().filter(|key| {
             matches!(key.state, KeyState::PendingDeletion | KeyState::PendingReplicaDeletion)
         });
-        ended.spared_keys = scheduled.map(|key| key.id).collect();
-        ended.spared_keys.iter().try_for_each(|key| self.cancel_deletion(*key).map(drop))
+        for key in scheduled.map(|key| key.id).collect::<Vec<_>>() {
+            self.cancel_deletion(key)?;
+            ended.spared_keys.insert(key);
+        }
+        Ok(())
     }
 
     /// Makes the new node's roots the only roots of the Region.
@@ -154,10 +230,7 @@ impl Tx<'_> {
                 continue;
             }
             if key.sealed.copies.is_empty() {
-                return Err(KmsError::new(
-                    ErrorCode::KeyUnavailableException,
-                    format!("domain key {id} is sealed for none of the available roots"),
-                ));
+                return Err(unsealable(id));
             }
             self.put_domain_key(key);
         }
@@ -170,20 +243,6 @@ impl Tx<'_> {
 }
 
 impl State {
-    /// Returns the imported materials of this state that were deleted after their import.
-    /// `deletions` has the time of each material's last deletion.
-    #[must_use]
-    pub fn imports_deleted_later(
-        &self,
-        deletions: &BTreeMap<KeyMaterialId, Timestamp>,
-    ) -> Vec<(KeyId, KeyMaterialId)> {
-        let imports = self.keys().flat_map(|key| key.imports.iter().map(|import| (key.id, import)));
-        let deleted = imports.filter_map(|(key, (material, import))| {
-            (*deletions.get(material)? >= import.imported?).then_some((key, *material))
-        });
-        deleted.collect()
-    }
-
     /// Returns a node id that no node of the Region can have had. It exceeds all ids in this state
     /// by at least `distance`, because nodes may have joined after the state was saved.
     #[must_use]
@@ -215,7 +274,7 @@ impl State {
     }
 
     /// Returns all keys, in no particular order.
-    pub fn keys(&self) -> impl Iterator<Item = &std::sync::Arc<Key>> {
+    pub fn keys(&self) -> impl Iterator<Item = &Arc<Key>> {
         self.keys.values()
     }
 }

@@ -1,23 +1,26 @@
-//! The access that a restore ends: all temporary access, and what later states of the Region have
-//! revoked. A later state only restricts: nothing that it has granted or enabled is taken over.
+//! The credentials that a restore ends: all temporary ones, and those that other states of the Region
+//! have revoked. No credential that they have issued or enabled is taken over.
+//!
+//! A state of a sibling history has not seen all rows of the backup. What it lacks counts as deleted
+//! only if it can have seen it.
 //!
 //! The rows keep their places in the feed, because other Regions read a new history from its start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use keyward_model::{AccountId, EntityKind, KeyId, KeyState, KmsError, PrincipalArn, Timestamp};
+use keyward_model::{AccountId, EntityKind, KeyId, KmsError, PrincipalArn, Timestamp};
 
 use super::Tx;
 use super::principals::disable;
-use crate::access::{BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening, Entity, GrantId};
+use crate::access::{BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening, GrantId};
 use crate::multi_region::HistoryId;
 use crate::rows::{
     AccessKey, DisableCount, Fingerprint, ForeignPrincipal, OutsideAuthority, Principal,
 };
 use crate::state::State;
 
-/// The access that a restore has ended, and the later changes that it could not take over.
+/// What a restore has ended, taken over from its sources, and left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndedAccess {
     /// The number of sessions that had not expired at the backup.
@@ -42,10 +45,18 @@ pub struct EndedAccess {
     pub key_stores: BTreeSet<keyward_model::CustomKeyStoreId>,
     /// Keys whose deletion was scheduled, and is cancelled.
     pub spared_keys: BTreeSet<KeyId>,
-    /// Not taken over: keys that were disabled later, or whose policy or tags changed.
+    /// Keys whose state, policy or tags are not those of the backup.
     pub changed_keys: BTreeSet<KeyId>,
-    /// Not taken over: the ARNs of IAM entities that were changed or deleted later.
+    /// The ARNs of IAM entities that were changed or deleted later.
     pub changed_entities: BTreeSet<String>,
+    /// The operators of earlier restores, which are disabled.
+    pub operators: BTreeSet<PrincipalArn>,
+    /// What has become of the keys in the sources.
+    pub merged: super::restore::MergedKeys,
+    /// Not taken over: principals that were created later.
+    pub lost_principals: BTreeSet<PrincipalArn>,
+    /// Not taken over: access keys that were created later.
+    pub lost_access_keys: BTreeSet<String>,
     /// Not taken over: whether the two-person rule, or what links grant, changed later.
     pub changed_guards: bool,
 }
@@ -64,12 +75,12 @@ fn keep_disabled(
 
 impl EndedAccess {
     /// Returns the principal with the revocations of its later row, if that changes it. `time` is
-    /// that of the later state.
+    /// that of the later state, if it has known all certificates of the backup.
     fn restrict(
         &mut self,
         known: &Principal,
         later: &Principal,
-        time: Timestamp,
+        time: Option<Timestamp>,
     ) -> Option<Principal> {
         let mut principal = known.clone();
         keep_disabled(&mut principal.disable_counts, &later.disable_counts);
@@ -79,7 +90,7 @@ impl EndedAccess {
         }
         for (serial, record) in &mut principal.certificates {
             // A record that has gone before its expiry was a spare one of a superseded certificate.
-            let was_removed = !record.revoked && time < record.not_after;
+            let was_removed = !record.revoked && time.is_some_and(|time| time < record.not_after);
             record.superseded |=
                 later.certificates.get(serial).map_or(was_removed, |one| one.superseded);
             if known.certificates.get(serial) != Some(&*record) {
@@ -137,8 +148,12 @@ impl Tx<'_> {
         }
     }
 
-    /// Takes over the revocations of `later`, which must not be older than the restored state.
-    pub(super) fn keep_revoked(&mut self, later: &State, ended: &mut EndedAccess) {
+    /// Takes over the revocations of `later`.
+    pub(super) fn keep_revoked(
+        &mut self,
+        later: &State,
+        ended: &mut EndedAccess,
+    ) -> Result<(), KmsError> {
         let backup = self.state.clone();
         self.keep_principals_revoked(&backup, later, ended);
         for key in backup.access_keys.values().filter(|key| backup.access_key(&key.id).is_some()) {
@@ -153,59 +168,40 @@ impl Tx<'_> {
                 self.put_authority(authority);
             }
         }
-        for key in backup.keys() {
-            // The deletion of a key removes its grants too, so their absence says nothing.
-            let Some(later_key) = later.key(&key.id) else { continue };
-            for grant in backup.grants_of(key.id, None) {
-                if later.grant(key.id, grant.id).is_none() {
-                    ended.grants.insert((key.id, grant.id));
-                    self.remove_grant(grant);
-                }
-            }
-            let was_disabled =
-                later_key.state == KeyState::Disabled && key.state != later_key.state;
-            if was_disabled || (&key.policy, &key.tags) != (&later_key.policy, &later_key.tags) {
-                ended.changed_keys.insert(key.id);
-            }
-        }
         let links = |state: &State| -> Vec<_> {
             state.peer_regions().map(|peer| (peer.region_id, peer.trust.clone())).collect()
         };
         ended.changed_guards |=
             backup.approval_rule != later.approval_rule || links(&backup) != links(later);
-        let own = backup.entities.get(&backup.region_id());
-        let changed_at = |entity: &Arc<Entity>| entity.changed_at;
-        for entity in own.iter().flat_map(|own| own.rows.values()).filter(|one| !one.deleted) {
-            let row = later.entity_row(&entity.home, &entity.arn);
-            if entity.kind == EntityKind::OidcProvider
-                && row.is_none_or(|row| row.deleted || row.id != entity.id)
-            {
-                ended.providers.insert(entity.arn.clone());
-                self.delete_restored_entity(entity, later.time);
-            } else if row.map(changed_at) != Some(entity.changed_at) {
-                ended.changed_entities.insert(entity.arn.clone());
-            }
+        // A recovery key that was replaced may be in the wrong hands.
+        if let Some(known) = backup.recovery_key.as_ref().filter(|known| later.has_seen(known.set))
+            && later.recovery_key.as_ref().is_none_or(|key| key.public_key != known.public_key)
+        {
+            self.remove_recovery_key(&known.public_key)?;
         }
+        Ok(())
     }
 
     fn keep_principals_revoked(&mut self, backup: &State, later: &State, ended: &mut EndedAccess) {
+        let time = later.has_seen(backup.time).then_some(later.time);
         for known in backup.principals.values() {
             let row = later.principal(&known.arn).filter(|row| row.created == known.created);
             let mut row = row.map(|row| Principal::clone(row));
-            if row.is_none() && !known.is_disabled() {
+            if row.is_none() && !known.is_disabled() && later.has_seen(known.created.min(self.now))
+            {
                 // The principal was deleted. Its name is gone, or belongs to a successor.
                 let deleted = row.insert(Principal::clone(known));
                 disable(&mut deleted.disable_counts, self.state.history_id());
                 deleted.certificates.values_mut().for_each(|record| record.revoked = true);
             }
-            if let Some(principal) = row.and_then(|row| ended.restrict(known, &row, later.time)) {
+            if let Some(principal) = row.and_then(|row| ended.restrict(known, &row, time)) {
                 self.put_principal(principal);
             }
         }
         for known in backup.foreign.values() {
             let row = later.foreign_principal(&known.principal.arn, &known.home_id);
             let restricted =
-                row.and_then(|row| ended.restrict(&known.principal, &row.principal, later.time));
+                row.and_then(|row| ended.restrict(&known.principal, &row.principal, time));
             if let Some(principal) = restricted {
                 let row = ForeignPrincipal { principal, ..ForeignPrincipal::clone(known) };
                 self.put_foreign_principal(row);
@@ -215,6 +211,7 @@ impl Tx<'_> {
 
     fn keep_access_key_revoked(&mut self, key: &AccessKey, later: &State, ended: &mut EndedAccess) {
         match later.access_keys.get(&key.id) {
+            None if !later.has_seen(key.created.min(self.now)) => return,
             None => self.end_access_key(key),
             Some(row) if row.active => return,
             Some(row) => {

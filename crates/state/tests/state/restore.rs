@@ -1,5 +1,7 @@
 //! Restoring a Region from a backup: what changes, and what stays deleted.
 
+mod merge;
+
 use std::collections::BTreeMap;
 
 use keyward_model::{DomainKeyId, KeyId, KeyMaterialId, Timestamp};

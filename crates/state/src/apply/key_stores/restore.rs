@@ -1,6 +1,7 @@
 //! What a restore changes about custom key stores.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use keyward_model::{ConnectionState, KeyId};
 
@@ -30,6 +31,35 @@ impl Tx<'_> {
         }
     }
 
+    /// Makes a rehearsal forget which keys wait to be destroyed, since the tokens are not its own.
+    pub(in crate::apply) fn forget_token_tasks(&mut self) {
+        let rows = self.state.hsms().flat_map(|hsm| self.state.pending_keys(&hsm.cluster));
+        for row in rows.cloned().collect::<Vec<_>>() {
+            self.remove_store_row(&StoreRow::Pending(row));
+        }
+    }
+
+    /// Adds a store that was created after the backup. `hsm` is the last known registration of its
+    /// token. Returns false if its name or its token belongs to another store.
+    pub(in crate::apply) fn add_merged_store(
+        &mut self,
+        store: &KeyStore,
+        hsm: Option<Arc<HsmRegistration>>,
+    ) -> bool {
+        if self.state.key_stores_of(store.account).any(|other| other.name == store.name) {
+            return false;
+        }
+        if let Some(cluster) = store.cluster() {
+            let Some(hsm) = hsm.filter(|_| self.state.key_store_of_cluster(cluster).is_none())
+            else {
+                return false;
+            };
+            self.put_store_row(StoreRow::Hsm(hsm));
+        }
+        self.put_key_store(store.clone());
+        true
+    }
+
     /// Takes over from a later state: the accounts that have lost a token, rejected PINs, and which
     /// of the keys that are certainly `deleted` wait to be destroyed.
     pub(in crate::apply) fn keep_store_restrictions(
@@ -38,6 +68,10 @@ impl Tx<'_> {
         deleted: &BTreeSet<KeyId>,
     ) {
         for known in self.state.hsms().cloned().collect::<Vec<_>>() {
+            // A sibling may never have had the token.
+            if !later.has_seen(self.now) && later.hsm(&known.cluster).is_none() {
+                continue;
+            }
             let same = later
                 .hsm(&known.cluster)
                 .filter(|hsm| (&hsm.module, &hsm.label) == (&known.module, &known.label));

@@ -1,0 +1,235 @@
+//! Merging other states into a backup: what is kept, and what stays closed.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use keyward_model::{AccountId, KeyId, KeyState, KeyType, Timestamp};
+use keyward_state::{
+    Batch, Command, Envelope, LossCause, MemStore, MergedKeys, RegionVersion, RestorePlan,
+    RestoreSource, RotationKind, SourceSecret, State, Store, Table, apply, closed_key_policy,
+    preview_restore, restore,
+};
+
+use super::{key, material, region_of, root, token};
+
+/// A Region whose commands happen at chosen seconds. It begins with the keys 2 and 3.
+struct Region {
+    state: State,
+    store: MemStore,
+}
+
+fn account() -> AccountId {
+    "111122223333".parse().expect("an account")
+}
+
+fn envelope(second: u8, command: Command) -> Envelope {
+    Envelope { id: [second; 16], time: Timestamp(1000 * i64::from(second)), command, call: None }
+}
+
+fn create(key: KeyId, number: u8) -> Command {
+    Command::CreateKey {
+        key,
+        account: account(),
+        description: String::new(),
+        tags: [].into(),
+        material: material(number),
+        token: token(),
+        key_type: KeyType::default(),
+        policy: None,
+    }
+}
+
+fn tag(number: u8, value: &str) -> Command {
+    Command::Tag { key: key(number), tags: [("team".to_owned(), value.to_owned())].into() }
+}
+
+impl Region {
+    fn new() -> Self {
+        let (state, store) = region_of(RegionVersion::NEWEST);
+        Self { state, store }
+    }
+
+    fn run(&mut self, second: u8, command: Command) {
+        let mut batch = Batch::default();
+        apply(&mut self.state, &mut batch, &envelope(second, command)).expect("done");
+        self.store.write(batch, true).expect("written");
+    }
+
+    /// Rotates a key to the material with the number `second`.
+    fn rotate(&mut self, second: u8, key: KeyId) {
+        let (material, kind) = (material(second), RotationKind::OnDemand);
+        self.run(second, Command::IntroduceMaterial { key, material, token: token(), kind });
+        self.run(second + 1, Command::ActivateMaterial { key, material });
+    }
+
+    fn delete(&mut self, second: u8, key: KeyId) {
+        self.run(second, Command::ScheduleDeletion { key, window_days: 0 });
+        let date = self.state.key(&key).and_then(|key| key.deletion_date).expect("a date");
+        self.run(second + 1, Command::DeleteKey { key, date });
+    }
+
+    fn with_log(&self, log: &[Envelope]) -> RestoreSource {
+        let mut source = None;
+        let read = self.store.read_snapshot(&mut |rows| {
+            source = Some(RestoreSource::read(rows, log)?);
+            Ok(())
+        });
+        read.expect("read");
+        source.expect("a source")
+    }
+
+    fn source(&self) -> RestoreSource {
+        self.with_log(&[])
+    }
+
+    /// Restores this Region at a second. The material `sealed` does not open.
+    fn merge(&mut self, second: u8, sources: &[RestoreSource], sealed: u8) -> MergedKeys {
+        let opens = |secret: SourceSecret<'_>| match secret {
+            SourceSecret::Material(_, id, _) => id != material(sealed),
+            SourceSecret::Credential(..) => true,
+        };
+        let plan = RestorePlan {
+            history: [second; 16],
+            began: Timestamp(1000 * i64::from(second)),
+            node: 1000 + u64::from(second),
+            roots: vec![root('1')],
+            ..RestorePlan::from_sources(&self.state, sources, &[], &opens)
+        };
+        let (_, planned) = preview_restore(&self.state, &plan).expect("a plan");
+        let mut batch = Batch::default();
+        let ended = restore(&mut self.state, &mut batch, &plan).expect("restored");
+        self.store.write(batch, true).expect("written");
+        assert_eq!(planned, ended);
+        assert!(State::load(&self.store).expect("loads") == self.state, "store and memory differ");
+        assert_eq!(self.state.resurrected_key(), None);
+        for material in self.state.keys().flat_map(|key| &key.materials) {
+            assert!(self.store.get(Table::Tokens, material.id.bytes()).expect("read").is_some());
+        }
+        ended.merged
+    }
+
+    /// Returns the state of a key, the number of its materials, and that of the current one.
+    fn describe(&self, key: KeyId) -> (KeyState, usize, u8) {
+        let key = self.state.key(&key).expect("the key");
+        (key.state, key.materials.len(), key.current_material().id.bytes()[0])
+    }
+
+    fn team(&self, number: u8) -> &str {
+        &self.state.key(&key(number)).expect("the key").tags["team"]
+    }
+}
+
+/// Returns a Region that was restored from [`Region::new`] at second 100.
+fn sibling() -> Region {
+    let mut region = Region::new();
+    region.merge(100, &[], 0);
+    region
+}
+
+#[test]
+fn later_keys_and_material_are_merged_also_from_the_log() {
+    let (mut backup, mut lost) = (Region::new(), Region::new());
+    lost.run(10, create(key(10), 10));
+    let name = "alias/a".parse().expect("an alias");
+    lost.run(11, Command::UpdateAlias { account: account(), name, target: key(10) });
+    lost.rotate(12, key(2));
+    lost.run(14, Command::ScheduleDeletion { key: key(3), window_days: 7 });
+    let policy = Arc::new(closed_key_policy(account()));
+    let log = [
+        envelope(15, create(key(15), 15)),
+        envelope(16, Command::PutKeyPolicy { key: key(10), policy: Arc::clone(&policy) }),
+    ];
+    let merged = backup.merge(100, &[lost.with_log(&log)], 0);
+
+    assert_eq!((merged.keys, merged.scheduled_keys), ([key(10), key(15)].into(), [key(3)].into()));
+    assert_eq!(backup.describe(key(2)), (KeyState::Enabled, 2, 12));
+    assert_eq!(backup.describe(key(3)), (KeyState::Disabled, 1, 3));
+    assert_eq!(backup.state.pending_deletion_count(), 0);
+    let [old, new] = [3, 10].map(|number| backup.state.key(&key(number)).expect("the key"));
+    assert_eq!((old.aliases, new.aliases, new.policy.as_ref()), (0, 1, Some(&policy)));
+}
+
+#[test]
+fn a_key_that_any_source_has_deleted_is_not_merged() {
+    let (mut backup, mut lost) = (Region::new(), Region::new());
+    lost.run(10, create(key(10), 10));
+    let before = lost.source();
+    lost.delete(11, key(10));
+    let sources = [before, lost.source()];
+    assert_eq!(backup.merge(100, &sources, 0), MergedKeys::default());
+    assert_eq!(backup.merge(110, &sources[..1], 0), MergedKeys::default());
+    assert_eq!(backup.store.get(Table::Tokens, material(10).bytes()).expect("read"), None);
+}
+
+#[test]
+fn material_that_does_not_open_is_listed_and_its_predecessor_does_not_encrypt() {
+    let mut lost = Region::new();
+    lost.run(10, create(key(10), 10));
+    lost.rotate(12, key(2));
+    let merged = Region::new().merge(100, &[lost.source()], 10);
+    assert_eq!(merged.lost_keys, [(key(10), LossCause::Unopened)].into());
+
+    let mut backup = Region::new();
+    let merged = backup.merge(100, &[lost.source()], 12);
+    assert_eq!(merged.lost_materials, [((key(2), material(12)), LossCause::Unopened)].into());
+    assert_eq!(merged.closed_keys, [key(2)].into());
+    assert_eq!(backup.describe(key(2)), (KeyState::Disabled, 1, 2));
+}
+
+#[test]
+fn siblings_keep_all_material_and_all_restrictions_in_either_order() {
+    for is_restored_the_backup in [true, false] {
+        let (mut old, mut restored) = (Region::new(), sibling());
+        old.rotate(10, key(2));
+        old.rotate(12, key(3));
+        old.run(14, Command::SetEnabled { key: key(3), enabled: false });
+        old.run(15, create(key(15), 15));
+        restored.rotate(110, key(3));
+        restored.run(112, create(key(112), 112));
+        let (mut backup, source) =
+            if is_restored_the_backup { (restored, old) } else { (old, restored) };
+        assert_eq!(backup.merge(200, &[source.source()], 0).closed_keys, [key(3)].into());
+        assert_eq!(backup.describe(key(2)), (KeyState::Enabled, 2, 10));
+        assert_eq!(backup.describe(key(3)), (KeyState::Disabled, 3, 110));
+        assert_eq!(backup.state.key_count(), 4);
+    }
+}
+
+#[test]
+fn a_change_in_an_older_sibling_wins_or_closes_the_key() {
+    let mut old = Region::new();
+    old.run(10, tag(2, "old"));
+    let changed = || {
+        let mut restored = sibling();
+        restored.run(110, tag(3, "new"));
+        restored
+    };
+    assert_eq!(changed().merge(200, &[old.source()], 0).closed_keys, [key(2), key(3)].into());
+
+    // The common backup shows which side has changed what.
+    let mut restored = changed();
+    let merged = restored.merge(200, &[old.source(), Region::new().source()], 0);
+    assert_eq!(merged.closed_keys, BTreeSet::new());
+    assert_eq!((restored.team(2), restored.team(3)), ("old", "new"));
+}
+
+#[test]
+fn a_multi_region_key_gets_its_own_place_in_the_feed() {
+    let [first, second] = [10, 110].map(|number| KeyId::from_parts(true, [number; 16]));
+    let (mut old, mut restored) = (Region::new(), sibling());
+    old.run(10, create(first, 10));
+    restored.run(110, create(second, 110));
+    restored.merge(200, &[old.source()], 0);
+    assert_eq!(restored.state.feed_after(0).count(), 2);
+
+    // Both rotate it, and so use the same versions for different changes.
+    old.rotate(12, first);
+    restored.rotate(210, first);
+    let version = |region: &Region| {
+        region.state.view_of(&first).and_then(|view| view.shared).expect("a view").version
+    };
+    assert_eq!(version(&old), version(&restored));
+    restored.merge(220, &[old.source()], 0);
+    assert_eq!(restored.describe(first), (KeyState::Enabled, 3, 210));
+    assert!(version(&restored) > version(&old));
+}
