@@ -341,7 +341,8 @@ def test_a_restore_disconnects_and_destroys_only_keys_that_are_known_to_be_delet
     dev("recovery-key set recovery.key.pub")
     dev("snapshot save early.snapshot")
 
-    unknown = create_key(kms, store)
+    merged = create_key(kms, store)
+    blobs.append(dev(f"key encrypt {merged}", stdin="secret")["CiphertextBlob"])
     kms.cancel_key_deletion(KeyId=spared)
     kms.schedule_key_deletion(KeyId=deleted, PendingWindowInDays=7)
     kms.disconnect_custom_key_store(CustomKeyStoreId=store)
@@ -367,7 +368,9 @@ def test_a_restore_disconnects_and_destroys_only_keys_that_are_known_to_be_delet
             admin(f"key-store connect {store}")
             wait_until(lambda: listed(operator, cluster)[0]["KeysToDestroyCount"] == 0)
             admin(f"key enable {spared}")
-            assert [admin.run("key decrypt", stdin=blob).stdout for blob in blobs] == ["secret"] * 2
+            assert [admin.run("key decrypt", stdin=blob).stdout for blob in blobs] == ["secret"] * 3
+            assert connect(kms, store)["ConnectionState"] == "CONNECTED"
+            unknown = create_key(kms, store)
             assert wait_until(lambda: listed(operator, cluster)[1]["Orphans"]) == [unknown]
     present = token.tool("--token-label", "restored", "--list-objects")
     assert [key in present for key in [kept, spared, signing, unknown, deleted]] == [True] * 4 + [False]

@@ -93,7 +93,8 @@ def test_tombstones_carry_revocations(lost, source):
     assert restored["AccessKeysRevokedLater"] == sorted(column(lost.revoked_keys, "AccessKeyId"))
     assert restored["GrantsRevokedLater"] == [f"{lost.key} {lost.grants[0]}"]
     assert (restored["KeysChangedLater"], restored["EntitiesChangedLater"]) == ([lost.key], [lost.disabled.arn])
-    assert "the last change that --tombstones shows" in restored["Warnings"][0]
+    assert "Deny" in dev.run(f"key policy show {lost.key}").stdout
+    assert "the last change that --merge shows" in restored["Warnings"][0]
     assert any("The two-person rule" in warning for warning in restored["Warnings"])
 
 

@@ -1,7 +1,6 @@
 """A restore or a recovery never costs the former nodes their data (docs/operate/emergencies.md)."""
 
 import json
-import os
 import re
 import signal
 import subprocess
@@ -9,7 +8,7 @@ import time
 
 import pytest
 from production import USER, Node, Region
-from support import OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, run, wait_until
+from support import OTHER_REGION, REGION, TIMEOUT_SECONDS, run, wait_until
 
 REJECTED = 3
 # Longer than an election, and than the 2 s between two messages of a restored node.
@@ -88,18 +87,26 @@ def test_a_restored_copy_does_not_stop_the_running_region(region):
         assert re.search(r"^keyward_recovered_node_requests_total\S* [1-9]", wait_for_alarm(node), re.MULTILINE)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")
-def test_the_manuals_test_copy_reaches_no_node(region):
-    region.operator("recovery-key", "create", region.directory / "recovery.key")
-    region.operator("recovery-key", "set", region.directory / "recovery.key.pub")
-    region.operator("snapshot", "save", region.directory / f"{REGION}.snapshot")
-    page = (ROOT / "docs/operate/backups.md").read_text()
-    block = re.search(r"### A test copy.*?```sh\n(.*?)```", page, re.DOTALL)[1]
-    env = {**os.environ, "PATH": f"{os.path.dirname(region.binary)}:{os.environ['PATH']}"}
-    for _ in range(2):
-        assert USER in run("bash", "-c", block, cwd=region.directory, env=env)
-        assert not list(region.directory.glob("copy.*"))
-    assert not any("exists twice" in node.log.read_text() for node in region.nodes)
+def test_a_rehearsal_reaches_no_node(region):
+    ciphertext, nodes = new_ciphertext(region), list(region.nodes)
+    copy = Node(region, 4)
+    addresses = ["--address", copy.address, "--listen", copy.address, "--observe", f"127.0.0.1:{copy.observe_port}"]
+    files = ["--config", copy.config, "--data", copy.directory / "data", "--roots-of", nodes[0].config]
+    run(region.binary, "snapshot", "restore", region.directory / "backup", "--rehearsal", *files, *addresses)
+    copy.start()
+    region.nodes.append(copy)
+    copy.wait_ready()
+    operator = ["--cert", copy.directory / "operator.pem", "--key", copy.directory / "operator.key"]
+    connection = ["--endpoint", copy.address, "--ca", copy.directory / "ca.pem", *operator]
+    assert USER in run(region.binary, "principal", "list", *connection)
+    for node in nodes:
+        kill(node)
+    nodes[0].start()
+    time.sleep(OUTAGE_SECONDS)
+    for node in nodes[1:]:
+        node.start()
+    assert_decrypts(region, nodes, ciphertext)
+    assert not any("exists twice" in node.log.read_text() for node in nodes)
 
 
 def wait_for_alarm(node):

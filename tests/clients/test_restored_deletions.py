@@ -44,8 +44,10 @@ def test_a_restore_cancels_scheduled_deletions(binary, later):
         regions._start()
         delete(dev, regions)
 
-        assert dev(f"key describe {key}")["KeyState"] == "Disabled"
+        # A source that shows the key enabled again is the newest word on it.
+        state, cancelled = ("Enabled", []) if later == "enabled" else ("Disabled", [key])
+        assert dev(f"key describe {key}")["KeyState"] == state
         dev(f"key enable {key}")
         assert dev.run("key decrypt", stdin=ciphertext).stdout == "secret"
-        assert (restored["KeyDeletionsCancelled"], restored["DeletionScheduledLater"]) == ([key], [])
-        assert any("KeyDeletionsCancelled" in warning for warning in restored["Warnings"])
+        assert (restored["KeyDeletionsCancelled"], restored["DeletionScheduledLater"]) == (cancelled, [])
+        assert any("KeyDeletionsCancelled" in warning for warning in restored["Warnings"]) == bool(cancelled)

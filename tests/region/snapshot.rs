@@ -194,7 +194,7 @@ async fn a_lost_region_is_restored_without_the_keys_deleted_since_the_backup() {
     region.stop(node);
 
     // A deleted key is restored only if it is named with `--resurrect`. The newer snapshot lists
-    // deleted keys as an old data directory does.
+    // deleted keys as an old data directory does, and adds the key that was created since.
     let (other, other_config) = prepare_node(&mut region);
     let later = ["--tombstones", text(&second), "--resurrect", &deleted];
     let own = region.config(node);
@@ -204,7 +204,7 @@ async fn a_lost_region_is_restored_without_the_keys_deleted_since_the_backup() {
     let output: Value = serde_json::from_str(&output).expect("JSON");
     assert_eq!(
         (&output["Keys"], &output["Resurrected"][0]),
-        (&Value::from(2), &Value::from(deleted.as_str()))
+        (&Value::from(3), &Value::from(deleted.as_str()))
     );
     region.start_node(other);
     region.wait_serving(1).await;

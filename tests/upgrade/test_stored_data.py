@@ -27,7 +27,7 @@ VERSIONS = {
     "62cb4af": 8,
     "b3a7e88": 9,
 }
-NEWEST_VERSION = 9
+NEWEST_VERSION = 10
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -188,7 +188,7 @@ def after_restore(call):
 def test_a_restore_reads_revocations_from_an_old_data_directory(old, commit):
     lost = (old.eu.directory / "data").rename(old.eu.directory / "lost")
     restored = old.eu("snapshot", "restore", f"{REGION}.snapshot", "--config", old.eu.config, "--tombstones", lost)
-    assert "the last change that --tombstones shows" in restored["Warnings"][0]
+    assert "the last change that --merge shows" in restored["Warnings"][0]
     assert restored["GrantsRevokedLater"] == restored["AccessKeysRevokedLater"] == []
 
 

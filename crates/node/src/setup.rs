@@ -24,7 +24,7 @@ use keyward_client::host_and_port;
 use keyward_console::Failure;
 
 pub use self::config_file::NodeArgs;
-pub(crate) use self::config_file::configure;
+pub(crate) use self::config_file::{configure, planned_config};
 pub use self::init::{InitArgs, init};
 pub use self::invitation::invite;
 pub use self::join::{JoinArgs, join};

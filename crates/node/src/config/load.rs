@@ -124,14 +124,19 @@ impl Config {
     /// Reads a file, and applies the variables and then the overrides. Relative paths are relative
     /// to the file's directory, or without a file to the working directory.
     pub fn load(path: &Path, overrides: &Overrides) -> Result<Self, ConfigError> {
-        let mut config = Self::load_with(path, overrides, std::env::vars_os().collect())?;
+        let mut config = Self::load_with(path, None, overrides, std::env::vars_os().collect())?;
         config.source.uses_environment = true;
         Ok(config)
     }
 
     /// Like [`Self::load`], but ignores the environment, which is not meant for this node.
     pub fn load_file(path: &Path, overrides: &Overrides) -> Result<Self, ConfigError> {
-        Self::load_with(path, overrides, Environment::new())
+        Self::load_with(path, None, overrides, Environment::new())
+    }
+
+    /// Returns what [`Self::load`] will, once the file has this text.
+    pub(crate) fn load_unwritten(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        Self::load_with(path, Some(text), &Overrides::default(), std::env::vars_os().collect())
     }
 
     /// Loads the configuration again, from the same sources.
@@ -154,6 +159,7 @@ impl Config {
 
     fn load_with(
         path: &Path,
+        unwritten: Option<&str>,
         overrides: &Overrides,
         environment: Environment,
     ) -> Result<Self, ConfigError> {
@@ -165,7 +171,11 @@ impl Config {
         variables.extend(overrides.settings());
         // The stored path must stay valid if the working directory changes.
         let absolute = std::path::absolute(path).map_err(|e| in_file(e.to_string()))?;
-        let (file, directory) = match Input::file(&absolute, Kind::CONFIGURATION) {
+        let file = match unwritten {
+            Some(text) => Input::memory("", text.as_bytes(), Kind::CONFIGURATION),
+            None => Input::file(&absolute, Kind::CONFIGURATION),
+        };
+        let (file, directory) = match file {
             Err(error) if error.is_missing() && replaces_file(path, &variables) => {
                 (Input::memory("", b"", Kind::CONFIGURATION), std::env::current_dir().ok())
             }

@@ -84,13 +84,13 @@ fn wildcard(host: &str, port: u16) -> SocketAddr {
     }
 }
 
-/// Creates the configuration file from the options.
-fn write_config(
+/// Returns the text of a configuration file with the options.
+fn config_text(
     args: &NodeArgs,
     path: &Path,
     region: &Region,
     timers: TimerProfile,
-) -> Result<(), Failure> {
+) -> Result<String, Failure> {
     let address = or_variable(&args.address, ["KEYWARD_ADVERTISE", "KEYWARD_NODE_ADVERTISE"]);
     let address = address.ok_or_else(|| {
         Failure::usage(format!("{} does not exist, and --address is missing", path.display()))
@@ -136,10 +136,7 @@ fn write_config(
     for name in LATER_SETTINGS {
         text = text.replace(&format!("\n{name} = "), &format!("\n# {name} = "));
     }
-    // The mode that the systemd unit expects.
-    create_directory(path.parent().unwrap_or(Path::new("/")), 0o750)?;
-    keyward_console::replace_file(path, text.as_bytes())
-        .map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))
+    Ok(text)
 }
 
 /// Fails if an option contradicts the configuration file.
@@ -163,10 +160,28 @@ pub(crate) fn configure(
 ) -> Result<Config, Failure> {
     let path = &absolute(&args.config)?;
     if !Config::exists(path) {
-        write_config(args, path, region, timers)?;
+        let text = config_text(args, path, region, timers)?;
+        // The mode that the systemd unit expects.
+        create_directory(path.parent().unwrap_or(Path::new("/")), 0o750)?;
+        keyward_console::replace_file(path, text.as_bytes())
+            .map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))?;
         rollback.created(path);
     }
-    let config = Config::load(path, &Overrides::default()).map_err(Failure::from_error)?;
+    planned_config(args, region, timers)
+}
+
+/// Returns what [`configure`] would, without creating a file.
+pub(crate) fn planned_config(
+    args: &NodeArgs,
+    region: &Region,
+    timers: TimerProfile,
+) -> Result<Config, Failure> {
+    let path = &absolute(&args.config)?;
+    let config = match Config::exists(path) {
+        true => Config::load(path, &Overrides::default()),
+        false => Config::load_unwritten(path, &config_text(args, path, region, timers)?),
+    };
+    let config = config.map_err(Failure::from_error)?;
     let node = &config.node;
     let address = config.address();
     check_option(path, ("--address", args.address.as_ref()), ("node.advertise", Some(&address)))?;

@@ -1,13 +1,13 @@
-//! The content of a snapshot: read once from start to end, decrypted, checked, and written to a
-//! store.
+//! The content of a snapshot: read once from start to end, decrypted and checked.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
 use keyward_console::progress;
+use keyward_env::{Env, RealEnv};
 use keyward_hsm::{FileOpener, Hsm, SealedToken};
 use keyward_model::{KeyId, KeyMaterialId};
 use keyward_raft::{StatePosition, state_position};
@@ -15,11 +15,8 @@ use keyward_snapshot::{Header, ReadOutcome, Reader, RowControl, SnapshotError, T
 use keyward_state::{Batch, MemStore, State, Store, Table};
 use tokio::runtime::Handle;
 
-use super::offline_hsm::OfflineHsm;
+use super::offline_hsm::{OfflineHsm, path_string};
 use super::restore_error::{RestoreError, io_error};
-
-/// The number of rows in a batch.
-const BATCH_ROWS: usize = 2000;
 
 /// A reader that reports how many bytes were read.
 pub struct ProgressReader<R> {
@@ -51,29 +48,18 @@ pub fn open(path: &Path, activity: &'static str) -> Result<FileReader, RestoreEr
     })
 }
 
-/// The rows of a snapshot that come before its keys, for example domain keys and tombstones.
-pub struct Preamble {
-    /// The Region's state, without keys.
-    pub state: State,
-    pub position: StatePosition,
-}
-
-/// Reads a snapshot up to its keys.
-pub fn read_preamble(reader: FileReader, opener: FileOpener) -> Result<Preamble, RestoreError> {
-    let store = MemStore::default();
-    let mut batch = Batch::default();
-    let read = reader.rows::<RestoreError>(opener, &mut |table, key, value| {
-        if matches!(table, Table::Keys | Table::Tokens) {
-            return Ok(RowControl::Stop);
-        }
-        batch.put(table, key, value.to_vec());
-        Ok(RowControl::Continue)
-    });
-    read?;
-    store.write(batch, true).map_err(SnapshotError::Io)?;
-    let state = State::load(&store).map_err(rows_error)?;
-    let position = state_position(&store).map_err(rows_error)?;
-    Ok(Preamble { state, position })
+/// Opens a snapshot whose header was read before. The header authenticates all rows.
+pub fn reopen(
+    path: &Path,
+    header: &Header,
+    activity: &'static str,
+) -> Result<FileReader, RestoreError> {
+    let reader = open(path, activity)?;
+    if reader.header() != header {
+        let why = "the file was replaced while it was read".to_owned();
+        return Err(RestoreError::Io { what: path_string(path), why });
+    }
+    Ok(reader)
 }
 
 fn rows_error(error: std::io::Error) -> SnapshotError {
@@ -88,85 +74,69 @@ pub struct SnapshotContent {
     pub trailer: Trailer,
 }
 
-/// Writes the rows of a snapshot to a store as they are read.
-pub struct Importer<'a> {
-    pub hsm: &'a Arc<Hsm>,
-    pub store: &'a dyn Store,
-    /// Whether the sealed tokens are written to the store. They are checked in any case.
-    pub keep_tokens: bool,
-    /// Deleted keys, whose tokens are not written.
-    pub deleted: &'a BTreeSet<KeyId>,
+/// Loads the rows of a snapshot as they are read, and checks its tokens.
+struct Loader {
+    hsm: Arc<Hsm>,
     /// Runs the asynchronous calls that open domain keys.
-    pub runtime: Handle,
+    runtime: Handle,
 }
 
 /// The KMS keys whose tokens were not read yet, by key material.
 type ExpectedTokens = BTreeMap<KeyMaterialId, KeyId>;
 
-impl Importer<'_> {
+impl Loader {
     /// Reads the snapshot to its end. Blocks.
-    pub fn import(
+    fn read(
         &self,
         reader: FileReader,
         opener: FileOpener,
     ) -> Result<SnapshotContent, RestoreError> {
         let header = reader.header().clone();
-        let mut batch = Batch::default();
-        let mut loaded: Option<(State, ExpectedTokens)> = None;
-        let mut token_count = 0;
+        let (mut rows, mut loaded, mut token_count) = (Batch::default(), None, 0);
         let read = reader.rows::<RestoreError>(opener, &mut |table, key, value| {
-            if batch.changes.len() >= BATCH_ROWS || (table == Table::Tokens && loaded.is_none()) {
-                self.put(std::mem::take(&mut batch), false)?;
-            }
-            if table != Table::Tokens {
-                batch.put(table, key, value.to_vec());
-                return Ok(RowControl::Continue);
-            }
-            if loaded.is_none() {
-                loaded = Some(self.load()?);
-            }
-            let expected = loaded.iter_mut().map(|(_, expected)| expected).next();
-            let owner = self.check_token(expected, key, value)?;
-            token_count += 1;
-            if self.keep_tokens && !self.deleted.contains(&owner) {
-                batch.put(table, key, value.to_vec());
+            match table {
+                Table::UsageHistory => {}
+                Table::Tokens => {
+                    if loaded.is_none() {
+                        loaded = Some(self.load(std::mem::take(&mut rows))?);
+                    }
+                    self.check_token(loaded.as_mut().map(|(.., expected)| expected), key, value)?;
+                    token_count += 1;
+                }
+                _ => rows.put(table, key, value.to_vec()),
             }
             Ok(RowControl::Continue)
         })?;
         let ReadOutcome::Complete(trailer) = read else {
             return Err(SnapshotError::Rows("the rows were not read to the end".into()).into());
         };
-        self.put(batch, true)?;
-        let (state, expected) = match loaded {
+        let (state, position, expected) = match loaded {
             Some(loaded) => loaded,
             // The snapshot has no tokens.
-            None => self.load()?,
+            None => self.load(rows)?,
         };
         if let Some((material, key)) = expected.first_key_value() {
             let what = format!("the sealed token of material {material} of key {key} is missing");
             return Err(SnapshotError::Rows(what).into());
         }
-        let position = state_position(self.store).map_err(rows_error)?;
         let content = SnapshotContent { state, position, token_count, trailer };
-        content.check(&header, self.hsm)?;
+        content.check(&header, &self.hsm)?;
         Ok(content)
     }
 
-    fn put(&self, batch: Batch, sync: bool) -> Result<(), SnapshotError> {
-        Ok(self.store.write(batch, sync)?)
-    }
-
-    /// Loads the state and opens its domain keys, which the tokens need. All rows except tokens are
-    /// in the store.
-    fn load(&self) -> Result<(State, ExpectedTokens), RestoreError> {
-        let state = State::load(self.store).map_err(rows_error)?;
-        self.runtime.block_on(OfflineHsm::open_domain_keys(self.hsm, &state))?;
+    /// Loads the state from all rows except tokens, and opens its domain keys, which the tokens need.
+    fn load(&self, rows: Batch) -> Result<(State, StatePosition, ExpectedTokens), RestoreError> {
+        let store = MemStore::default();
+        store.write(rows, false).map_err(SnapshotError::Io)?;
+        let state = State::load(&store).map_err(rows_error)?;
+        let position = state_position(&store).map_err(rows_error)?;
+        self.runtime.block_on(OfflineHsm::open_domain_keys(&self.hsm, &state))?;
         let expected = state.keys().flat_map(|key| {
             let present = key.materials.iter().filter(|material| key.has_token(&material.id));
             present.map(|material| (material.id, key.id))
         });
         let expected = expected.collect();
-        Ok((state, expected))
+        Ok((state, position, expected))
     }
 
     fn check_token(
@@ -174,7 +144,7 @@ impl Importer<'_> {
         expected: Option<&mut ExpectedTokens>,
         row_key: &[u8],
         value: &[u8],
-    ) -> Result<KeyId, SnapshotError> {
+    ) -> Result<(), SnapshotError> {
         let material = <[u8; 32]>::try_from(row_key).map(KeyMaterialId::new);
         let material = material
             .map_err(|_| SnapshotError::Rows("a token has an invalid material id".into()))?;
@@ -188,12 +158,18 @@ impl Importer<'_> {
             SnapshotError::Rows(format!(
                 "the sealed token of key {key} cannot be unsealed: {error}"
             ))
-        })?;
-        Ok(key)
+        })
     }
 }
 
 impl SnapshotContent {
+    /// Reads and checks a snapshot. The caller checks the signature.
+    pub async fn read(reader: FileReader, offline_hsm: &OfflineHsm) -> Result<Self, RestoreError> {
+        let opener = offline_hsm.opener(reader.header()).await?;
+        let loader = Loader { hsm: Arc::clone(&offline_hsm.hsm), runtime: Handle::current() };
+        RealEnv.blocking(move || loader.read(reader, opener)).await
+    }
+
     /// Checks the content against the header, and for contradictions.
     fn check(&self, header: &Header, hsm: &Hsm) -> Result<(), SnapshotError> {
         let state = &self.state;

@@ -16,6 +16,8 @@ const DRAFT_DIRECTORY: &str = ".restoring";
 pub struct FileRollback {
     /// Paths that did not exist before the command.
     created: Vec<PathBuf>,
+    /// Directories that did not exist. Others may use them too, so they are removed only if empty.
+    directories: Vec<PathBuf>,
     /// Moved files: the old path and the new one.
     moved: Vec<(PathBuf, PathBuf)>,
     /// The node whose data directory was empty before the command, and must be emptied again.
@@ -23,34 +25,40 @@ pub struct FileRollback {
     committed: bool,
 }
 
+/// Checks that the node's data directory is empty or missing.
+pub fn check_empty(config: &Config) -> Result<(), RestoreError> {
+    let data = &config.node.data;
+    if !data.exists() {
+        return Ok(());
+    }
+    let mut holds = config.data_entries().map_err(io_error("read", data))?;
+    holds.retain(|name| name != DRAFT_DIRECTORY);
+    if Record::load(config).ok().flatten().is_some_and(|record| record.has_only_waited()) {
+        holds.retain(|name| data.join(name) != Record::path(config));
+    }
+    if holds.is_empty() {
+        return Ok(());
+    }
+    Err(RestoreError::NotEmpty { directory: data.display().to_string(), holds: holds.join(", ") })
+}
+
 impl FileRollback {
     /// Begins a restore into the node's data directory, which must be empty. Creates the directory
     /// in which the stores are filled, and returns its path.
-    pub fn begin(config: &Config) -> Result<(Self, PathBuf), RestoreError> {
+    pub fn begin_restore(&mut self, config: &Config) -> Result<PathBuf, RestoreError> {
+        check_empty(config)?;
         let data = &config.node.data;
-        let mut rollback = Self::default();
-        if data.exists() {
-            let mut holds = config.data_entries().map_err(io_error("read", data))?;
-            holds.retain(|name| name != DRAFT_DIRECTORY);
-            if Record::load(config).ok().flatten().is_some_and(|record| record.has_only_waited()) {
-                holds.retain(|name| data.join(name) != Record::path(config));
-            }
-            if !holds.is_empty() {
-                let directory = data.display().to_string();
-                return Err(RestoreError::NotEmpty { directory, holds: holds.join(", ") });
-            }
-        } else {
-            fs::create_dir_all(data).map_err(io_error("create", data))?;
-            rollback.created.push(data.clone());
-        }
+        self.will_create_directories_above(data);
+        self.will_create(data);
+        fs::create_dir_all(data).map_err(io_error("create", data))?;
         let draft = data.join(DRAFT_DIRECTORY);
         if draft.exists() {
             // An interrupted restore left the draft behind.
             fs::remove_dir_all(&draft).map_err(io_error("remove", &draft))?;
         }
         fs::create_dir(&draft).map_err(io_error("create", &draft))?;
-        rollback.created.push(draft.clone());
-        Ok((rollback, draft))
+        self.created.push(draft.clone());
+        Ok(draft)
     }
 
     /// Records a file that was created.
@@ -63,6 +71,24 @@ impl FileRollback {
         if !path.exists() {
             self.created.push(path.to_owned());
         }
+    }
+
+    /// Records the directories that are missing above a path that will be created.
+    pub fn will_create_directories_above(&mut self, path: &Path) {
+        let missing = path.ancestors().skip(1).take_while(|above| !above.exists());
+        self.directories.extend(missing.map(Path::to_owned));
+    }
+
+    /// Prepares for writing a file: creates its directory, and moves an existing file aside. Returns
+    /// the new path of that file.
+    pub fn make_room(&mut self, path: &Path) -> Result<Option<PathBuf>, RestoreError> {
+        let aside = self.move_aside(path)?;
+        self.will_create_directories_above(path);
+        if let Some(directory) = path.parent() {
+            fs::create_dir_all(directory).map_err(io_error("create", directory))?;
+        }
+        self.will_create(path);
+        Ok(aside)
     }
 
     /// Records a data directory that other code will fill. If the directory exists already, the
@@ -143,5 +169,7 @@ impl Drop for FileRollback {
         for (target, aside) in self.moved.iter().rev() {
             drop(fs::rename(aside, target));
         }
+        self.directories.sort();
+        self.directories.iter().rev().for_each(|directory| drop(fs::remove_dir(directory)));
     }
 }

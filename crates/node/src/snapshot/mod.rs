@@ -2,10 +2,8 @@
 
 mod authorities;
 mod content;
-mod ended_access;
 pub mod file_rollback;
 pub mod inspect;
-mod later_deletions;
 pub mod offline_hsm;
 mod operator;
 mod recovery;
@@ -22,10 +20,11 @@ use keyward_console::output::Format;
 use keyward_console::{ConnectArgs, Failure};
 
 pub use recovery::verify_signer;
+pub use restore::{RestoreArgs, StoreContents, restore};
 
-/// The commands of `keyward snapshot`.
+/// The commands of `keyward snapshot` that write or read a file. [`restore()`] is the other one.
 #[derive(Subcommand)]
-pub enum SnapshotCommand {
+pub enum SnapshotFileCommand {
     /// Save a snapshot of the Region, encrypted and signed, while the Region serves (operators
     /// only)
     #[command(after_help = "Examples:
@@ -49,15 +48,6 @@ pub enum SnapshotCommand {
   keyward snapshot verify /backup/eu-west-1.snapshot --recovery-key recovery.key
   keyward snapshot verify /backup/eu-west-1.snapshot --config /etc/keyward/keyward.toml")]
     Verify(verify::VerifyArgs),
-    /// Restore a Region from a snapshot after all of its nodes were lost. This machine becomes its
-    /// first node
-    #[command(after_help = "Examples:
-  keyward snapshot restore eu-west-1.snapshot --recovery-key recovery.key --address kms-1:7100
-  keyward snapshot restore /backup/eu-west-1.snapshot --config /etc/keyward/keyward.toml \\
-      --tombstones /var/lib/keyward.lost
-  keyward snapshot restore eu-west-1.snapshot --roots-of /media/node-2/keyward.toml
-  keyward snapshot restore eu-west-1.snapshot --tombstones later.snapshot --resurrect KEY")]
-    Restore(Box<restore::RestoreArgs>),
 }
 
 /// The options that name a node and further roots.
@@ -92,14 +82,13 @@ pub struct RootsArgs {
 pub async fn snapshot(
     connect: &ConnectArgs,
     format: Format,
-    command: SnapshotCommand,
+    command: SnapshotFileCommand,
 ) -> Result<(), Failure> {
     match command {
-        SnapshotCommand::Save(args) => save::save(connect, format, args).await,
-        SnapshotCommand::Inspect { file, recovery } => {
+        SnapshotFileCommand::Save(args) => save::save(connect, format, args).await,
+        SnapshotFileCommand::Inspect { file, recovery } => {
             inspect::inspect(connect, format, file, recovery.read(connect)?).await
         }
-        SnapshotCommand::Verify(args) => verify::verify(connect, format, args).await,
-        SnapshotCommand::Restore(args) => restore::restore(connect, format, *args).await,
+        SnapshotFileCommand::Verify(args) => verify::verify(connect, format, args).await,
     }
 }

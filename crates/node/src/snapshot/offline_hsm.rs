@@ -6,7 +6,7 @@ use std::sync::Arc;
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
-    ArenaConfig, FileOpener, Hsm, HsmConfig, HsmError, MemoryRoot, RootId, RootProvider,
+    ArenaConfig, FileOpener, Hsm, HsmConfig, HsmError, MemoryRoot, ROOTS_MAX, RootId, RootProvider,
 };
 use keyward_snapshot::{Header, SnapshotError};
 use keyward_state::State;
@@ -15,15 +15,13 @@ use super::RootsArgs;
 use super::recovery::TrustedKey;
 use super::restore_error::RestoreError;
 use crate::config::{Config, HsmSection};
-use crate::roots::{self, OfflineRoots, RootSpec};
+use crate::roots::{self, OfflineRoots};
 
 /// An HSM with the roots that a command opened itself, or with a recovery key.
 pub struct OfflineHsm {
     pub hsm: Arc<Hsm>,
     /// The node's own open roots. The first one is the node's identity to others.
     pub own: Vec<RootId>,
-    /// Their descriptions.
-    pub own_specs: Vec<RootSpec>,
     /// Roots that could not be opened, with the reason.
     pub unavailable: Vec<String>,
     pub recovery_key: Option<TrustedKey>,
@@ -44,14 +42,7 @@ impl OfflineHsm {
         let arena = ArenaConfig { allow_unlocked, ..ArenaConfig::default() };
         let settings = HsmConfig { cache_max_entries: section.cache_max_entries, arena };
         let hsm = Hsm::new(Arc::new(root), entropy, &settings).map_err(Failure::from_error)?;
-        Ok(Self {
-            hsm,
-            own: Vec::new(),
-            own_specs: Vec::new(),
-            unavailable: Vec::new(),
-            recovery_key: None,
-            placeholder,
-        })
+        Ok(Self { hsm, own: Vec::new(), unavailable: Vec::new(), recovery_key: None, placeholder })
     }
 
     /// Returns an HSM with the domain keys of a snapshot, after the key has accepted its signature.
@@ -81,11 +72,11 @@ impl OfflineHsm {
         create: bool,
     ) -> Result<Self, Failure> {
         let (own, node) = (config.clone(), node.clone());
-        let OfflineRoots { own, others, unavailable, own_specs } = RealEnv
+        let OfflineRoots { own, others, unavailable } = RealEnv
             .blocking(move || roots::open_offline(&own, &node.roots_of, &node.share, create))
             .await?;
         let ids = own.iter().map(|root| root.identity().clone()).collect();
-        if own.is_empty() && others.is_empty() {
+        if own.is_empty() && others.is_empty() && self.recovery_key.is_none() && !create {
             return Err(Failure::new(format!(
                 "no root could be opened:\n  {}",
                 unavailable.join("\n  ")
@@ -103,7 +94,27 @@ impl OfflineHsm {
             // It is gone after the first round.
             drop(self.hsm.remove_root(&self.placeholder));
         }
-        Ok(Self { own: ids, own_specs, unavailable, ..self })
+        Ok(Self { own: ids, unavailable, ..self })
+    }
+
+    /// Makes sure that the node's own root is open, and creates it if it does not exist.
+    pub async fn with_own_root(self, config: &Config, node: &RootsArgs) -> Result<Self, Failure> {
+        if !self.own.is_empty() {
+            return Ok(self);
+        }
+        for other in self.hsm.roots().into_iter().skip(ROOTS_MAX - 1) {
+            self.hsm.remove_root(&other.id).map_err(Failure::from_error)?;
+        }
+        let only_own = RootsArgs { roots_of: Vec::new(), ..node.clone() };
+        let opened = self.add_roots(config, &only_own, true).await?;
+        if opened.own.is_empty() {
+            let why = opened.unavailable.join("; ");
+            return Err(Failure::new(format!("the node's own root could not be opened: {why}")).next(
+                "check [root] in the configuration: the restored node must unseal the domain keys \
+                 without the roots of other nodes",
+            ));
+        }
+        Ok(opened)
     }
 
     /// Returns the object that decrypts a snapshot.

@@ -1,6 +1,5 @@
 //! A new operator for a restored Region, whose other operators may have lost their certificates.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use keyward_authority::{Authority, IssuedCertificate, signing_request};
@@ -24,19 +23,15 @@ pub struct NewOperator {
 }
 
 impl NewOperator {
-    /// Issues a certificate to an operator that is named after the restored `node`, in the account
-    /// of the Region's oldest operator. Its files will be in `directory`.
+    /// Issues a certificate to an operator that is named after the restored `node`. Its files
+    /// will be in `directory`.
     pub fn issue(
         authority: &Authority,
         state: &State,
         node: NodeId,
         directory: &Path,
     ) -> Result<Self, Failure> {
-        let oldest = state.operators().min_by_key(|operator| operator.created);
-        let account = oldest.map_or("111122223333".to_owned(), |it| it.arn.account().to_string());
-        let arn: PrincipalArn = format!("arn:aws:iam::{account}:user/operator-{node}")
-            .parse()
-            .map_err(Failure::from_error)?;
+        let arn = state.operator_of_restore(node).parse().map_err(Failure::from_error)?;
         let (private_key, request) = signing_request().map_err(Failure::from_error)?;
         let now = Timestamp(RealEnv.wall_now_ms());
         let issued = authority
@@ -48,20 +43,20 @@ impl NewOperator {
         Ok(Self { arn, issued, private_key, certificate_file, key_file })
     }
 
+    /// Returns the paths of the certificate and its private key.
+    pub fn files(&self) -> [&Path; 2] {
+        [&self.certificate_file, &self.key_file]
+    }
+
     /// Writes the certificate and its private key. Returns the new paths of the files that were
     /// moved aside.
     pub fn install(&self, rollback: &mut FileRollback) -> Result<Vec<PathBuf>, Failure> {
-        if let Some(directory) = self.key_file.parent() {
-            rollback.will_create(directory);
-            fs::create_dir_all(directory).map_err(io_error("create", directory))?;
-        }
         let mut moved_aside = Vec::new();
         for (path, label, der, mode) in [
             (&self.certificate_file, "CERTIFICATE", &self.issued.certificate, 0o644),
             (&self.key_file, "PRIVATE KEY", &*self.private_key, 0o600),
         ] {
-            moved_aside.extend(rollback.move_aside(path)?);
-            rollback.will_create(path);
+            moved_aside.extend(rollback.make_room(path)?);
             pem::write(path, label, der, mode)?;
         }
         Ok(moved_aside)

@@ -54,9 +54,17 @@ pub enum RestoreError {
     #[error("Region {region} is still running: {nodes}")]
     StillRunning { region: String, nodes: String },
     #[error("{path}: {why}")]
-    DeletionSource { path: String, why: String },
+    Source { path: String, why: String },
+    #[error("{path} cannot be merged: {why}")]
+    SealedSource { path: String, why: String },
+    #[error("the snapshot is from a rehearsal, whose changes were only tests")]
+    OfRehearsal,
+    #[error("nothing was restored, because the store has a newer snapshot: {0}")]
+    NewerSnapshot(String),
+    #[error("nothing was restored, because keys or key material would be lost")]
+    LosesKeys,
     #[error(
-        "{0} was not deleted after the backup, as far as --tombstones shows: there is nothing to \
+        "{0} was not deleted after the backup, as far as --merge shows: there is nothing to \
          resurrect"
     )]
     NotDeleted(KeyId),
@@ -103,28 +111,36 @@ impl RestoreError {
                 "do not restore it: use another snapshot, and find out who wrote this one"
             }
             Self::NotAFile(_) => "save it to a file first",
-            Self::DomainKey { .. } => "also pass the root of another node: --roots-of FILE",
+            Self::DomainKey { .. } | Self::SealedSource { .. } => {
+                "also pass the root of another node: --roots-of FILE"
+            }
+            Self::OfRehearsal => "restore a snapshot of the real Region",
+            Self::NewerSnapshot(_) => {
+                "get it with `keyward backup fetch`, and restore that one. To restore the older one, \
+                 omit --refuse-losses"
+            }
+            Self::LosesKeys => {
+                "--dry-run lists them, and says what would save them. To restore without them, omit \
+                 --refuse-losses"
+            }
             Self::NotEmpty { .. } => {
                 "if that node is lost, move the directory away (mv DIR DIR.lost), and pass it, so \
-                 that keys that were deleted later stay deleted: --tombstones DIR.lost"
+                 that its newer keys and its deletions are kept: --merge DIR.lost"
             }
             Self::NodeIdInConfig(_) => {
                 "remove node.id: the restored node gets an id that no node ever had"
             }
             Self::StillRunning { .. } => {
-                "to test the backup, use `keyward snapshot verify`, or see \"A test copy\" in \
-                 docs/operate/backups.md. To replace the Region, stop its nodes first (systemctl \
-                 stop keyward). If they cannot be stopped, pass --allow-running-region. The restored Region then lacks what they acknowledged \
-                 since the backup. Until they are stopped, there are two Regions of the same name, \
-                 whose keys diverge"
+                "to test the backup, pass --rehearsal, or run `keyward backup rehearse`. To replace \
+                 the Region, stop its nodes first (systemctl stop keyward). If they cannot be \
+                 stopped, pass --allow-running-region. The restored Region then lacks what they \
+                 acknowledged since the backup. Until they are stopped, there are two Regions of \
+                 the same name, whose keys diverge"
             }
             Self::NotDeleted(_) => {
                 "omit that --resurrect; without it, the command lists the deleted keys"
             }
-            Self::Snapshot(_)
-            | Self::DeletionSource { .. }
-            | Self::MultiRegion(_)
-            | Self::Io { .. } => {
+            Self::Snapshot(_) | Self::Source { .. } | Self::MultiRegion(_) | Self::Io { .. } => {
                 return None;
             }
         })

@@ -1,6 +1,5 @@
 //! `keyward snapshot verify`: checks that a snapshot can be restored.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,13 +9,11 @@ use keyward_console::output::{Format, print_fields};
 use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_snapshot::Header;
-use keyward_state::MemStore;
 use serde_json::{Value, json};
-use tokio::runtime::Handle;
 
 use super::NodeRootsArgs;
 use super::authorities::{check_authority, succession};
-use super::content::{Importer, open};
+use super::content::{SnapshotContent, open};
 use super::inspect::fields;
 use super::offline_hsm::{OfflineHsm, matching_roots, path_string};
 use super::recovery::RecoveryKeyArgs;
@@ -63,15 +60,7 @@ pub async fn verify(
             (OfflineHsm::open(&config, &args.node.roots, false).await?, Some(config))
         }
     };
-    let opener = offline_hsm.opener(&header).await?;
-    let (hsm, runtime) = (Arc::clone(&offline_hsm.hsm), Handle::current());
-    let import = move || {
-        let (store, none) = (MemStore::default(), BTreeSet::new());
-        let importer =
-            Importer { hsm: &hsm, store: &store, keep_tokens: false, deleted: &none, runtime };
-        importer.import(reader, opener)
-    };
-    let content = RealEnv.blocking(import).await?;
+    let content = SnapshotContent::read(reader, &offline_hsm).await?;
     let authority = content.state.region.as_ref().map(|facts| facts.ca_certificate.clone());
     let authority = authority.unwrap_or_default();
     let succession = succession(&offline_hsm.hsm, &content.state)?;

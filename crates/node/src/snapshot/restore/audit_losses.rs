@@ -1,0 +1,179 @@
+//! Finds in audit trails the changes that neither the backup nor a source has. The records are only
+//! reported: their chains are not checked here, and nothing is changed because of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use keyward_audit::{Filter, Order, RealFiles, event_time, node_of};
+use keyward_model::{KeyId, NodeId};
+use keyward_state::State;
+use serde_json::Value;
+
+use super::sources::{Origin, Sources};
+
+/// How far the times of a trail's records can be out of order, and how long after a change its node
+/// can record it: the longest time that a call may take.
+const CALL_MS_MAX: i64 = 60_000;
+
+const NEW_MATERIAL: [&str; 3] = ["RotateKey", "RotateKeyOnDemand", "ImportKeyMaterial"];
+
+/// The events of KMS and of operators that can take access away.
+const RESTRICTIONS: [&str; 22] = [
+    "DeleteAccessKey",
+    "DeleteAlias",
+    "DeleteImportedKeyMaterial",
+    "DeleteKey",
+    "DisableKey",
+    "DisablePrincipal",
+    "ForgetRegion",
+    "PutKeyPolicy",
+    "RemoveAuthority",
+    "RemoveHsm",
+    "RemoveNode",
+    "RemoveRecoveryKey",
+    "RetireGrant",
+    "RevokeCertificate",
+    "RevokeGrant",
+    "ScheduleKeyDeletion",
+    "SetAccessKeyStatus",
+    "SetRecoveryKey",
+    "TagResource",
+    "TrustRegion",
+    "UntagResource",
+    "UpdateHsm",
+];
+
+/// A trail, and the time up to which the restore has the changes that it records.
+pub struct Trail {
+    directory: PathBuf,
+    known_until_ms: i64,
+}
+
+/// What the trails show.
+#[derive(Default)]
+pub struct AuditLosses {
+    /// The number of trails that have records.
+    pub trails: usize,
+    /// The time of the newest record.
+    pub newest_ms: Option<i64>,
+    /// The trails that could not be read to their end, with the first error of each.
+    pub damaged: BTreeMap<PathBuf, String>,
+    /// Keys that were created, and that the restored Region does not know.
+    pub keys: BTreeSet<KeyId>,
+    /// Keys that got material which the restored Region lacks, with the time of the last one.
+    pub materials: BTreeMap<KeyId, i64>,
+    /// Changes that may have taken access away, by event and subject, with the time of the last one.
+    pub restrictions: BTreeMap<(String, String), i64>,
+    deleted: BTreeSet<KeyId>,
+}
+
+/// Returns the trails in the source directories, and the copies in `stored`. `backup_ms` is when
+/// the snapshot was taken.
+pub fn trails(backup_ms: i64, sources: &Sources, stored: &[PathBuf]) -> Vec<Trail> {
+    let ends = sources.states().zip(&sources.origins).map(|(state, origin)| match origin {
+        Origin::Snapshot { taken_ms } => (state, *taken_ms),
+        Origin::Directory(_) => (state, state.time.0 - state.clock_offset_ms),
+    });
+    let ends: Vec<(&State, i64)> = ends.collect();
+    // A state says nothing about the nodes of another history.
+    let known_until = |node: Option<NodeId>| {
+        let has_node = |state: &State| node.is_some_and(|it| state.roots_of(it).next().is_some());
+        ends.iter().filter(|(state, _)| has_node(state)).map(|end| end.1).fold(backup_ms, i64::max)
+    };
+    let trail = |directory: PathBuf, margin_ms: i64| {
+        let node = node_of(&RealFiles, &directory).ok().flatten();
+        Trail { known_until_ms: known_until(node) + margin_ms, directory }
+    };
+    let own = sources.origins.iter().filter_map(|origin| match origin {
+        Origin::Directory(data) => Some(data.join("audit")).filter(|audit| audit.is_dir()),
+        Origin::Snapshot { .. } => None,
+    });
+    // A node records its last change after it has stored it.
+    let own = own.map(|directory| trail(directory, CALL_MS_MAX));
+    own.chain(stored.iter().map(|directory| trail(directory.clone(), 0))).collect()
+}
+
+fn time_of(line: &str) -> Option<i64> {
+    let time: prost_types::Timestamp = event_time(line)?.parse().ok()?;
+    time.seconds.checked_mul(1000)?.checked_add(i64::from(time.nanos / 1_000_000))
+}
+
+impl AuditLosses {
+    /// Reads the end of each trail, and compares it with the `restored` state. Blocks.
+    pub fn find(trails: &[Trail], restored: &State) -> Self {
+        let mut losses = Self::default();
+        for trail in trails {
+            losses.read(trail, restored);
+        }
+        // These were deleted on purpose.
+        losses.keys = &losses.keys - &losses.deleted;
+        losses
+    }
+
+    fn read(&mut self, trail: &Trail, restored: &State) {
+        let filter = Filter { order: Order::NewestFirst, ..Filter::default() };
+        let entries = match keyward_audit::read(Arc::new(RealFiles), &trail.directory, filter) {
+            Ok(entries) => entries,
+            Err(error) => return self.note_damage(trail, &error),
+        };
+        let mut has_records = false;
+        for entry in entries {
+            let line = match entry {
+                Ok(entry) => entry.line,
+                Err(error) => {
+                    self.note_damage(trail, &error);
+                    continue;
+                }
+            };
+            let Some(time) = time_of(&line) else { continue };
+            has_records = true;
+            self.newest_ms = self.newest_ms.max(Some(time));
+            if time < trail.known_until_ms - 2 * CALL_MS_MAX {
+                break;
+            }
+            // Most records are of calls that change nothing.
+            if line.contains("\"readOnly\":false")
+                && let Ok(record) = serde_json::from_str::<Value>(&line)
+                && record["errorCode"].is_null()
+            {
+                self.add(&record, time, time > trail.known_until_ms, restored);
+            }
+        }
+        self.trails += usize::from(has_records);
+    }
+
+    fn note_damage(&mut self, trail: &Trail, error: &keyward_audit::ReadError) {
+        let why = || keyward_model::describe(error);
+        self.damaged.entry(trail.directory.clone()).or_insert_with(why);
+    }
+
+    /// Adds a successful change. `is_late` says that it came after the newest known state.
+    fn add(&mut self, record: &Value, time: i64, is_late: bool, restored: &State) {
+        let name = record["eventName"].as_str().unwrap_or_default();
+        let arn = record["resources"][0]["ARN"].as_str().and_then(|it| it.rsplit_once(":key/"));
+        let key: Option<KeyId> = arn.and_then(|(_, id)| id.parse().ok());
+        let exists = key.is_some_and(|key| restored.key(&key).is_some());
+        match key {
+            Some(key) if name == "CreateKey" && !exists && restored.tombstone(&key).is_none() => {
+                self.keys.insert(key);
+            }
+            Some(key) if name == "DeleteKey" => drop(self.deleted.insert(key)),
+            Some(key) if is_late && exists && NEW_MATERIAL.contains(&name) => {
+                let last = self.materials.entry(key).or_insert(time);
+                *last = time.max(*last);
+            }
+            _ => {}
+        }
+        // A new IAM entity restricts nobody, but a new version of a policy can.
+        let is_iam_change = record["eventSource"] == "iam.amazonaws.com"
+            && (!name.starts_with("Create") || name == "CreatePolicyVersion");
+        if is_late && (exists || key.is_none()) && (is_iam_change || RESTRICTIONS.contains(&name)) {
+            let parameters = || format!("{:.200}", record["requestParameters"].to_string());
+            let subject = key.map_or_else(parameters, |key| key.to_string());
+            let name = name.escape_debug().to_string();
+            let last = self.restrictions.entry((name, subject)).or_insert(time);
+            *last = time.max(*last);
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Reads and checks all inputs of a restore, and works out its result. Nothing here writes.
+
+use std::sync::Arc;
+
+use clap::ValueEnum;
+use keyward_console::{ConnectArgs, Failure};
+use keyward_env::{Env, RealEnv};
+use keyward_model::{KeyId, Timestamp};
+use keyward_snapshot::{Header, SnapshotError};
+use keyward_state::{
+    EndedAccess, RegionFacts, RestorePlan, State, Timers, is_deleted_later, preview_restore,
+};
+
+use super::audit_losses::{self, AuditLosses};
+use super::first_node::FirstNode;
+use super::sources::{self, Origin, Sources};
+use super::{RestoreArgs, StoreContents, target};
+use crate::config::{Config, TimerProfile};
+use crate::roots::RootSpec;
+use crate::setup;
+use crate::snapshot::content::{SnapshotContent, reopen};
+use crate::snapshot::offline_hsm::OfflineHsm;
+use crate::snapshot::restore_error::RestoreError;
+use crate::snapshot::running_members::{describe, query_members};
+use crate::snapshot::verify::node_config;
+
+/// A restore that has changed nothing yet.
+pub struct Plan {
+    pub header: Header,
+    /// The node's configuration. Its file may not exist yet.
+    pub config: Config,
+    pub backup: SnapshotContent,
+    pub first: FirstNode,
+    /// The changes to the backup's state, without the node's roots.
+    pub changes: RestorePlan,
+    /// The state after these changes.
+    pub result: State,
+    pub ended: EndedAccess,
+    pub audit: AuditLosses,
+    /// A snapshot in the store that is newer than all that the command was given.
+    pub newer_snapshot: Option<String>,
+}
+
+impl Plan {
+    /// Returns the plan, and the HSM in which the domain keys are open.
+    pub async fn make(
+        connect: &ConnectArgs,
+        args: &RestoreArgs,
+        store: Option<&StoreContents>,
+    ) -> Result<(Self, OfflineHsm), Failure> {
+        let header = args.header()?;
+        let mut offline_hsm = open_hsm(connect, args, &header).await?;
+        let reader = reopen(&args.file, &header, "verifying")?;
+        let backup = SnapshotContent::read(reader, &offline_hsm).await?;
+        let facts = backup.state.region.clone().ok_or_else(|| {
+            Failure::from_error(SnapshotError::Rows("they belong to no Region".to_owned()))
+        })?;
+        backup.trailer.verify(&facts.ca_certificate).map_err(Failure::from_error)?;
+        if backup.state.is_rehearsal() && !args.rehearsal {
+            return Err(RestoreError::OfRehearsal.into());
+        }
+        let config = fitting_config(args, &facts)?;
+        // Such a root cannot be created, so this only tells why it does not open.
+        let exists = config.root.new_file().is_some_and(|file| file.exists());
+        if exists || matches!(config.root, RootSpec::Shamir(_)) {
+            offline_hsm = offline_hsm.with_own_root(&config, &args.roots).await?;
+        }
+        let sources = Sources::read(&offline_hsm, &args.tombstones, facts.region_id).await?;
+        check_resurrections(&args.resurrect, &backup.state, &sources)?;
+        let first = FirstNode::prepare(args, &config, &offline_hsm, (&backup, &facts), &sources)?;
+        target::check_outputs(args, &config, &first)?;
+        let members = &backup.position.members;
+        if !args.rehearsal {
+            let running = query_members(&first.tls(), members).await?;
+            if !running.is_empty() && !args.allow_running_region {
+                let nodes = describe(&running, members);
+                return Err(RestoreError::StillRunning { region: header.region, nodes }.into());
+            }
+        }
+
+        let taken = sources.origins.iter().filter_map(|origin| match origin {
+            Origin::Snapshot { taken_ms } => Some(*taken_ms),
+            Origin::Directory(_) => None,
+        });
+        let newest_given = taken.fold(header.taken_ms, i64::max);
+        let newest_stored = store.and_then(|store| store.newest_snapshot.clone());
+        let newer_snapshot = newest_stored.filter(|it| it.1 > newest_given).map(|(name, _)| name);
+        let stored_trails = store.map(|store| store.trails.clone()).unwrap_or_default();
+        let (hsm, resurrect) = (Arc::clone(&offline_hsm.hsm), args.resurrect.clone());
+        let work_out = move || -> Result<Self, Failure> {
+            let state = &backup.state;
+            let opens = |secret: keyward_state::SourceSecret<'_>| sources::opens(&hsm, secret);
+            let mut changes =
+                RestorePlan::from_sources(state, &sources.contents, &resurrect, &opens);
+            RealEnv.entropy().fill(&mut changes.history);
+            changes.began = Timestamp(RealEnv.wall_now_ms() + state.clock_offset_ms);
+            changes.node = first.node;
+            changes.lost = backup.position.members.clone();
+            changes.rehearsal = first.rehearsal.clone();
+            changes.operator = (first.operator.as_ref())
+                .map(|it| (it.arn.clone(), (it.issued.serial.clone(), it.issued.not_after)));
+            let (result, ended) = preview_restore(state, &changes).map_err(Failure::from_error)?;
+            let trails = audit_losses::trails(header.taken_ms, &sources, &stored_trails);
+            let audit = AuditLosses::find(&trails, &result);
+            Ok(Self {
+                header,
+                config,
+                backup,
+                first,
+                changes,
+                result,
+                ended,
+                audit,
+                newer_snapshot,
+            })
+        };
+        Ok((RealEnv.blocking(work_out).await?, offline_hsm))
+    }
+
+    /// Returns whether keys or key material are known to be lost.
+    pub fn loses_keys(&self) -> bool {
+        let (merged, audit) = (&self.ended.merged, &self.audit);
+        !(merged.lost_keys.is_empty()
+            && merged.lost_materials.is_empty()
+            && audit.keys.is_empty()
+            && audit.materials.is_empty())
+    }
+}
+
+/// Checks the node's configuration, and opens the recovery key and all roots that exist.
+async fn open_hsm(
+    connect: &ConnectArgs,
+    args: &RestoreArgs,
+    header: &Header,
+) -> Result<OfflineHsm, Failure> {
+    let (key, path) = (args.recovery.read(connect)?, &args.node.config);
+    let needs_own_root = key.is_none() && args.roots.roots_of.is_empty();
+    if needs_own_root && args.rehearsal {
+        return Err(Failure::usage("a rehearsal has a new root, which does not open the snapshot")
+            .next("pass --recovery-key FILE, or the configuration of a node: --roots-of FILE"));
+    }
+    let existing = (needs_own_root || Config::exists(path)).then(|| node_config(path, header));
+    let existing = existing.transpose()?;
+    let region = header.region().map_err(Failure::from_error)?;
+    let config = setup::planned_config(&args.node, &region, TimerProfile::Default)?;
+    target::check_node(args, &config)?;
+    let roots = target::roots_to_open(args);
+    match key {
+        Some(key) => {
+            let unlocked = OfflineHsm::unlock(&args.file, key, existing.as_ref()).await?;
+            unlocked.add_roots(&config, &roots, false).await
+        }
+        None => OfflineHsm::open(&config, &roots, false).await,
+    }
+}
+
+/// Returns the node's configuration, after checking that it fits the Region.
+fn fitting_config(args: &RestoreArgs, facts: &RegionFacts) -> Result<Config, Failure> {
+    let timers = profile_of(facts.timers).unwrap_or_default();
+    let config = setup::planned_config(&args.node, &facts.region, timers)?;
+    if facts.timers != config.timers.timers() {
+        return Err(timers_failure(facts.timers, config.timers));
+    }
+    config.root.check_version(facts.version).map_err(|why| {
+        Failure::new(why).next(
+            "the snapshot is from before that: restore it with a root in a file, finalize, and then \
+             run `keyward root rotate`",
+        )
+    })?;
+    Ok(config)
+}
+
+fn profile_of(timers: Timers) -> Option<TimerProfile> {
+    TimerProfile::value_variants().iter().copied().find(|profile| profile.timers() == timers)
+}
+
+/// Returns the failure of a configuration whose timers are not those of the Region.
+fn timers_failure(region: Timers, configured: TimerProfile) -> Failure {
+    let name = |profile: TimerProfile| {
+        profile.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    };
+    let configured = name(configured);
+    match profile_of(region) {
+        Some(profile) => {
+            let expected = name(profile);
+            Failure::new(format!(
+                "the snapshot's Region uses the timers '{expected}', but the configuration says \
+                 '{configured}'"
+            ))
+            .next(format!("set `timers = \"{expected}\"` at the top of the configuration"))
+        }
+        None => Failure::new(
+            "the snapshot's Region uses timers that this version of keyward does not know",
+        )
+        .next("restore it with the version that `keyward snapshot inspect` shows"),
+    }
+}
+
+fn check_resurrections(
+    keys: &[KeyId],
+    backup: &State,
+    sources: &Sources,
+) -> Result<(), RestoreError> {
+    for key in keys {
+        if !is_deleted_later(backup, &sources.contents, key) {
+            return Err(RestoreError::NotDeleted(*key));
+        }
+        if key.is_multi_region() {
+            return Err(RestoreError::MultiRegion(*key));
+        }
+    }
+    Ok(())
+}

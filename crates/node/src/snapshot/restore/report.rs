@@ -1,0 +1,243 @@
+//! Prints the plan of a restore, and its result.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use keyward_authority::fingerprint;
+use keyward_console::output::{Format, errln, outln, print_fields};
+use keyward_env::{Env, RealEnv};
+use keyward_model::KeyId;
+use serde_json::{Value, json};
+
+use super::plan::Plan;
+use super::warnings::warnings;
+use super::{RestoreArgs, StoreContents};
+use crate::snapshot::inspect::format_time;
+
+type Fields = Vec<(&'static str, Value)>;
+
+pub struct Report<'a> {
+    pub format: Format,
+    pub args: &'a RestoreArgs,
+    pub store: Option<&'a StoreContents>,
+    pub plan: &'a Plan,
+}
+
+fn strings<T: ToString>(items: impl IntoIterator<Item = T>) -> Value {
+    json!(items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>())
+}
+
+impl Report<'_> {
+    /// Prints the plan. In JSON, a restore that goes on prints it with its result instead.
+    pub fn print_plan(&self) {
+        match self.format {
+            Format::Json if self.args.dry_run => self.print_json(Vec::new()),
+            Format::Json => {}
+            Format::Table => {
+                print_fields(self.format, &self.plan_fields());
+                for warning in warnings(self.args, self.plan) {
+                    errln!("\nwarning: {warning}");
+                }
+                self.print_notes();
+            }
+        }
+    }
+
+    /// `moved_aside` are the new paths of a lost node's files.
+    pub fn print_result(&self, moved_aside: &[PathBuf]) {
+        let Plan { config, first, changes, .. } = self.plan;
+        let path = std::path::absolute(&self.args.node.config).ok().filter(|path| path.exists());
+        let mut fields = vec![
+            ("History", json!(hex::encode(changes.history))),
+            ("NodeId", json!(first.node)),
+            ("MovedAside", strings(moved_aside.iter().map(|path| path.display()))),
+            ("Config", json!(path)),
+            ("Ca", json!(config.tls.authority)),
+        ];
+        if let Some(operator) = &first.operator {
+            fields.extend([
+                ("OperatorArn", json!(operator.arn.as_str())),
+                ("OperatorCert", json!(operator.certificate_file)),
+                ("OperatorKey", json!(operator.key_file)),
+            ]);
+        }
+        if self.format == Format::Json {
+            return self.print_json(fields);
+        }
+        outln!("");
+        print_fields(self.format, &fields);
+        self.print_next_steps();
+    }
+
+    fn print_json(&self, result: Fields) {
+        let warnings = json!(warnings(self.args, self.plan));
+        let rest = vec![("DryRun", json!(self.args.dry_run)), ("Warnings", warnings)];
+        print_fields(Format::Json, &[self.plan_fields(), result, rest].concat());
+    }
+
+    fn plan_fields(&self) -> Fields {
+        let Plan { header, backup, result, ended, newer_snapshot, .. } = self.plan;
+        let verified = backup.token_count + ended.merged.materials.len() as u64;
+        let recovery_key = result.recovery_key.as_ref().map(|key| fingerprint(&key.public_key));
+        let lost_nodes = result.lost.iter().map(|(node, at)| format!("node {node} ({at})"));
+        let summary = vec![
+            ("Region", json!(header.region)),
+            ("RegionId", json!(header.region_id)),
+            ("Rehearsal", json!(self.args.rehearsal)),
+            ("AsOf", json!(format_time(header.region_time_ms))),
+            ("AgeSeconds", json!(RealEnv.wall_now_ms().saturating_sub(header.taken_ms) / 1000)),
+            ("NewerSnapshot", json!(newer_snapshot)),
+            ("StoreChecked", json!(self.store_check())),
+            ("AuditChecked", json!(self.audit_check())),
+            ("Keys", json!(result.key_count())),
+            ("KeyMaterialsVerified", json!(verified)),
+            ("RecoveryKey", json!(recovery_key.map(hex::encode))),
+            ("LostNodes", strings(lost_nodes)),
+        ];
+        [summary, self.key_fields(), self.access_fields(), self.loss_fields()].concat()
+    }
+
+    fn store_check(&self) -> String {
+        let Some(store) = self.store else { return "not checked: pass --store".to_owned() };
+        match &store.newest_snapshot {
+            Some((_, taken_ms)) => {
+                format!("the newest snapshot in {} is from {}", store.url, format_time(*taken_ms))
+            }
+            None => format!("not checked: {} has no snapshot of this Region", store.url),
+        }
+    }
+
+    fn audit_check(&self) -> String {
+        let audit = &self.plan.audit;
+        match audit.newest_ms.map(format_time) {
+            Some(newest) if audit.trails == 1 => format!("1 trail, which ends at {newest}"),
+            Some(newest) => format!("{} trails, of which the last ends at {newest}", audit.trails),
+            None => "not checked: neither --store nor --merge has audit records".to_owned(),
+        }
+    }
+
+    fn key_fields(&self) -> Fields {
+        let Plan { changes, result, ended, .. } = self.plan;
+        let merged = &ended.merged;
+        let materials = merged.materials.iter().filter(|(key, _)| !merged.keys.contains(key));
+        let without_material = changes.deleted_materials.iter();
+        let without_material = without_material.filter(|(key, it)| !result.has_token(key, it));
+        let without_material: BTreeSet<&KeyId> = without_material.map(|(key, _)| key).collect();
+        let resurrected = self.args.resurrect.iter().filter(|key| result.key(key).is_some());
+        let aliases = merged.changed_aliases.iter().map(|(account, it)| format!("{account} {it}"));
+        vec![
+            ("KeysMerged", strings(&merged.keys)),
+            ("KeyMaterialsMerged", strings(materials.map(|(key, it)| format!("{key} {it}")))),
+            ("DeletedLater", strings(changes.deleted.iter().map(|tombstone| tombstone.key))),
+            ("MaterialDeletedLater", strings(without_material)),
+            ("Resurrected", strings(resurrected)),
+            ("DeletionScheduledLater", strings(&merged.scheduled_keys)),
+            ("KeyDeletionsCancelled", strings(&ended.spared_keys)),
+            ("KeysChangedLater", strings(&ended.changed_keys)),
+            ("KeysKeptDisabled", strings(&merged.closed_keys)),
+            ("AliasesChangedLater", strings(aliases)),
+            ("KeyStoresDisconnected", strings(&ended.key_stores)),
+        ]
+    }
+
+    fn access_fields(&self) -> Fields {
+        let ended = &self.plan.ended;
+        let certificates =
+            ended.certificates.iter().map(|(arn, serial)| format!("{arn} {}", hex::encode(serial)));
+        vec![
+            ("SessionsEnded", json!(ended.sessions)),
+            ("ApprovalsEnded", json!(ended.approvals)),
+            ("BreakGlassSealsEnded", strings(&ended.seals)),
+            ("OperatorsDisabled", strings(&ended.operators)),
+            ("PrincipalsDisabledLater", strings(&ended.principals)),
+            ("CertificatesRevokedLater", strings(certificates)),
+            ("AccessKeysRevokedLater", strings(&ended.access_keys)),
+            ("GrantsRevokedLater", grants(&ended.grants)),
+            ("AuthoritiesRemovedLater", strings(ended.authorities.iter().map(hex::encode))),
+            ("OidcProvidersDeletedLater", strings(&ended.providers)),
+            ("EntitiesChangedLater", strings(&ended.changed_entities)),
+        ]
+    }
+
+    fn loss_fields(&self) -> Fields {
+        let Plan { ended, audit, .. } = self.plan;
+        let merged = &ended.merged;
+        let keys: BTreeSet<&KeyId> = merged.lost_keys.keys().chain(&audit.keys).collect();
+        let known = merged.lost_materials.keys().map(|(key, it)| format!("{key} {it}"));
+        let recorded = audit.materials.iter();
+        let recorded = recorded.map(|(key, at)| format!("{key} (added {})", format_time(*at)));
+        let mut undone: Vec<_> = audit.restrictions.iter().collect();
+        undone.sort_by_key(|(_, at)| **at);
+        let undone = undone.into_iter();
+        let undone = undone.map(|((name, it), at)| format!("{} {name} {it}", format_time(*at)));
+        vec![
+            ("PrincipalsLost", strings(&ended.lost_principals)),
+            ("AccessKeysLost", strings(&ended.lost_access_keys)),
+            ("GrantsLost", grants(&merged.omitted_grants)),
+            ("RevocationsLost", strings(undone)),
+            ("KeyMaterialsLost", strings(known.chain(recorded))),
+            ("KeysLost", strings(keys)),
+        ]
+    }
+
+    fn print_notes(&self) {
+        if self.args.tombstones.is_empty() && !self.args.rehearsal {
+            outln!(
+                "\nWithout --merge, keys that were created after the backup are missing, and keys \
+                 that were deleted after it are back."
+            );
+        }
+        if !self.plan.changes.deleted.is_empty() {
+            outln!(
+                "\nThe keys in DeletedLater were deleted after the backup, and are not restored. To \
+                 restore some of them, run the command with an empty data directory and \
+                 --resurrect KEY for each."
+            );
+        }
+        if self.args.dry_run {
+            outln!("\nThis is only the plan: nothing was changed.");
+        }
+    }
+
+    fn print_next_steps(&self) {
+        let Plan { config, first, result, .. } = self.plan;
+        let peers: Vec<String> = result.peer_regions().map(|it| it.region.to_string()).collect();
+        if !peers.is_empty() {
+            outln!(
+                "\nMulti-Region keys cannot be used until this Region has caught up with one of \
+                 these Regions: {}. To check, use `keyward region status`. If this node's address \
+                 is new, create a new peer bundle here (`keyward region peer-bundle`), and add it \
+                 in each of those Regions (`keyward region add`).",
+                peers.join(", ")
+            );
+        }
+        let certificate = first.operator.as_ref().map_or(String::new(), |operator| {
+            format!(
+                " \\\n                              KEYWARD_OPERATOR_CERT={} KEYWARD_OPERATOR_KEY={}",
+                operator.certificate_file.display(),
+                operator.key_file.display()
+            )
+        });
+        let (address, ca) = (config.address(), config.tls.authority.display());
+        let connect = format!("export KEYWARD_ENDPOINTS={address} KEYWARD_CA={ca}{certificate}");
+        let (node, start) = (first.node, self.args.node.server_command());
+        if self.args.rehearsal {
+            return outln!(
+                "\nThe rehearsal is ready. Its files open every key of the Region.
+  1. Start it:         {start}
+  2. Connect to it:    {connect}
+  3. When you are done, stop it, and delete its files."
+            );
+        }
+        outln!(
+            "\nThe Region is restored, with node {node} as its only member.
+  1. Start it:         systemctl start keyward   (or: {start})
+  2. Connect to it:    {connect}
+  3. Add more nodes:   keyward cluster invite    (with empty data directories: the lost nodes are rejected)"
+        );
+    }
+}
+
+fn grants(grants: &BTreeSet<(KeyId, keyward_state::GrantId)>) -> Value {
+    strings(grants.iter().map(|(key, id)| format!("{key} {}", hex::encode(id))))
+}

@@ -1,0 +1,141 @@
+//! Reads the sources that `--merge` names: data directories of lost nodes, and other snapshots.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use keyward_env::{Env, RealEnv};
+use keyward_hsm::Hsm;
+use keyward_raft::read_stopped_stores;
+use keyward_snapshot::{RowControl, SnapshotError};
+use keyward_state::{
+    RegionSummary, RestoreSource, SourceRows, SourceSecret, State, store_credential_label,
+};
+
+use crate::snapshot::content::open;
+use crate::snapshot::offline_hsm::{OfflineHsm, path_string};
+use crate::snapshot::restore_error::RestoreError;
+
+const OTHER_REGION: &str = "it belongs to another Region";
+
+/// Where a source was read.
+pub enum Origin {
+    Directory(PathBuf),
+    Snapshot { taken_ms: i64 },
+}
+
+/// The sources, in the order of the command line.
+#[derive(Default)]
+pub struct Sources {
+    pub contents: Vec<RestoreSource>,
+    pub origins: Vec<Origin>,
+}
+
+fn unusable(path: &Path, why: impl Into<String>) -> RestoreError {
+    RestoreError::Source { path: path_string(path), why: why.into() }
+}
+
+/// Returns the data directory that a source names: the source itself, or `data` in it.
+pub fn data_directory(source: &Path) -> PathBuf {
+    let inner = source.join("data");
+    if inner.join("state").is_dir() { inner } else { source.to_owned() }
+}
+
+impl Sources {
+    /// Reads the sources, and opens as many of their domain keys as possible. All must belong to the
+    /// Region `region_id`.
+    pub async fn read(
+        offline_hsm: &OfflineHsm,
+        paths: &[PathBuf],
+        region_id: [u8; 16],
+    ) -> Result<Self, RestoreError> {
+        let mut sources = Self::default();
+        for path in paths {
+            let (content, origin) = if path.is_dir() {
+                let directory = data_directory(path);
+                RealEnv.blocking(move || read_directory(directory, region_id)).await?
+            } else {
+                read_snapshot(offline_hsm, path, region_id).await?
+            };
+            if content.state().is_rehearsal() {
+                return Err(unusable(
+                    path,
+                    "it is from a rehearsal, whose changes were only tests",
+                ));
+            }
+            for key in content.states().flat_map(|state| state.domain_keys.values()) {
+                // The plan lists what stays sealed. Another source may still open this key.
+                drop(offline_hsm.hsm.open_domain_key(&key.sealed).await);
+            }
+            sources.contents.push(content);
+            sources.origins.push(origin);
+        }
+        Ok(sources)
+    }
+
+    /// Returns the last state of each source.
+    pub fn states(&self) -> impl Iterator<Item = &State> {
+        self.contents.iter().map(RestoreSource::state)
+    }
+}
+
+/// Returns whether a secret of a source can be unsealed.
+pub fn opens(hsm: &Hsm, secret: SourceSecret<'_>) -> bool {
+    match secret {
+        SourceSecret::Material(key, material, token) => {
+            hsm.verify_token(key, material, token).is_ok()
+        }
+        SourceSecret::Credential(store, token) => {
+            hsm.open_secret(token, &store_credential_label(store)).is_ok()
+        }
+    }
+}
+
+fn read_directory(
+    directory: PathBuf,
+    region_id: [u8; 16],
+) -> Result<(RestoreSource, Origin), RestoreError> {
+    let mut source = None;
+    let read = read_stopped_stores::<RealEnv>(&directory, &mut |rows, unapplied| {
+        if RegionSummary::read(rows)?.map(|summary| summary.region.region_id) != Some(region_id) {
+            return Err(io::Error::other(OTHER_REGION));
+        }
+        source = Some(RestoreSource::read(rows, unapplied)?);
+        Ok(())
+    });
+    match read.and_then(|()| source.ok_or_else(|| io::Error::other("it has no state"))) {
+        Ok(source) => Ok((source, Origin::Directory(directory))),
+        Err(error) => {
+            let expected = "the data directory of a lost node that is stopped, or a later snapshot";
+            Err(unusable(&directory, format!("{error} (expected: {expected})")))
+        }
+    }
+}
+
+async fn read_snapshot(
+    offline_hsm: &OfflineHsm,
+    path: &Path,
+    region_id: [u8; 16],
+) -> Result<(RestoreSource, Origin), RestoreError> {
+    let reader = open(path, "reading a source")?;
+    if reader.header().region_id()? != region_id {
+        return Err(unusable(path, OTHER_REGION));
+    }
+    let about_path = |error: RestoreError| unusable(path, keyward_model::describe(&error));
+    let key = offline_hsm.recovery_key.as_ref();
+    if let Some(key) = key.filter(|key| key.is_named_by(reader.header())) {
+        key.unlock(path, &offline_hsm.hsm).await.map_err(about_path)?;
+    }
+    let opener = offline_hsm.opener(reader.header()).await.map_err(|error| {
+        RestoreError::SealedSource { path: path_string(path), why: error.to_string() }
+    })?;
+    let origin = Origin::Snapshot { taken_ms: reader.header().taken_ms };
+    let read = move || -> Result<_, RestoreError> {
+        let mut rows = SourceRows::default();
+        reader.rows::<SnapshotError>(opener, &mut |table, key, value| {
+            rows.add(table, key, value);
+            Ok(RowControl::Continue)
+        })?;
+        Ok(rows.finish(&[]).map_err(SnapshotError::Io)?)
+    };
+    Ok((RealEnv.blocking(read).await.map_err(about_path)?, origin))
+}

@@ -1,0 +1,152 @@
+//! What the operator must know or do after a restore.
+
+use std::collections::BTreeSet;
+
+use keyward_state::{LossCause, State, TOMBSTONE_KEPT_DAYS};
+
+use super::RestoreArgs;
+use super::plan::Plan;
+use crate::recovery_key::HOW_TO_SET;
+use crate::snapshot::inspect::format_time;
+
+/// Returns the warnings. The losses of keys come last, where a terminal shows them.
+pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
+    let mut warnings = if args.rehearsal { Vec::new() } else { follow_ups(args, plan) };
+    for (trail, why) in &plan.audit.damaged {
+        let trail = trail.display();
+        warnings.push(format!("The lists may lack changes that are recorded in {trail}: {why}."));
+    }
+    if let Some(name) = &plan.newer_snapshot {
+        warnings.push(format!(
+            "The store has a newer snapshot, {name}. Get it with `keyward backup fetch`, and restore \
+             that one instead."
+        ));
+    }
+    let merged = &plan.ended.merged;
+    let causes: BTreeSet<_> =
+        merged.lost_keys.values().chain(merged.lost_materials.values()).collect();
+    warnings.extend(causes.into_iter().map(|cause| {
+        let why = match cause {
+            LossCause::Unopened => {
+                "none of the available roots opens them. Also pass the roots of that source's node: \
+                 --roots-of FILE, with its configuration or its roots.toml"
+            }
+            LossCause::LaterVersion => {
+                "they need a later Region version than the snapshot has. Finalize the upgrade of the \
+                 restored Region, and merge the source again"
+            }
+            LossCause::KeyStore => {
+                "their custom key store cannot be added: its credential does not open, or another \
+                 store has its name or its token. Restore a snapshot that has the store"
+            }
+        };
+        format!(
+            "KEYS ARE LOST: a source has keys or material that are listed in KeysLost or \
+             KeyMaterialsLost, but {why}. Keep that source, because it may be their only copy."
+        )
+    }));
+    let is_only_recorded = plan.audit.keys.iter().any(|key| !merged.lost_keys.contains_key(key));
+    if is_only_recorded || !plan.audit.materials.is_empty() {
+        warnings.push(
+            "KEYS ARE LOST: the audit records show keys or material that no source has. They are \
+             listed in KeysLost and KeyMaterialsLost, and what they encrypted cannot be decrypted. \
+             If you find a later snapshot or the data directory of a node, pass it as --merge."
+                .to_owned(),
+        );
+    }
+    warnings
+}
+
+fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
+    let Plan { header, first, result, ended, .. } = plan;
+    let times = plan.changes.later.iter().map(|state| state.time);
+    let known_until = times.filter(|time| *time >= result.time).max();
+    let source = match known_until {
+        Some(_) => "the last change that --merge shows",
+        None => "the backup; --merge names nothing as new as it",
+    };
+    let unknown = format!(
+        "Revocations after {} ({source}) are not known here. Certificates, principals, access keys, \
+         grants, policies and keys that were revoked or disabled since then work again. Repeat the \
+         changes in RevocationsLost, and look for others in the audit trail.",
+        format_time(known_until.unwrap_or(result.time).0)
+    );
+    let tombstones = format!(
+        "Linked Regions send their deletions of access keys and IAM entities again only for \
+         {TOMBSTONE_KEPT_DAYS} days. If the backup is older, compare `keyward access-key list` and \
+         `keyward principal list` with theirs."
+    );
+    let no_recovery_key = format!(
+        "The recovery key was replaced or removed after the backup, so the Region now has none. Set \
+         one: {HOW_TO_SET}"
+    );
+    let can_operate = result.operators().any(|operator| {
+        let mut certificates = operator.certificates.values();
+        !operator.is_disabled() && certificates.any(|record| !record.revoked && !record.superseded)
+    });
+    let authority = |state: &State| state.region.as_ref().map(|it| it.ca_certificate.clone());
+    let mut later = plan.changes.later.iter().filter(|state| state.time >= result.time);
+    let has_replaced_authority = later.any(|state| authority(state) != authority(result));
+    let all = [
+        (true, unknown.as_str()),
+        (
+            !ended.merged.closed_keys.is_empty(),
+            "The keys in KeysKeptDisabled are disabled, because two histories disagree about their \
+             state, policy or tags, or because their newest material or policy is lost. Check each \
+             one before you enable it, and rotate those that are also in KeyMaterialsLost.",
+        ),
+        (
+            has_replaced_authority,
+            "The Region's certificate authority was replaced after the backup, and the former one is \
+             back. If it may be in the wrong hands, run `keyward secrets replace`.",
+        ),
+        (
+            ended.changed_guards,
+            "The two-person rule or the links with other Regions were changed after the backup, and \
+             are as in the backup again. Check `keyward approval list` and `keyward region status`.",
+        ),
+        (
+            !ended.key_stores.is_empty(),
+            "The keys in the stores in KeyStoresDisconnected are unavailable, and the stores have \
+             the credentials of the backup. Update those that have changed since, then run `keyward \
+             key-store connect`. If the former nodes still serve, do not connect them: deleting a \
+             key here would destroy it in their token.",
+        ),
+        (
+            !ended.spared_keys.is_empty(),
+            "The keys in KeyDeletionsCancelled were pending deletion, and are disabled. Their \
+             deletion may have been cancelled after the backup. Schedule it again if it is still \
+             wanted.",
+        ),
+        (result.peer_regions().next().is_some(), tombstones.as_str()),
+        (
+            !ended.seals.is_empty(),
+            "The shares of the accounts in BreakGlassSealsEnded open nothing any more. Run `keyward \
+             break-glass seal` for each.",
+        ),
+        (
+            !can_operate,
+            "No operator of the backup has a valid certificate of this Region. Run `keyward cluster \
+             recover-operator` before you start the node.",
+        ),
+        (
+            !ended.operators.is_empty(),
+            "The new operator replaces those of earlier restores, which are in OperatorsDisabled. If \
+             somebody still needs one, run `keyward principal enable`.",
+        ),
+        (
+            args.allow_running_region,
+            "The nodes in LostNodes may still run. They keep serving while they have a majority, but \
+             suspend if they all restart while the restored node can reach them. To test a backup, \
+             use --rehearsal instead.",
+        ),
+        (header.has_recovery_key() && result.recovery_key.is_none(), no_recovery_key.as_str()),
+        (
+            first.operator.is_some() && result.approval_rule.is_some(),
+            "The two-person rule is on, so inviting nodes needs a second operator. If none has a \
+             certificate left, run `keyward cluster recover-operator --operator NAME --out DIR` \
+             before you start the node.",
+        ),
+    ];
+    all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+}
