@@ -1,18 +1,25 @@
 //! `keyward dev fault`: injects faults into development Regions. The command writes the requested
 //! faults to a file. The supervisor of `dev up --regions`, which owns the processes and the
-//! proxies, applies them.
+//! proxies, applies them, and confirms that in another file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fmt, fs};
 
 use clap::Subcommand;
 use keyward_console::Failure;
 use keyward_console::output::{Format, print_done};
+use keyward_env::{Env, RealEnv};
 use serde::{Deserialize, Serialize};
 
+use super::directory::is_running;
 use super::io_failure;
 use super::regions::DevRegions;
+
+/// How long the command waits for the supervisor, and how often it looks.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
+const CONFIRM_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The commands of `keyward dev fault`.
 #[derive(Subcommand)]
@@ -268,14 +275,47 @@ fn path(directory: &Path) -> PathBuf {
 
 /// Returns the requested faults of a directory. If there is no file, there are none.
 pub fn requested(directory: &Path) -> RequestedFaults {
-    let text = fs::read_to_string(path(directory)).unwrap_or_default();
-    serde_json::from_str(&text).unwrap_or_default()
+    read(&path(directory)).unwrap_or_default()
+}
+
+fn applied_path(directory: &Path) -> PathBuf {
+    directory.join("applied-faults.json")
+}
+
+fn read(file: &Path) -> Option<RequestedFaults> {
+    serde_json::from_str(&fs::read_to_string(file).ok()?).ok()
+}
+
+/// Replaces a file atomically, because the other side may read it at any time.
+fn write(file: &Path, faults: &RequestedFaults) -> Result<(), Failure> {
+    let text = serde_json::to_string_pretty(faults).map_err(|e| Failure::new(e.to_string()))?;
+    keyward_console::replace_file(file, text.as_bytes()).map_err(io_failure("write", file))
+}
+
+/// Notes the faults that the supervisor has applied.
+pub fn confirm(directory: &Path, applied: &RequestedFaults) -> Result<(), Failure> {
+    write(&applied_path(directory), applied)
+}
+
+/// Waits until a running supervisor has applied all requested faults, including later ones.
+async fn wait_until_applied(directory: &Path) -> Result<(), Failure> {
+    let end = RealEnv.boot_now() + CONFIRM_TIMEOUT;
+    let is_behind = || read(&applied_path(directory)).is_some_and(|it| it != requested(directory));
+    while is_running(directory) && is_behind() {
+        if RealEnv.boot_now() >= end {
+            return Err(Failure::new("`keyward dev up` has not applied the fault yet").next(
+                "check that it is not frozen; `keyward dev fault heal` withdraws the fault",
+            ));
+        }
+        RealEnv.sleep(CONFIRM_POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Ends all faults.
 pub fn clear(directory: &Path) {
-    // The file may not exist.
-    let _ = fs::remove_file(path(directory));
+    // The files may not exist.
+    let _ = [path(directory), applied_path(directory)].map(fs::remove_file);
 }
 
 /// Returns the nodes that an argument names.
@@ -346,7 +386,7 @@ fn check_link(config: &DevRegions, from: &str, to: &str) -> Result<(), Failure> 
     Ok(())
 }
 
-pub fn run(directory: &Path, command: FaultCommand, format: Format) -> Result<(), Failure> {
+pub async fn run(directory: &Path, command: FaultCommand, format: Format) -> Result<(), Failure> {
     let config = DevRegions::open(directory)?;
     let mut faults = requested(directory);
     let message = match command {
@@ -449,10 +489,8 @@ pub fn run(directory: &Path, command: FaultCommand, format: Format) -> Result<()
             return Ok(());
         }
     };
-    // Replaced atomically, because the supervisor may read the file at any time.
-    let text = serde_json::to_string_pretty(&faults).map_err(|e| Failure::new(e.to_string()))?;
-    let file = path(directory);
-    keyward_console::replace_file(&file, text.as_bytes()).map_err(io_failure("write", &file))?;
+    write(&path(directory), &faults)?;
+    wait_until_applied(directory).await?;
     print_done(format, &message);
     Ok(())
 }

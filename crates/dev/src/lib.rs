@@ -324,7 +324,7 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             print_done(connect.output, "ready");
             Ok(())
         }
-        DevCommand::Fault { data, command } => fault::run(&data, command, connect.output),
+        DevCommand::Fault { data, command } => fault::run(&data, command, connect.output).await,
         DevCommand::Env { data, region } => {
             directory::wait_for_start(&data).await;
             let dev_region = if regions::DevRegions::is_in(&data) {

@@ -240,6 +240,7 @@ pub(super) async fn up(
             up.link().await?;
             s3.start(&up.dev_regions).await?;
             let consoles = ui.start(&up.dev_regions).await?;
+            fault::confirm(&up.directory, &RequestedFaults::default())?;
             claim.set_started();
             up.print_ready(began, &s3, &consoles);
             tokio::select! {
@@ -402,6 +403,9 @@ impl Supervisor {
             if requested != active {
                 self.apply_faults(&active, &requested).await;
                 active = requested;
+                if let Err(failure) = fault::confirm(&self.directory, &active) {
+                    print_status(&failure.to_string());
+                }
             }
             for (at, fleet) in self.fleets.iter_mut().enumerate() {
                 for node in 1..=self.config.nodes {
