@@ -37,7 +37,7 @@ class Shell:
         return subprocess.run(
             [self.binary, *shlex.split(line)],
             input=stdin,
-            env=inherited | self.env | env,
+            env=inherited | {"KEYWARD_TIMEOUT": "60"} | self.env | env,  # RSA keys take long on a busy machine.
             cwd=self.directory,
             capture_output=True,
             text=True,

@@ -8,6 +8,7 @@ import dataclasses
 import itertools
 import os
 import pathlib
+import resource
 import subprocess
 import sys
 import time
@@ -45,10 +46,20 @@ LONG_TARGETS = {
     "keyward::region": ["--test", "region"],
     "keyward::costs": ["--test", "costs"],
 }
+TIMING_TARGETS = {
+    "keyward::region": ["--test", "region"],
+    "keyward::costs": ["--test", "costs"],
+    "keyward-crypto::algorithms": ["--test", "algorithms"],
+    "keyward-hsm::hsm": ["--test", "hsm"],
+    "keyward-policy::policy": ["--test", "policy"],
+    "keyward-server-grpc::hostile": ["--test", "hostile"],
+    # With the whole workspace, `--lib` would optimise the tests of every library.
+    "keyward-load": [],
+}
 TIERS = {
     "quick": Tier("test", "debug", {}, workers=3),
     "long": Tier("long", "long", LONG_TARGETS, workers=3),
-    "timing": Tier("release", "release", {}, workers=0),
+    "timing": Tier("release", "release", TIMING_TARGETS, workers=0),
 }
 
 
@@ -123,6 +134,14 @@ class Run:
         command = [*prefix, *nextest("run", self.name, among), "--profile", profile, *self.build]
         return f"cargo-nextest ({profile})", stream(command, self.env), report
 
+    def library(self, package: str) -> Outcome:
+        """Builds and runs the tests of one library alone."""
+        report = REPORTS / package / "rust.xml"
+        report.unlink(missing_ok=True)
+        command = [word for word in nextest("run", self.name) if word != "--workspace"]
+        only = ["--package", package, "--lib", "--cargo-profile", self.tier.cargo_profile, "--profile", package]
+        return f"cargo-nextest ({package})", stream([*command, *only], self.env), report
+
     def python(self) -> Outcome:
         report, binary = self.reports / "python.xml", ROOT / "target" / self.tier.directory / "keyward"
         report.unlink(missing_ok=True)
@@ -133,7 +152,7 @@ class Run:
 
     def stages(self) -> list[Outcome]:
         if self.name == "timing":
-            return [self.rust("all()", self.name)]
+            return [self.rust("all()", self.name), self.library("keyward-load")]
         if self.name == "quick":
             return [self.rust("all()", self.name), self.python()]
         costs = self.rust(COSTS, "costs")
@@ -155,6 +174,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("tier", choices=TIERS)
     name, began = parser.parse_args().tier, time.monotonic()
+    # Tests of limits open more connections than the 1,024 files that a login shell allows.
+    most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     results = Run(name).finish()
     print(f"\nThe tier '{name}' took {time.monotonic() - began:.0f} s. Its JUnit reports are in target/nextest.")
     print(results.summary())

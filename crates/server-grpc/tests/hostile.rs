@@ -305,6 +305,8 @@ async fn rejected_calls_do_not_fill_the_audit_trail() {
         denied += codes.iter().filter(|code| **code == Code::PermissionDenied).count();
     }
     assert!((500..1500).contains(&denied), "{denied} of 3000 calls got a response");
+    // From now on, the server forgives ten rejected calls each second.
+    let began = RealEnv.boot_now();
     let mut keys = KeyServiceClient::new(server.channel(&server.user));
     let created = keys.create_key(v1::CreateKeyRequest::default()).await;
     let key = created.expect("it can still use keys").into_inner().key_metadata.unwrap().key_id;
@@ -332,20 +334,24 @@ async fn rejected_calls_do_not_fill_the_audit_trail() {
     assert!(served > 0 && flooded.0 > 0);
 
     // The disabled principal opens new connections, again and again.
-    let (began, mut completed) = (RealEnv.boot_now(), 0);
-    for _ in 0..30 {
+    let mut completed = 0;
+    for _ in 0..100 {
         let client = KeyServiceClient::new(server.channel(&server.user));
         let encrypt = || {
             let (mut client, request) = (client.clone(), encrypt(&key, 200_000));
             async move { client.encrypt(request).await.expect_err("it is disabled").code() }
         };
-        let codes = future::join_all((0..100).map(|_| encrypt())).await;
+        let codes = future::join_all((0..10).map(|_| encrypt())).await;
         completed += codes.iter().filter(|code| **code == Code::Unauthenticated).count();
     }
     let seconds = usize::try_from((RealEnv.boot_now() - began).as_secs()).unwrap();
     let after = server.audit_records().await;
     let records = after.0 - flooded.0;
-    assert!(records < 300 + 10 * seconds, "{records} records, {completed} responses, {seconds} s");
+    // The calls of one connection can all be admitted before the first of them is rejected.
+    assert!(
+        records < 300 + (10 + 10) * seconds,
+        "{records} records, {completed} responses, {seconds} s"
+    );
     let bytes = (after.1 - flooded.1) / records.max(1);
     assert!(bytes < 3000, "{bytes} bytes for each record");
     assert!(before.0 < after.0);
