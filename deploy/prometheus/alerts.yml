@@ -151,7 +151,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: >-
-            A node of {{ $labels.kms_region }} was recovered separately, while {{ $labels.instance }} still runs
+            {{ $labels.kms_region }} was recovered or restored, while its former nodes still run
           description: >-
             Two clusters accept changes for one Region. Decide which one stays, and stop the other.
           manual: operate/emergencies.md#the-majority-is-lost
@@ -243,6 +243,26 @@ groups:
             All its nodes were restarted, and no other Region responds. Repair a link. If you know that its disks are up
             to date, run `keyward region admit`.
           manual: operate/regions.md#after-all-nodes-were-down
+
+      - alert: KeywardLinkedRegionExistsTwice
+        expr: max by (kms_region, region) (keyward_region_other_history) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A copy of {{ $labels.region }} pulls changes from {{ $labels.kms_region }}"
+          description: >-
+            It is not the one at the endpoints of the link. Stop one of the two, or add the peer bundle of the copy.
+          manual: operate/histories.md#two-live-histories
+
+      - alert: KeywardHistoryConflicts
+        expr: max by (kms_region) (keyward_history_conflicts) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.kms_region }} had changes that a restored Region has lost"
+          description: >-
+            Principals may have been disabled. `keyward region history` lists the conflicts.
+          manual: operate/histories.md#conflicts
 
   - name: keyward-disks
     rules:
@@ -383,6 +403,25 @@ groups:
             Its backups open only with a node's root, so they may be lost with the machines. Run `keyward recovery-key
             create` and `keyward recovery-key set`, and take a new backup.
           manual: operate/backups.md
+
+      - alert: KeywardLostKeyMaterialNeeded
+        expr: sum by (kms_region) (increase(keyward_lost_material_calls_total[15m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Somebody in {{ $labels.kms_region }} needs key material that a restore may have lost"
+          description: >-
+            Keep all snapshots and old data directories, and merge them in.
+          manual: operate/histories.md#lost-key-material
+
+      - alert: KeywardDeletionsOverdue
+        expr: min by (kms_region) (keyward_deletions_overdue) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Deletions in {{ $labels.kms_region }} wait for a decision"
+          description: >-
+            They happen within seven days, and may no longer be wanted. `keyward region history` lists them.
+          manual: operate/histories.md#overdue-deletions
 
   - name: keyward-expiry
     rules:

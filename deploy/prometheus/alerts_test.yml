@@ -831,3 +831,63 @@ tests:
       - expr: max_over_time(ALERTS{alertstate="firing"}[1h])
         eval_time: 30m
         exp_samples: []
+
+  - name: KeywardLinkedRegionExistsTwice
+    interval: 1m
+    input_series:
+      - series: keyward_region_other_history{kms_region="bad", instance="n1", region="us-east-1"}
+        values: 1x60
+      - series: keyward_region_other_history{kms_region="good", instance="n1", region="us-east-1"}
+        values: 0x60
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardLinkedRegionExistsTwice", alertstate="firing", kms_region="bad"})
+        eval_time: 20m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardLinkedRegionExistsTwice", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 20m
+        exp_samples: []
+
+  - name: KeywardHistoryConflicts
+    interval: 1m
+    input_series:
+      - series: keyward_history_conflicts{kms_region="bad", instance="n1"}
+        values: 2x60
+      - series: keyward_history_conflicts{kms_region="good", instance="n1"}
+        values: 0x60
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardHistoryConflicts", alertstate="firing", kms_region="bad"})
+        eval_time: 20m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardHistoryConflicts", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 20m
+        exp_samples: []
+
+  - name: KeywardLostKeyMaterialNeeded
+    interval: 1m
+    input_series:
+      - series: keyward_lost_material_calls_total{kms_region="bad", instance="n1"}
+        values: 0x15 1x60
+      - series: keyward_lost_material_calls_total{kms_region="good", instance="n1"}
+        values: 3x60
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardLostKeyMaterialNeeded", alertstate="firing", kms_region="bad"})
+        eval_time: 20m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardLostKeyMaterialNeeded", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 20m
+        exp_samples: []
+
+  - name: KeywardDeletionsOverdue
+    interval: 1m
+    input_series:
+      - series: keyward_deletions_overdue{kms_region="bad", instance="n1"}
+        values: 1x60
+      - series: keyward_deletions_overdue{kms_region="good", instance="n1"}
+        values: 0x10 1x2 0x60
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardDeletionsOverdue", alertstate="firing", kms_region="bad"})
+        eval_time: 20m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardDeletionsOverdue", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 20m
+        exp_samples: []

@@ -325,9 +325,31 @@ def test_no_call_fails_while_the_nodes_restart_one_by_one(site, application):
     assert int(rounds) > len(NODES)
 
 
+def test_a_rehearsal_runs_on_a_node_under_its_unit(site, decrypts):
+    node = site.machines[NODES[0]]
+    site.operator(
+        f"systemctl start keyward-backup; scp -r /var/backups/keyward/eu-west-1 {NODES[0]}:/var/backups/store"
+    )
+    node.run("chown -R keyward /var/backups/store")
+    node.run("echo KEYWARD_BACKUP_STORE=/var/backups/store >/etc/keyward-rehearsal.env")
+    log = "journalctl --sync; journalctl --unit keyward-rehearsal --output cat"
+    for _ in range(2):
+        assert node.shell("systemctl start keyward-rehearsal").returncode == 0, node.run(log)
+    assert len(re.findall(r"^MaterialsPassed +[1-9]", node.run(log), re.MULTILINE)) == 2
+    node.run("test ! -e /run/keyward-rehearsal; systemctl enable --now keyward-rehearsal.timer")
+    assert site.status() == 0 and decrypts()
+
+
 def test_a_lost_node_is_replaced(site, decrypts):
     site.replace(NODES[1])
     wait_until(lambda: site.status() == DEGRADED)
+    members = site.members()
+    key = site.operator("echo $KEYWARD_OPERATOR_KEY")
+    site.operator(f"keyward cluster prepare wrong; mv {key} right.key; mv wrong/operator.key {key}")
+    result = site.paste("One node")
+    site.operator(f"mv right.key {key}")
+    assert result.returncode != 0, result.stdout + result.stderr
+    assert site.members() == members
     site.repair("One node")
     assert decrypts()
     site.operator("keyward backup verify --from /var/backups/keyward/eu-west-1")
@@ -368,7 +390,9 @@ def test_a_restore_stops_at_a_failed_step_and_can_be_pasted_again(site, decrypts
     assert result.returncode != 0, result.stdout + result.stderr
     assert backups() == before
     assert site.private_keys_on_first_node() == ""
-    assert [site.machines[name].shell("systemctl is-enabled keyward").stdout for name in NODES] == ["disabled\n"] * 3
+    # The dry run has failed before any machine got the package.
+    for name in NODES:
+        site.machines[name].run("test ! -e /etc/keyward -a ! -e /lib/systemd/system/keyward.service")
 
     site.repair("All nodes")
     assert decrypts()

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_client::{Client, ClientConfig, Retry};
-use keyward_env::RealEnv;
 use keyward_proto::v1;
 use serde_json::Value;
 
@@ -134,8 +133,6 @@ impl Regions {
     pub fn fault(&self, arguments: &[&str]) {
         let dir = self.dir.path().to_str().expect("a path");
         self.run_ok(NAMES[0], &[&["dev", "fault", "--data", dir], arguments].concat());
-        // The supervisor checks for faults ten times a second, and does not confirm them.
-        RealEnv.block_for(Duration::from_millis(500));
     }
 
     /// Returns a client that may manage and use keys.

@@ -180,6 +180,16 @@ pub enum KeyCommand {
         #[arg(long)]
         all_regions: bool,
     },
+    /// Give a policy to a key that has returned from another Region without one, and enable it
+    #[command(after_help = "Example:
+  keyward region history                       as an operator: lists the closed keys
+  keyward key reopen mrk-1234... policy.json")]
+    Reopen {
+        /// Id or ARN of the key
+        key_id: String,
+        /// Key policy, which must let you enable the key; - for standard input
+        file: PathBuf,
+    },
     /// Disable a key. Returns once every node rejects it
     #[command(after_help = "Example:
   keyward key disable mrk-1234... --all-regions
@@ -537,6 +547,7 @@ impl KeyCommand {
         match self {
             Self::Create { policy, .. } => policy.as_ref(),
             Self::Policy(args) => args.policy_file(),
+            Self::Reopen { file, .. } => Some(file),
             _ => None,
         }
     }
@@ -760,6 +771,9 @@ pub async fn key(
                 .map(|tag| vec![json!(tag.tag_key), json!(tag.tag_value)])
                 .collect();
             print_list(format, "Tags", &["TagKey", "TagValue"], &rows);
+        }
+        KeyCommand::Reopen { key_id, file } => {
+            policy::reopen(client, format, key_id, &file).await?
         }
         KeyCommand::Policy(command) => command.run(client, format).await?,
         KeyCommand::WhoCan(args) => args.run(connect).await?,

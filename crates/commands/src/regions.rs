@@ -1,5 +1,6 @@
 //! `keyward region`: links with other Regions, and failover.
 
+pub(crate) mod history;
 mod trust;
 
 use std::path::PathBuf;
@@ -156,6 +157,30 @@ command only if you know that the disks are up to date."
         /// column Had
         #[arg(long, value_name = "NUMBER")]
         epoch: Option<u64>,
+    },
+    /// Show what a restore, a recovery or an outage has left for a decision: overdue deletions,
+    /// closed keys, and conflicts with other Regions
+    #[command(after_help = "Example:\n  keyward region history --check")]
+    History {
+        /// Fail if anything waits for a decision
+        #[arg(long)]
+        check: bool,
+    },
+    /// Delete keys or imported material whose dates have passed, and which wait because nobody may
+    /// want that any more. This cannot be undone
+    #[command(after_help = "Example:
+  keyward region history                          lists them; ask the owners of the keys
+  keyward region confirm-deletions 1234abcd-...")]
+    ConfirmDeletions {
+        /// Ids or ARNs of the keys, at most 1000
+        #[arg(required = true, value_name = "KEY")]
+        key_ids: Vec<String>,
+    },
+    /// Remove the conflicts that you have dealt with from `region history`
+    #[command(after_help = "Example:\n  keyward region dismiss-conflicts 3")]
+    DismissConflicts {
+        /// The number that `region history` shows as LastConflict. Later conflicts stay
+        last_conflict: u64,
     },
 }
 
@@ -328,6 +353,13 @@ pub async fn region(
                      more"
                 ),
             );
+        }
+        RegionCommand::History { check } => history::show(client, format, check).await?,
+        RegionCommand::ConfirmDeletions { key_ids } => {
+            history::confirm(client, format, key_ids).await?;
+        }
+        RegionCommand::DismissConflicts { last_conflict } => {
+            history::dismiss(client, format, last_conflict).await?;
         }
         RegionCommand::Admit => {
             change!(client, admit_region, v1::AdmitRegionRequest {});

@@ -238,6 +238,19 @@ bugs! {
     /// A Region does not tell others that a principal is disabled.
     DisabledPrincipalNotReported "disabled-principal-not-reported"
 
+    // Returns to older state.
+    /// A deletion date destroys its key although it passed while the Region was off, or comes from
+    /// before a return to older state.
+    OldTimerDestroys "old-timer-destroys"
+    /// A key that returns from another Region gets the default policy, and is enabled.
+    LostKeyReturnsOpen "lost-key-returns-open"
+    /// A Region notices old disks only while its feed is shorter than another Region remembers.
+    FeedIndexesReused "feed-indexes-reused"
+    /// The higher version of a key decides which material encrypts, even if that was rotated away.
+    RotationUndone "rotation-undone"
+    /// A Region keeps the rows and grants that their home Region has lost.
+    LostRowsKept "lost-rows-kept"
+
     // Founding.
     /// A founder needs only a majority of its peers.
     FoundingByMajority "founding-by-majority"

@@ -221,8 +221,8 @@ impl<D: Disk> Peer<D> {
         let promised_elsewhere = |peer: &str| {
             format!(
                 "{peer} has promised to a founder that has lost its data, or is no longer first in \
-                 bootstrap.peers (if no Region was ever in use, empty the data directories of all \
-                 peers; otherwise restore a snapshot)"
+                 bootstrap.peers (if no Region was ever in use, move the data directories of all \
+                 peers aside; otherwise restore a snapshot)"
             )
         };
         let (mut keys, mut obstacles) = (BTreeMap::new(), Vec::new());

@@ -70,7 +70,7 @@ pub async fn wait(config: &Config, stop: &mut BoxFuture<'_, ()>) -> Result<Optio
                 Some(record) => record,
                 None => {
                     let next =
-                        "empty the directory: a node that founds or joins needs it for itself";
+                        "move its files aside: a node that founds or joins needs it for itself";
                     preflight::check_empty(config).map_err(|failure| failure.next(next))?;
                     Record::new(config)?
                 }
@@ -154,8 +154,8 @@ async fn enter(mut record: Record, kms: Arc<Kms<RealEnv>>) {
             };
             tracing::error!(
                 error,
-                "the Region does not admit this node: remove it if it is a member, empty its data \
-                 directory, and give it a new invitation"
+                "the Region does not admit this node: remove it if it is a member, move its data \
+                 directory aside, and give it a new invitation"
             );
             RealEnv.sleep(REJECTED_INTERVAL).await;
         }

@@ -46,6 +46,8 @@ const HELP: &[(&str, &str)] = &[
         "keyward_deletions_unpurged",
         "Deleted keys and deleted imported materials that may still be in a file of this node",
     ),
+    ("keyward_deletions_overdue", "Deletions and expiries whose dates have passed, and that wait"),
+    ("keyward_history_conflicts", "Conflicts between histories that no operator has dismissed"),
     ("keyward_disk_free_bytes", "Free space in bytes of the file system that holds a directory"),
     ("keyward_disk_size_bytes", "Size in bytes of the file system that holds a directory"),
     ("keyward_issuer_fetches_total", "Fetches of the keys of OpenID Connect issuers, by outcome"),
@@ -59,6 +61,10 @@ const HELP: &[(&str, &str)] = &[
     ("keyward_keys", "KMS keys in the Region"),
     ("keyward_keys_pending_deletion", "Keys that are pending deletion"),
     ("keyward_costly_decisions_total", "Calls whose policies were too costly for an async thread"),
+    (
+        "keyward_lost_material_calls_total",
+        "Calls with a ciphertext whose key or key material a restored Region lacks",
+    ),
     ("keyward_lease_seconds", "Remaining time of the serving lease in seconds"),
     ("keyward_lease_serving", "1 while this node may serve calls"),
     ("keyward_log_lines_lost_total", "Log lines that could not be written to standard error"),
@@ -78,9 +84,13 @@ const HELP: &[(&str, &str)] = &[
     ("keyward_raft_term", "Raft term"),
     (
         "keyward_recovered_node_requests_total",
-        "Rejected requests of a separately recovered node to end this Region",
+        "Signs that a recovered or restored copy of this Region runs beside it",
     ),
     ("keyward_region_alarm", "1 while the replication lag exceeds regions.alarm_seconds"),
+    (
+        "keyward_region_other_history",
+        "1 while a copy of a linked Region pulls changes, and is not the one at its endpoints",
+    ),
     ("keyward_region_behind", "Changes of a Region that have not arrived here"),
     (
         "keyward_region_behind_seconds",

@@ -84,6 +84,12 @@ impl Policy {
     pub fn principals(&self) -> &[NamedPrincipal] {
         &self.principals
     }
+
+    /// Returns whether a statement has the effect Allow, or else the effect Deny.
+    #[must_use]
+    pub fn has_effect(&self, is_allow: bool) -> bool {
+        self.statements.iter().any(|statement| statement.is_allow == is_allow)
+    }
 }
 
 #[derive(Debug)]

@@ -161,8 +161,8 @@ impl DiskVerifier {
         Err(format!(
             "the disk of node {node} {problem}: its counter is {found}, and node {} remembers \
              {known}. The disk has lost acknowledged writes, so the node must not take part \
-             again. Remove the node (`keyward cluster remove {node}`), empty its data directory, \
-             and have it join under a new id (`keyward cluster invite`)",
+             again. Remove the node (`keyward cluster remove {node}`), move its data directory \
+             aside, and have it join under a new id (`keyward cluster invite`)",
             self.me
         ))
     }

@@ -49,13 +49,22 @@ impl StoresSummary {
     }
 }
 
-/// A recovery, as it is saved on disk until the replicated state contains it.
+/// A recovery, as the recovered node keeps it on its disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Recovery {
     /// The id of the Region's new history, which begins with the recovery.
     pub(crate) history: [u8; 16],
     /// The nodes without which the Region continues, and their addresses.
     pub(crate) lost: BTreeMap<NodeId, String>,
+}
+
+impl Recovery {
+    /// Returns whether the replicated state contains the recovery. It may have begun a further
+    /// history since, which this one must not replace.
+    pub(crate) fn is_in(&self, state: &State) -> bool {
+        let are_lost = self.lost.keys().all(|node| state.lost.contains_key(node));
+        state.history == Some(self.history) || (are_lost && !self.lost.is_empty())
+    }
 }
 
 /// Returns the state of a stopped node after the last entry of its log. The stored state alone can

@@ -16,6 +16,7 @@
 //! # Files
 //! * `pull.rs` pulls the feeds of other Regions, and `link.rs` has the state of each link.
 //! * `pull/secrets.rs` fetches the secrets of access keys, and keeps signing keys topped up.
+//! * `pull/comparison.rs` finds what a restored Region has lost, and `pull/serve.rs` serves pulls.
 //! * `forward.rs` forwards signed requests.
 //! * `messages.rs` has all messages between Regions, and `exchange.rs` finds the version of a link.
 //! * `crates/state` builds the feed (`state/feed.rs`) and merges pulled changes (`apply/merge.rs`).

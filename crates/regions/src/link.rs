@@ -5,12 +5,24 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyward_model::Region;
-use keyward_state::{Cursor, State};
+use keyward_state::{Cursor, HistoryId, PeerRegion, RegionVersion, State};
 use parking_lot::Mutex;
+
+use crate::messages::PullRequest;
 
 /// The most unshipped changes that are counted. A change is unshipped until the other Region has
 /// applied it.
 const UNSHIPPED_MAX: usize = 100_000;
+
+/// How long another history of a Region must keep pulling until it is reported, and how long it
+/// must pause to count as gone. After a restore, this Region needs a moment to follow the new one.
+const OTHER_HISTORY_TIME: Duration = Duration::from_secs(10);
+
+/// Returns whether `history` is the one of `peer` whose feed this Region reads, as far as the link
+/// can tell. Only that history's confirmations count.
+pub(crate) fn is_followed(peer: &PeerRegion, history: HistoryId) -> bool {
+    peer.version < RegionVersion::HISTORIES || peer.cursor.history == history
+}
 
 /// One link, as this node knows it.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +38,11 @@ pub struct Link {
     /// When the other Region last pulled from this one, on this node's boot clock.
     pub last_pull: Option<Duration>,
     /// Up to where the other Region has applied and fenced this Region's feed.
-    pub applied: Cursor,
+    applied: Cursor,
+    /// The history of the other Region that has reported `applied`.
+    applied_by: HistoryId,
+    /// When a history of the other Region that this one does not follow pulled first and last.
+    other_history: Option<(Duration, Duration)>,
     /// Index of the last change in the other Region's feed, according to its first response to this
     /// leader.
     pub first_head: Option<u64>,
@@ -41,6 +57,26 @@ pub struct Link {
     pub(crate) forwarded: usize,
     /// Index of the endpoint that this node forwards requests to. `None` until an endpoint fails.
     pub(crate) forward_endpoint: Option<usize>,
+}
+
+impl Link {
+    pub(crate) fn note_pull(&mut self, request: &PullRequest, is_followed: bool, now: Duration) {
+        if is_followed {
+            (self.applied, self.applied_by) = (request.applied, request.history);
+            self.last_pull = Some(now);
+            return;
+        }
+        let unbroken = self.other_history.filter(|(_, last)| now < *last + OTHER_HISTORY_TIME);
+        self.other_history = Some((unbroken.map_or(now, |(first, _)| first), now));
+    }
+
+    /// Returns whether a history of the other Region that this one does not follow keeps pulling.
+    #[must_use]
+    pub fn has_other_history(&self, now: Duration) -> bool {
+        self.other_history.is_some_and(|(first, last)| {
+            first + OTHER_HISTORY_TIME <= last && now < last + OTHER_HISTORY_TIME
+        })
+    }
 }
 
 /// All links of this node's Region.
@@ -109,10 +145,18 @@ impl Links {
     /// feed.
     #[must_use]
     pub fn has_applied(&self, region: &Region, state: &State, index: u64) -> bool {
+        let applied = self.applied(region, state);
+        applied.history == state.history_id() && applied.index >= index
+    }
+
+    /// Returns up to where the history of `region` that this Region follows has applied and fenced
+    /// this Region's feed.
+    #[must_use]
+    pub fn applied(&self, region: &Region, state: &State) -> Cursor {
         let links = self.links.lock();
-        let applied = links.get(region).map(|link| link.applied);
-        applied
-            .is_some_and(|applied| applied.history == state.history_id() && applied.index >= index)
+        let link = links.get(region).zip(state.peer_region(region));
+        let followed = link.filter(|(link, peer)| is_followed(peer, link.applied_by));
+        followed.map(|(link, _)| link.applied).unwrap_or_default()
     }
 
     /// Returns the status of every link in `state`. `now` is this node's boot clock, and
@@ -125,10 +169,13 @@ impl Links {
         let age = |ms: i64| u64::try_from(ms.max(0)).unwrap_or(0);
         let status = |peer: &std::sync::Arc<keyward_state::PeerRegion>| {
             let link = self.get(&peer.region);
-            let applied = match link.applied.history == state.history_id() {
-                true => link.applied.index,
-                false => 0,
-            };
+            let applied = self.applied(&peer.region, state);
+            let applied = if applied.history == state.history_id() { applied.index } else { 0 };
+            let other_history = link.has_other_history(now).then(|| {
+                "a restored or recovered copy of it pulls changes, and is not the one at its \
+                 endpoints. Stop one of the two. To keep the copy, add its peer bundle here"
+                    .to_owned()
+            });
             let mut unshipped = state.feed_after(applied).take(UNSHIPPED_MAX);
             let oldest = unshipped.next();
             let behind = link.head.saturating_sub(peer.cursor.index);
@@ -136,7 +183,7 @@ impl Links {
                 region: peer.region.clone(),
                 last_contact_ms: since(link.last_contact),
                 last_pull_ms: since(link.last_pull),
-                failing: link.failing,
+                failing: other_history.into_iter().chain(link.failing).reduce(|a, b| a + "; " + &b),
                 behind,
                 // The other Region can send any time, so the subtraction must not overflow.
                 behind_ms: (behind > 0)

@@ -50,6 +50,13 @@ pub enum RegionRequest {
         /// The services, by their names in credential scopes.
         services: BTreeSet<String>,
     },
+    /// Asks whether an operator has added a peer bundle of the requesting Region with this public
+    /// key. The response is [`RegionResponse::Accepted`] or [`RegionResponse::Rejected`].
+    HasBundle {
+        /// The key to which material is sealed.
+        #[serde(with = "codec::Requires::<10>")]
+        public_key: Vec<u8>,
+    },
 }
 
 /// Requests the changes after a position in the feed.
@@ -64,6 +71,9 @@ pub struct PullRequest {
     pub wait_ms: u64,
     /// The most changes in the response.
     pub limit: u32,
+    /// The history of the requesting Region, which `applied` holds for.
+    #[serde(with = "codec::Since::<10>")]
+    pub history: HistoryId,
 }
 
 /// The response to a [`RegionRequest`].
@@ -255,7 +265,8 @@ mod tests {
     #[test]
     fn fuzz_region_messages() {
         let applied = Cursor::default();
-        let pull = PullRequest { applied, after: Some(applied), wait_ms: 9, limit: 9 };
+        let pull =
+            PullRequest { applied, after: Some(applied), wait_ms: 9, limit: 9, history: [1; 16] };
         let page = FeedPage {
             history: [1; 16],
             ca_certificate: vec![1; 300],

@@ -1,28 +1,32 @@
 //! Pulling changes from the feeds of other Regions. The leader runs one task for each link.
 
+mod comparison;
+mod known_bugs;
 mod secrets;
+mod serve;
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::sabotage::{Bug, on};
 use keyward_env::{Env, LogLimit};
-use keyward_model::{KeyMaterialId, KmsError, Region};
+use keyward_model::{KeyId, KeyMaterialId, KeyState, KmsError, Region};
 use keyward_raft::BoxFuture;
 use keyward_state::{
-    AccessKeyUpdate, AccessKeyView, Command, Cursor, FeedEntry, ForeignPrincipal, KeyUpdate,
-    KeyView, Lineage, PeerRegion, RegionVersion, SealedToken, State,
+    AccessKeyUpdate, AccessKeyView, Command, Cursor, KeyUpdate, KeyView, PeerRegion, RegionVersion,
+    SealedToken, State,
 };
 
 use crate::exchange::exchange;
 use crate::link::Links;
 use crate::messages::{
-    FeedPage, PullRequest, RegionRequest, RegionResponse, SealedMaterial, SealedSecret, encode,
+    FeedPage, PullRequest, RegionRequest, RegionResponse, SealedMaterial, SealedSecret,
 };
+use known_bugs::{sabotage_received_principals, sabotage_received_views};
 use secrets::RenewalPass;
 pub use secrets::SIGNING_KEYS_PER_REQUEST;
+pub use serve::serve_pull;
 
 /// The most changes in one response.
 pub const PAGE_CHANGES_MAX: u32 = 256;
@@ -38,8 +42,6 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 const DELAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The most key materials in one request.
 pub const MATERIALS_PER_REQUEST: usize = 64;
-/// A page ends with the change that makes it at least this large, in bytes.
-const PAGE_BYTES: usize = 1024 * 1024;
 /// The longest reason of a rejection that is shown, in characters.
 pub(crate) const REASON_CHARS_MAX: usize = 500;
 /// How long this Region sends its pulls to one node of the other Region. Then it turns to the next
@@ -166,6 +168,7 @@ struct Puller<L: LocalRegion> {
     announced: Vec<u8>,
     scan: FeedScan,
     renewal: RenewalPass,
+    pass: Option<comparison::Pass>,
 }
 
 /// The position in a feed that contains a key which cannot be applied. The cursor stays before that
@@ -197,6 +200,7 @@ pub async fn pull<L: LocalRegion>(
         announced: Vec::new(),
         scan: FeedScan::default(),
         renewal: RenewalPass::default(),
+        pass: None,
     };
     let mut retry_delay = RETRY_DELAY;
     // An earlier leader may have applied changes without fencing them. A pull reports changes as
@@ -213,7 +217,12 @@ pub async fn pull<L: LocalRegion>(
             let transport = Arc::clone(&puller.transport);
             puller.local.renew_identity(&*transport).await.map_err(PullError::ApplyFailed)?;
             puller.announce_authority(&state, &peer).await;
-            puller.pull_once(&peer).await
+            let pulled = puller.pull_once(&peer).await;
+            // A key that the other Region refuses must not keep lost grants alive.
+            if matches!(pulled, Ok(()) | Err(PullError::Rejected(_))) {
+                puller.compare_next_page().await?;
+            }
+            pulled
         };
         match attempt.await {
             Ok(()) => retry_delay = RETRY_DELAY,
@@ -250,14 +259,21 @@ impl<L: LocalRegion> Puller<L> {
         }
     }
 
+    /// Returns the request for the page after `after`, or else for the next changes.
+    fn pull_request(&self, peer: &PeerRegion, after: Option<Cursor>) -> PullRequest {
+        let state = self.local.state();
+        let is_idle = after.is_none() && self.pass.is_none();
+        let wait = if is_idle { LONG_POLL_TIMEOUT } else { Duration::ZERO };
+        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(0);
+        let (applied, history) = (peer.cursor, state.history_id());
+        PullRequest { applied, after, wait_ms, limit: PAGE_CHANGES_MAX, history }
+    }
+
     /// Requests a page of changes and applies it.
     async fn pull_once(&mut self, peer: &Arc<PeerRegion>) -> Result<(), PullError> {
         let applied = peer.cursor;
         let after = self.scan.after;
-        let wait = if after.is_some() { Duration::ZERO } else { LONG_POLL_TIMEOUT };
-        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(0);
-        let request = PullRequest { applied, after, wait_ms, limit: PAGE_CHANGES_MAX };
-        let request = RegionRequest::Pull(request);
+        let request = RegionRequest::Pull(self.pull_request(peer, after));
         let (own, timeout) = (self.local.state().version(), LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT);
         let (page, version) = match self.call_up_to(own, peer, &request, timeout).await? {
             (RegionResponse::Page(page), version) => (page, version),
@@ -307,7 +323,12 @@ impl<L: LocalRegion> Puller<L> {
                 return Ok(());
             }
             if on(Bug::EarlyAcknowledgement) {
-                let early = PullRequest { applied: page.end, after: None, wait_ms: 0, limit: 1 };
+                let early = PullRequest {
+                    applied: page.end,
+                    wait_ms: 0,
+                    limit: 1,
+                    ..self.pull_request(peer, None)
+                };
                 self.call(peer, &RegionRequest::Pull(early), RESPONSE_TIMEOUT).await?;
             }
             applied_page = self.apply_page(peer, &page, version).await;
@@ -382,7 +403,10 @@ impl<L: LocalRegion> Puller<L> {
         // A missing secret must not delay the disabling of another access key.
         let fetched = self.fetch_secrets(&state, peer, page.is_narrow, &mut access_keys).await;
         let mut rejection = fetched.err().map(|error| format!("secrets of access keys: {error}"));
-        for view in views {
+        for mut view in views {
+            if !on(Bug::LostKeyReturnsOpen) {
+                state.close_if_unknown(&mut view);
+            }
             match self.fetch_missing_materials(&state, peer, page, &view).await {
                 Ok(tokens) => updates.push(KeyUpdate { view, tokens }),
                 Err(PullError::Rejected(reason)) => {
@@ -398,6 +422,7 @@ impl<L: LocalRegion> Puller<L> {
         let has_secrets = access_keys.iter().any(|update| update.secret.is_some());
         let is_new_version = version != peer.version;
         if scan.rejection.is_none() || is_new || has_secrets || is_new_version {
+            let keys: Vec<KeyId> = updates.iter().map(|update| update.view.key).collect();
             let command = Command::MergeFeed {
                 from: self.region.clone(),
                 cursor,
@@ -409,6 +434,7 @@ impl<L: LocalRegion> Puller<L> {
                 version,
             };
             self.local.change(command).await.map_err(PullError::ApplyFailed)?;
+            disable_closed(&*self.local, &keys).await?;
             if version > peer.version {
                 // The feed is read again from its beginning.
                 *scan = FeedScan::default();
@@ -472,7 +498,8 @@ impl<L: LocalRegion> Puller<L> {
         sealed.retain(|one| materials.contains(&one.material));
         sealed.truncate(materials.len());
         let import = self.local.import_materials(peer, page, view, sealed);
-        import.await.map_err(PullError::ApplyFailed)
+        // Material that does not open, as before a new peer bundle, must not delay other changes.
+        import.await.map_err(|error| PullError::Rejected(error.to_string()))
     }
 
     /// Sends a request in the version of the link.
@@ -525,204 +552,19 @@ impl<L: LocalRegion> Puller<L> {
     }
 }
 
+/// Disables those of the keys that have returned closed. Until then, their policy allows no use.
+async fn disable_closed(local: &impl LocalRegion, keys: &[KeyId]) -> Result<(), PullError> {
+    let state = local.state();
+    let is_enabled = |state| matches!(state, KeyState::Enabled | KeyState::Updating);
+    let keys = keys.iter().filter_map(|id| state.key(id));
+    for key in keys.filter(|key| key.is_closed() && is_enabled(key.state)) {
+        tracing::warn!(key = %key.id, "a key has returned without its policy, and is closed: see `keyward region history`");
+        let command = Command::SetEnabled { key: key.id, enabled: false };
+        local.change(command).await.map_err(PullError::ApplyFailed)?;
+    }
+    Ok(())
+}
+
 fn unexpected() -> PullError {
     PullError::Rejected("response type does not match the request".to_owned())
-}
-
-/// Returns the next page of the feed, as the Region `reader` may see it.
-fn feed_page(state: &State, reader: &Region, request: &PullRequest, now_ms: i64) -> FeedPage {
-    let history = state.history_id();
-    // If the request's cursor is from another history, the feed starts from the beginning.
-    let known = request.applied.history == history || on(Bug::CursorOverHistories);
-    let from = request.after.filter(|after| after.history == history).unwrap_or(Cursor {
-        index: if known { request.applied.index } else { 0 },
-        history,
-        made: request.applied.made,
-    });
-    let own = state.region.as_ref();
-    let mut page = FeedPage {
-        history,
-        ca_certificate: own.map(|facts| facts.ca_certificate.clone()).unwrap_or_default(),
-        views: Vec::new(),
-        principals: Vec::new(),
-        authorities: Vec::new(),
-        end: from,
-        head: state.feed_head(),
-        now_ms,
-        access_keys: Vec::new(),
-        entities: Vec::new(),
-        is_narrow: state.peer_region(reader).is_some_and(|peer| peer.trust.is_some()),
-        former_authorities: own
-            .and_then(|facts| state.former_authorities.get(&facts.region_id))
-            .into_iter()
-            .flatten()
-            .map(|former| former.certificate.clone())
-            .collect(),
-    };
-    let limit = request.limit.clamp(1, PAGE_CHANGES_MAX) as usize;
-    let rows: Vec<_> = state.feed_after(from.index).take(limit).collect();
-    let skipped = usize::from(on(Bug::PageSkips) && rows.len() > 1);
-    let mut bytes = 0;
-    for row in &rows[skipped..] {
-        if bytes >= PAGE_BYTES {
-            break;
-        }
-        match row {
-            // A Region gets only the keys that are replicated to it.
-            FeedEntry::Key(row) if row.is_visible_to(reader) => {
-                let view = state.view_of(&row.key).map(sabotage_sent_view);
-                bytes += view.as_ref().map_or(0, |view| encode(view).len());
-                page.views.extend(view);
-            }
-            FeedEntry::Key(_) => {}
-            FeedEntry::Principal(_) | FeedEntry::Foreign(_) => {
-                let principal = state.replicated_principal(row).map(sabotage_sent_principal);
-                bytes += principal.as_ref().map_or(0, |principal| encode(principal).len());
-                page.principals.extend(principal);
-            }
-            FeedEntry::AccessKey(key) => {
-                let view = key.view();
-                bytes += encode(&view).len();
-                page.access_keys.extend(view);
-            }
-            FeedEntry::Entity(entity) => {
-                bytes += encode(entity).len();
-                page.entities.push((*entity).clone());
-            }
-            FeedEntry::Authority(authority) => {
-                bytes += authority.certificate.len();
-                page.authorities.extend(State::replicated_authority(row));
-            }
-        }
-        let (index, made) = row.last_change();
-        page.end = Cursor { history, index, made };
-    }
-    page
-}
-
-/// Returns the view as this Region sends it. With certain known bugs switched on, parts are
-/// missing.
-fn sabotage_sent_view(mut view: KeyView) -> KeyView {
-    if on(Bug::DeletionNotReported) {
-        view.deletions.clear();
-    }
-    if on(Bug::DeclinedOfferNotReported) {
-        view.declined_offer = None;
-    }
-    view
-}
-
-/// Returns the principal as this Region sends it. With a certain known bug switched on, a part is
-/// missing.
-fn sabotage_sent_principal(mut sent: ForeignPrincipal) -> ForeignPrincipal {
-    if on(Bug::DisabledPrincipalNotReported) {
-        sent.principal.disable_counts.clear();
-    }
-    sent
-}
-
-/// Changes received principals if a certain known bug is switched on. Otherwise, they stay as they
-/// are.
-fn sabotage_received_principals(
-    state: &State,
-    received: &[ForeignPrincipal],
-) -> Vec<ForeignPrincipal> {
-    let mut received = received.to_vec();
-    if on(Bug::AnyUpdateEnablesPrincipal) {
-        let entries: Vec<_> = state.feed_after(0).collect();
-        for one in received.iter_mut().filter(|one| !one.principal.is_disabled()) {
-            let same = |known: &ForeignPrincipal| {
-                known.home_id == one.home_id && known.principal.arn == one.principal.arn
-            };
-            let known =
-                entries.iter().filter_map(|entry| state.replicated_principal(entry)).find(same);
-            let counts = known.into_iter().flat_map(|known| known.principal.disable_counts);
-            for (history, count) in counts {
-                let merged = one.principal.disable_counts.entry(history).or_default();
-                (merged.total, merged.lifted) = (count.total, count.total);
-            }
-        }
-    }
-    received
-}
-
-/// Changes received keys if certain known bugs are switched on. Otherwise, they stay as they are.
-fn sabotage_received_views<'a>(state: &State, views: &'a [KeyView]) -> Cow<'a, [KeyView]> {
-    if ![Bug::OldEpochAccepted, Bug::SupersededMaterialDropped, Bug::LastEpochOnly]
-        .into_iter()
-        .any(on)
-    {
-        return Cow::Borrowed(views);
-    }
-    let mut views = views.to_vec();
-    for shared in views.iter_mut().filter_map(|view| view.shared.as_mut()) {
-        if on(Bug::LastEpochOnly)
-            && let Some(last) = shared.lineage.last().cloned()
-        {
-            shared.lineage = Lineage::default().followed_by(last);
-        }
-    }
-    for view in &mut views {
-        let Some(here) = state.multi_region(&view.key).and_then(|row| row.replication.as_ref())
-        else {
-            continue;
-        };
-        let Some(shared) = view.shared.as_mut().filter(|s| s.version <= here.version) else {
-            continue;
-        };
-        if on(Bug::OldEpochAccepted) && shared.version.epoch < here.version.epoch {
-            shared.version.epoch.number = here.version.epoch.number + 1;
-        }
-        if on(Bug::SupersededMaterialDropped) {
-            let key = state.key(&view.key);
-            shared.materials.retain(|m| key.is_some_and(|key| key.material(&m.id).is_some()));
-        }
-    }
-    Cow::Owned(views)
-}
-
-/// Returns whether there are changes after the request's cursor.
-fn has_changes(state: &State, request: &PullRequest) -> bool {
-    request.applied.history != state.history_id() || state.feed_head() > request.applied.index
-}
-
-/// How often a waiting pull checks for changes.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Serves a pull of the Region `from`, whose identity the caller has verified. It returns at once
-/// if there are changes, and otherwise waits for one.
-pub async fn serve_pull<L: LocalRegion>(
-    local: &L,
-    from: &Region,
-    request: &PullRequest,
-) -> RegionResponse {
-    if !local.leads() && !on(Bug::FollowerServesPulls) {
-        return RegionResponse::NotLeader;
-    }
-    let env = local.env();
-    let start = env.boot_now();
-    let applied = request.applied;
-    let state = local.state();
-    if applied.history == state.history_id() && applied.index > state.feed_head() {
-        // `from` has changes that this Region lost. New changes here would get the same numbers,
-        // and `from` would ignore them. So this Region begins a new history, which makes all
-        // Regions pull everything again. Nodes lose changes only while they are down, so this can
-        // happen only once under one leader. If `from` claims it again, `from` is malicious.
-        if local.links().get(from).began_history {
-            let reason = "this Region has already begun a new history for these changes";
-            return RegionResponse::Rejected(reason.to_owned());
-        }
-        local.begin_new_history().await;
-        let began_history = local.state().history_id() != applied.history;
-        local.links().update(from, |link| link.began_history = began_history);
-    }
-    local.links().update(from, |link| {
-        link.last_pull = Some(start);
-        link.applied = applied;
-    });
-    let wait = Duration::from_millis(request.wait_ms).min(LONG_POLL_TIMEOUT);
-    while !has_changes(&local.state(), request) && env.boot_now() < start + wait && local.leads() {
-        env.sleep(POLL_INTERVAL).await;
-    }
-    RegionResponse::Page(feed_page(&local.state(), from, request, local.region_now_ms()))
 }

@@ -7,7 +7,8 @@ use keyward_model::KmsError;
 use keyward_proto::v1;
 use keyward_proto::v1::region_service_server::RegionService;
 use keyward_service::{
-    Decision, ExposedAccessKeys, LinkInfo, OperatorCall, RegionsStatus, parse_link_trust,
+    Decision, ExposedAccessKeys, HistoryReport, LinkInfo, OperatorCall, RegionsStatus,
+    parse_link_trust,
 };
 use keyward_state::{LinkTrust, Reconciliation};
 use tonic::Request;
@@ -29,6 +30,32 @@ impl RegionServiceHandler {
         links
             .add_region(call, bundle.ca_certificate, &bundle.attestation, bundle.endpoints, trust)
             .await
+    }
+}
+
+fn history_message(report: HistoryReport) -> v1::DescribeHistoryResponse {
+    let overdue = report.overdue.into_iter().map(|(key_id, due)| v1::OverdueDeletion {
+        key_id,
+        date: Some(date(due.date)),
+        key_material_id: due.material.map(|material| material.to_string()),
+    });
+    let conflicts = report.conflicts.listed.iter().map(|conflict| v1::HistoryConflict {
+        region: conflict.region.to_string(),
+        subject: conflict.subject.clone(),
+        kind: conflict.kind.name().to_owned(),
+        noticed_date: Some(date(conflict.noticed)),
+    });
+    v1::DescribeHistoryResponse {
+        history: hex::encode(report.id),
+        cause: report.start.as_ref().map(|start| start.cause.name().to_owned()),
+        began_date: report.start.as_ref().map(|start| date(start.began)),
+        overdue: overdue.collect(),
+        overdue_count: report.overdue_count,
+        closed_keys: report.closed,
+        closed_count: report.closed_count,
+        conflicts: conflicts.collect(),
+        conflict_count: report.conflicts.count,
+        dismissed_count: report.conflicts.dismissed,
     }
 }
 
@@ -263,6 +290,43 @@ impl RegionService for RegionServiceHandler {
         self.0
             .serve(&request, Vec::new(), |call| async move {
                 self.0.kms.links.admit_region(call).await.map(|()| v1::AdmitRegionResponse {})
+            })
+            .await
+    }
+
+    async fn describe_history(
+        &self,
+        request: Request<v1::DescribeHistoryRequest>,
+    ) -> RpcResult<v1::DescribeHistoryResponse> {
+        self.0
+            .serve(&request, Vec::new(), |call| async move {
+                self.0.kms.describe_history(call).await.map(history_message)
+            })
+            .await
+    }
+
+    async fn confirm_deletions(
+        &self,
+        request: Request<v1::ConfirmDeletionsRequest>,
+    ) -> RpcResult<v1::ConfirmDeletionsResponse> {
+        let keys = &request.get_ref().key_ids;
+        self.0
+            .serve(&request, vec![("keyIds", keys.join(","))], |call| async move {
+                let deleted = self.0.kms.confirm_destructions(call, keys).await?;
+                Ok(v1::ConfirmDeletionsResponse { deleted })
+            })
+            .await
+    }
+
+    async fn dismiss_conflicts(
+        &self,
+        request: Request<v1::DismissConflictsRequest>,
+    ) -> RpcResult<v1::DismissConflictsResponse> {
+        let last = request.get_ref().last_conflict;
+        self.0
+            .serve(&request, vec![("lastConflict", last.to_string())], |call| async move {
+                self.0.kms.dismiss_conflicts(call, last).await?;
+                Ok(v1::DismissConflictsResponse {})
             })
             .await
     }

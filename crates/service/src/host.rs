@@ -11,7 +11,9 @@ use keyward_env::{Entropy, Env};
 use keyward_hsm::Hsm;
 use keyward_model::{DomainKeyId, ErrorCode, KeyId, KmsError, NodeId, Timestamp, key_arn};
 use keyward_raft::{Node, ProposeError};
-use keyward_state::{CallAttempt, Command, CommandId, Envelope, Reply, State, codec};
+use keyward_state::{
+    CallAttempt, Command, CommandId, Envelope, RegionVersion, Reply, State, codec,
+};
 
 use crate::audit::events::CommandEvent;
 use crate::audit::{Audit, may_have_changed};
@@ -28,6 +30,13 @@ pub(crate) const ADMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout of one step of a round.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn no_change() -> KmsError {
+    KmsError::new(
+        ErrorCode::DependencyTimeoutException,
+        "no leader responded in time, and nothing was changed: try again",
+    )
+}
 
 /// What the parts of the service share.
 pub(crate) struct Host<E: Env> {
@@ -78,16 +87,40 @@ impl<E: Env> Host<E> {
         call: Option<Box<CallAttempt>>,
         command: Command,
     ) -> Result<Reply, KmsError> {
+        self.begin_feed_run(deadline).await?;
+        self.commit(deadline, id, call, command).await
+    }
+
+    /// Begins a run of the feed before this node's first change since its start. Its disk may be an
+    /// old copy, and linked Regions must be able to tell the changes that follow from lost ones.
+    async fn begin_feed_run(&self, deadline: Duration) -> Result<(), KmsError> {
+        let (state, id) = (self.node.state(), self.node.disk_counter_at_start().boot | 1);
+        if state.version() < RegionVersion::HISTORIES
+            || state.peer_regions().next().is_none()
+            || state.feed_runs.iter().any(|run| run.id == id)
+        {
+            return Ok(());
+        }
+        drop(state);
+        let command_id = u128::from(id).to_be_bytes();
+        let begun = self.commit(deadline, command_id, None, Command::BeginFeedRun { id }).await;
+        begun.map(drop).map_err(|_| no_change())
+    }
+
+    async fn commit(
+        &self,
+        deadline: Duration,
+        id: CommandId,
+        call: Option<Box<CallAttempt>>,
+        command: Command,
+    ) -> Result<Reply, KmsError> {
         let events = CommandEvent::of(&command);
         // The leader sets the time.
         let envelope = Envelope { id, time: Timestamp(0), command, call };
         let left = deadline.saturating_sub(self.node.env().boot_now());
         let outcome = match self.node.propose(envelope, left).await {
             Ok(outcome) => outcome,
-            Err(ProposeError::NotLeader) => Err(KmsError::new(
-                ErrorCode::DependencyTimeoutException,
-                "no leader responded in time, and nothing was changed: try again",
-            )),
+            Err(ProposeError::NotLeader) => Err(no_change()),
             Err(ProposeError::Unknown) => Err(KmsError::unknown_outcome(
                 "the cluster did not acknowledge the change in time, and it may have taken effect: \
                  check before you try again",

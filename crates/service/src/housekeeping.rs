@@ -160,6 +160,7 @@ impl<E: Env> Kms<E> {
         let mut last_alarm = None;
         while !self.host.node.is_stopped() {
             let state = self.host.node.state();
+            self.keys.witness_time();
             self.keys.evict_deleted(&state);
             self.trails.record_applied_changes();
             self.identities.evict_disabled(&state);
@@ -200,15 +201,15 @@ impl<E: Env> Kms<E> {
         }
         if self.host.node.leads() {
             results.push(self.cluster.finish_voters_change().await);
-            self.keys.execute_deletions(&state).await;
+            self.keys.execute_destructions(&state).await;
             // These steps wait while the trail fails, because their service events would be lost.
             if self.host.audit.check().is_ok() {
-                results.push(self.keys.delete_expired_materials(&state).await);
                 results.push(self.keys.complete_rotations(&state).await);
                 self.keys.start_rotations(&state).await;
                 results.push(self.cluster.rotate_domain_key_if_due(&state).await);
             }
             results.push(self.links.create_deletion_secret(&state).await);
+            results.push(self.secrets.advance(&state).await);
         }
         for error in results.into_iter().filter_map(Result::err) {
             tracing::debug!(%error, "a step of housekeeping failed; trying again");

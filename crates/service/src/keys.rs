@@ -3,9 +3,11 @@
 pub(crate) mod context;
 pub(crate) mod crypto;
 pub(crate) mod deletion;
+mod destructions;
 pub(crate) mod grants;
 pub(crate) mod import;
 pub(crate) mod last_uses;
+mod lost_material;
 mod lost_uses;
 pub(crate) mod managed;
 pub(crate) mod material;
@@ -33,6 +35,7 @@ use crate::links::RegionLinks;
 use crate::trails::Trails;
 use context::{CallContext, PermittedKey};
 use deletion::PendingDeletionAlarm;
+use destructions::Witness;
 use last_uses::KeyUses;
 use multi_region::withdraws_offer;
 
@@ -47,6 +50,7 @@ pub(crate) struct Keys<E: Env> {
     /// The number of the last deletion whose unsealed key material was evicted from memory.
     last_evicted_deletion: AtomicU64,
     key_uses: KeyUses,
+    witness: parking_lot::Mutex<Witness>,
 }
 
 impl<E: Env> Keys<E> {
@@ -65,6 +69,7 @@ impl<E: Env> Keys<E> {
             alarm: PendingDeletionAlarm::default(),
             last_evicted_deletion: AtomicU64::new(0),
             key_uses: KeyUses::default(),
+            witness: Witness::new(&host.node.state()).into(),
         })
     }
 

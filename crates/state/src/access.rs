@@ -22,7 +22,7 @@ pub use break_glass::{
 };
 pub use built_in::{BUILT_IN_PREFIX, built_in_policies, is_later_built_in};
 pub(crate) use built_in::{kinds_of_policies, policies_of_kinds};
-pub use document::{BoundPolicy, Document, default_key_policy};
+pub use document::{BoundPolicy, Document, closed_key_policy, default_key_policy};
 pub(crate) use entity::{Entities, REGION_ENTITY_BYTES_MAX};
 pub use entity::{Entity, EntityChange, PolicyVersion};
 pub(crate) use grant::Grants;

@@ -747,6 +747,30 @@ pub enum Command {
     StoreIssuerKeys(Box<crate::IssuerKeys>),
     /// Changes a custom key store, a key in it, or a registered token.
     KeyStore(#[serde(with = "crate::codec::Requires::<9>")] Box<crate::KeyStoreCommand>),
+    /// Begins a run of the feed ([`crate::FeedRun`]), unless it has begun already.
+    BeginFeedRun {
+        /// The run's id.
+        #[serde(with = "crate::codec::Requires::<10>")]
+        id: u64,
+    },
+    /// Takes back changes of another Region's rows that this Region has, and that one has lost.
+    AdoptHomeRows {
+        /// The home Region of the rows.
+        #[serde(with = "crate::codec::Requires::<10>")]
+        from: Region,
+        /// The rows as they are there.
+        rows: Vec<crate::HomeRow>,
+        /// That Region's history, once all its rows are compared.
+        compared: Option<HistoryId>,
+    },
+    /// Dismisses the conflicts that an operator has seen.
+    DismissConflicts {
+        /// [`crate::Conflicts::count`] at that time.
+        #[serde(with = "crate::codec::Requires::<10>")]
+        count: u64,
+    },
+    /// A step in the replacement of the Region's secrets.
+    Secrets(#[serde(with = "crate::codec::Requires::<10>")] Box<crate::SecretsCommand>),
 }
 
 impl Command {

@@ -115,6 +115,12 @@ fn formats() -> Formats {
 
     f.since(9);
     written(f, "key_stores", |tx, row| tx.put_store_row(row));
+
+    f.since(10);
+    written(f, "meta/history_start", |tx, row| tx.put_history_start(row));
+    written(f, "meta/feed_runs", |tx, row| tx.put_feed_runs(row));
+    written(f, "meta/conflicts", |tx, row| tx.put_conflicts(row));
+    written(f, "meta/secret_replacement", |tx, row| tx.put_secret_replacement(row));
     formats
 }
 

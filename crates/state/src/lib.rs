@@ -13,6 +13,9 @@
 //!   `multi_region.rs` those about other Regions.
 //! * `key_store.rs` and `key_store/` have the rows and commands of custom key stores.
 //! * `budget.rs` and `budget/` estimate and limit the memory of each account's rows.
+//! * `history.rs` has what a Region remembers about its returns to older state. `closed_keys.rs`
+//!   and `home_rows.rs` deal with what linked Regions still have afterwards.
+//! * `secrets.rs` has the replacement of the Region's secrets.
 //! * `receipt.rs` has what the state remembers of a call for its retries.
 //! * `codec.rs` encodes rows and commands, with the schemas that `version.rs` names. `frozen.rs`
 //!   encodes what is hashed, signed or sealed.
@@ -25,12 +28,15 @@ mod audit_chain;
 mod backup;
 mod budget;
 mod certificate_family;
+mod closed_keys;
 pub mod codec;
 mod command;
 #[cfg(test)]
 mod formats;
 mod frozen;
+mod history;
 mod holders;
+mod home_rows;
 mod import;
 mod issuer_keys;
 mod key_map;
@@ -45,6 +51,7 @@ mod recovery_key;
 mod region_summary;
 mod replica_deletion;
 mod rows;
+mod secrets;
 mod signing_keys;
 mod state;
 mod store;
@@ -60,18 +67,23 @@ pub use access::{
     Approval, ApprovalRule, ApprovalStatus, ApproverProof, BREAK_GLASS_ROLE, BUILT_IN_PREFIX,
     BoundPolicy, BreakGlass, BreakGlassOpening, Document, Entity, EntityChange, Grant, GrantId,
     HomeId, NewSession, PolicyVersion, PrincipalRef, Session, SessionKind, built_in_policies,
-    default_key_policy, is_later_built_in,
+    closed_key_policy, default_key_policy, is_later_built_in,
 };
 pub use access::{OidcProvider, ProviderChange};
 pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
-pub use apply::{EndedAccess, EndedRow, RestorePlan, TOMBSTONE_KEPT_DAYS, apply, restore};
+pub use apply::restore::*;
+pub use apply::{EndedAccess, EndedRow, TOMBSTONE_KEPT_DAYS, apply};
 pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
 pub use backup::BackupRecord;
 pub use budget::{BudgetScope, BudgetUse};
 pub use certificate_family::CertificateFamily;
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
 pub use frozen::Frozen;
+pub use history::{
+    Conflict, ConflictKind, Conflicts, Destruction, FeedRun, HistoryCause, HistoryStart,
+};
 pub use holders::{AuthorityHolders, Holders};
+pub use home_rows::{Comparison, HomeRow};
 pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
 pub use issuer_keys::{ISSUER_KEYS_BYTES_MAX, IssuerKeys, KeySource};
 pub use key_store::{
@@ -98,6 +110,7 @@ pub use rows::{
     NodeCertificate, OutsideAuthority, Principal, PrincipalKinds, Purpose, RegionFacts, Root,
     Rotation, RotationKind, Timers, Tombstone,
 };
+pub use secrets::*;
 pub use signing_keys::{SIGNING_SERVICES_MAX, SecretRenewal, SigningScopes, day_of};
 pub use state::{FeedEntry, ListedPrincipal, Page, State};
 pub use store::{

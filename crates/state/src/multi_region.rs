@@ -352,6 +352,9 @@ pub struct Cursor {
     pub index: u64,
     /// When that change was made, in the time of the feed's Region.
     pub made: Timestamp,
+    /// The feed's run when it was read ([`crate::FeedRun`]). Zero if it had none.
+    #[serde(with = "crate::codec::Since::<10>")]
+    pub run: u64,
 }
 
 /// Identifies a change of one Region, so that a caller can wait until another Region has it.

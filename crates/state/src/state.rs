@@ -58,6 +58,14 @@ pub(crate) const META_OFFSET: &[u8] = b"clock_offset";
 pub(crate) const META_LOST: &[u8] = b"lost";
 /// Key of the row with the id of the current history.
 pub(crate) const META_HISTORY: &[u8] = b"history";
+/// Key of the row that says how the current history began.
+pub(crate) const META_HISTORY_START: &[u8] = b"history_start";
+/// Key of the row with the runs of the feed.
+pub(crate) const META_FEED_RUNS: &[u8] = b"feed_runs";
+/// Key of the row with the conflicts between histories.
+pub(crate) const META_CONFLICTS: &[u8] = b"conflicts";
+/// Key of the row with the last replacement of secrets.
+pub(crate) const META_SECRET_REPLACEMENT: &[u8] = b"secret_replacement";
 /// Key of the row with the revision of the quotas.
 pub(crate) const META_QUOTAS: &[u8] = b"quotas";
 /// Key of the row with the disk counters of the nodes.
@@ -104,6 +112,15 @@ pub struct State {
     /// The id of the current history ([`HistoryId`]). `None` in the first history of a Region,
     /// whose id is the Region's own ([`State::history_id`]).
     pub history: Option<[u8; 16]>,
+    /// How the current history began. `None` in the first one, and in one that an earlier version
+    /// began.
+    pub history_start: Option<Arc<crate::HistoryStart>>,
+    /// The latest runs of the feed, oldest first.
+    pub feed_runs: Arc<Vec<crate::FeedRun>>,
+    /// The conflicts between histories.
+    pub conflicts: Arc<crate::Conflicts>,
+    /// The last replacement of the Region's secrets.
+    pub secret_replacement: Option<Arc<crate::SecretReplacement>>,
     /// The facts of the Region. `None` before the Region is initialized.
     pub region: Option<Arc<RegionFacts>>,
     /// The public part of the recovery key.
@@ -207,6 +224,10 @@ impl Default for State {
             counters: Arc::default(),
             lost: Arc::default(),
             history: None,
+            history_start: None,
+            feed_runs: Arc::default(),
+            conflicts: Arc::default(),
+            secret_replacement: None,
             region: None,
             node_certificates: Arc::default(),
             former_authorities: Arc::default(),

@@ -28,8 +28,10 @@ impl RegionVersion {
     pub const WEB_IDENTITY: Self = Self(8);
     /// Added custom key stores, and roots in more kinds of device.
     pub const KEY_STORES: Self = Self(9);
+    /// Added what a Region remembers about its histories, and the replacement of its secrets.
+    pub const HISTORIES: Self = Self(10);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::KEY_STORES;
+    pub const NEWEST: Self = Self::HISTORIES;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.

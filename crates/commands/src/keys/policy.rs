@@ -91,6 +91,29 @@ impl KeyPolicyCommand {
     }
 }
 
+/// Replaces the policy of a key, and enables it. It can be repeated if it stops in between.
+pub(super) async fn reopen(
+    client: &Client,
+    format: Format,
+    key_id: String,
+    file: &Path,
+) -> Result<(), Failure> {
+    let request = v1::PutKeyPolicyRequest {
+        key_id: key_id.clone(),
+        policy_name: None,
+        policy: read_policy(file)?,
+        bypass_policy_lockout_safety_check: false,
+    };
+    change!(client, put_key_policy, request);
+    let enabled: Result<_, Failure> =
+        async { Ok(change!(client, enable_key, v1::EnableKeyRequest { key_id })) }.await;
+    enabled.map_err(|failure| {
+        failure.next("the key has the new policy, and is not enabled yet: run `keyward key enable`")
+    })?;
+    print_done(format, "the key has the new policy, and is enabled on every node");
+    Ok(())
+}
+
 /// Reads a policy document from a file, or from standard input if the path is `-`.
 pub fn read_policy(path: &Path) -> Result<String, Failure> {
     let next = format!("pass JSON of at most {POLICY_BYTES_MAX} bytes");

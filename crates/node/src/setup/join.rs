@@ -51,7 +51,7 @@ fn open_record(
         Some(record) if record.entry.is_some() && record.invitation != Some(invitation) => {
             let data = config.node.data.display();
             Err(Failure::new(format!("{data} has a node that is joining with another invitation"))
-                .next("`keyward server` continues that. To start over, empty the directory"))
+                .next("`keyward server` continues that. To start over, move its files aside"))
         }
         Some(record)
             if record.invitation == Some(invitation)

@@ -72,7 +72,7 @@ impl Record {
         // The parser's message could quote the key.
         let record: Self = serde_json::from_slice(&bytes).map_err(|_| {
             Failure::new(format!("{} is damaged", path.display())).next(
-                "if this node is a voter, delete the file. Otherwise empty the data directory",
+                "if this node is a voter, delete the file. Otherwise move the data directory aside",
             )
         })?;
         Ok(Some(Self { path, ..record }))

@@ -48,6 +48,8 @@ impl Links {
             set("keyward_region_unreplicated", link.unshipped as f64);
             set("keyward_region_unreplicated_seconds", seconds(link.unshipped_ms));
             set("keyward_region_alarm", f64::from(u8::from(is_late)));
+            let exists_twice = kms.links.has_other_history(region);
+            set("keyward_region_other_history", f64::from(u8::from(exists_twice)));
             match alarm.update(is_late, now, TIMING) {
                 Some(Line::Raised) => tracing::warn!(
                     %region,

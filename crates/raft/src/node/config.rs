@@ -84,8 +84,8 @@ pub enum StartError {
     #[error(
         "the directory `state` ends at entry {applied}, and the directory `log` begins after entry \
          {purged}: files of `state` are missing or damaged. Remove this node (`keyward cluster \
-         remove`), empty its data directory, and have it join under a new id (`keyward cluster \
-         invite`)"
+         remove`), move its data directory aside, and have it join under a new id (`keyward \
+         cluster invite`)"
     )]
     StateBehind {
         /// The last entry that the state has applied.

@@ -26,14 +26,13 @@ impl<E: Env> Node<E> {
     /// not contain the recovery yet.
     #[must_use]
     pub fn is_recovering(&self) -> bool {
-        let history = self.state().history;
-        self.recovery.as_ref().is_some_and(|recovery| history != Some(recovery.history))
+        self.recovery.as_ref().is_some_and(|recovery| !recovery.is_in(&self.state()))
     }
 
     /// Writes a recovery to the replicated state, and tells the lost nodes as soon as they can be
     /// reached.
     pub(super) async fn reject_lost_nodes(self: Arc<Self>) {
-        let mut is_recorded = self.recovery.is_none();
+        let mut is_recorded = !self.is_recovering();
         while !self.is_stopped() {
             if let Some(recovery) = self.recovery.as_ref().filter(|_| !is_recorded)
                 && self.leads()
@@ -53,6 +52,14 @@ impl<E: Env> Node<E> {
                     let target = BasicNode::new(address.clone());
                     let request = PeerRequest::RejectLostNode { reason };
                     drop(self.call_peer(*node, &target, &request, PEER_TIMEOUT).await);
+                    let status = PeerRequest::Status;
+                    if let Some(PeerResponse::Status(status)) =
+                        self.call_peer(*node, &target, &status, PEER_TIMEOUT).await
+                        && status.node == *node
+                        && status.lease_ms > 0
+                    {
+                        self.note_serving_lost_node(*node);
+                    }
                 }
             }
             self.env.sleep(REJECT_INTERVAL).await;
@@ -136,8 +143,19 @@ impl<E: Env> Node<E> {
         );
     }
 
-    /// Returns how often a recovered or restored node has said that this node is lost, and this
-    /// node continued.
+    /// Notes that the Region exists twice, on the side that was recovered or restored.
+    fn note_serving_lost_node(&self, node: NodeId) {
+        if self.rejected_exclusions.fetch_add(1, Ordering::Relaxed) == 0 {
+            tracing::error!(
+                node,
+                "the Region exists twice: this one was recovered or restored without node {node}, \
+                 which still serves. Keep one of the two, and stop all nodes of the other"
+            );
+        }
+    }
+
+    /// Returns how often this node has found that the Region exists twice: a recovered or restored
+    /// node said that this one is lost, and this one continued, or the reverse.
     #[must_use]
     pub fn rejected_exclusions(&self) -> u64 {
         self.rejected_exclusions.load(Ordering::Relaxed)

@@ -342,7 +342,8 @@ impl<E: Env> Node<E> {
             PeerRole::RemovedNode => self.lost_node_error(from).unwrap_or_else(|| {
                 format!(
                     "node {from} was removed from this Region: stop it. To use its machine again, \
-                     empty the data directory and join under a new id (`keyward cluster invite`)"
+                     move the data directory aside, and join under a new id (`keyward cluster \
+                     invite`)"
                 )
             }),
             PeerRole::JoiningNode => format!("node {from} has not been admitted yet"),

@@ -109,7 +109,9 @@ impl<E: Env> Cluster<E> {
         let own = self.host.node.state().region.as_ref().map(|facts| facts.region_id);
         if region_id.is_some() && region_id != own {
             return Err(invalid_state(format!(
-                "node {node} belongs to another Region: empty its data directory"
+                "node {node} belongs to another Region: check its address. To use the machine \
+                 here, move its data directory aside, and keep it: it may hold the only copy of \
+                 that Region's keys"
             )));
         }
         if timers != self.host.node.timers() && !on(Bug::DifferentTimers) {

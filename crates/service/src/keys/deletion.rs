@@ -1,4 +1,4 @@
-//! Deletion of keys whose waiting period is over, and its status on each node.
+//! Keys that are pending deletion or deleted, on each node.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,16 +7,13 @@ use keyward_api::{
     GetKeyDeletionStatusRequest, GetKeyDeletionStatusResponse, KeyDeletionNode, date,
 };
 use keyward_env::Env;
-use keyward_env::sabotage::{Bug, on};
-use keyward_model::{KeyId, KmsError, Timestamp, key_arn};
+use keyward_model::{KeyId, KmsError, key_arn};
 use keyward_raft::Member;
-use keyward_state::{Command, State, Tombstone};
+use keyward_state::{State, Tombstone};
 
 use super::Keys;
 use super::context::CallContext;
 
-/// Maximum number of deletions in one round of housekeeping, so that a round stays short.
-pub(crate) const DELETIONS_PER_ROUND: usize = 64;
 /// How long a node may take to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Uses of keys that are pending deletion are logged at most this often. The metric counts all of
@@ -59,31 +56,6 @@ impl PendingDeletionAlarm {
 }
 
 impl<E: Env> Keys<E> {
-    /// Deletes the keys whose waiting period is over, by Region time and by the clocks of a
-    /// majority.
-    pub(crate) async fn execute_deletions(&self, state: &State) {
-        let by_one_clock = on(Bug::DeletionByOneClock);
-        let own_clock = Timestamp(self.host.env().wall_now_ms() + state.clock_offset_ms);
-        let now = if by_one_clock { own_clock } else { self.host.node.region_now() };
-        for (key, date) in state.deletions_due(now, DELETIONS_PER_ROUND) {
-            if !by_one_clock && !self.host.node.majority_past(date) {
-                tracing::debug!(%key, "waiting until a majority of clocks has passed the deletion date");
-                return;
-            }
-            match self
-                .host
-                .change(self.host.step_deadline(), Command::DeleteKey { key, date })
-                .await
-            {
-                Ok(_) => {
-                    tracing::info!(%key, "a key was permanently deleted");
-                    self.trails.record_applied_changes();
-                }
-                Err(error) => tracing::warn!(%key, %error, "failed to delete a key; trying again"),
-            }
-        }
-    }
-
     /// Evicts the unsealed material of deleted keys and deleted imports from this node's memory.
     pub(crate) fn evict_deleted(&self, state: &State) {
         let last = self.last_evicted_deletion.load(Ordering::Relaxed);

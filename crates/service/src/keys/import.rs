@@ -7,7 +7,6 @@ use keyward_api::{
     GetParametersForImportRequest, GetParametersForImportResponse, ImportKeyMaterialRequest,
     ImportKeyMaterialResponse, date, time,
 };
-use keyward_audit::Value;
 use keyward_crypto::CryptoError;
 use keyward_env::Env;
 use keyward_hsm::{HsmError, SealedToken};
@@ -15,11 +14,10 @@ use keyward_model::limits::{IMPORT_TOKEN_DAYS, IMPORTED_MATERIAL_DAYS_MAX};
 use keyward_model::{
     ErrorCode, KeyFamily, KeyMaterialId, KeySpec, KmsError, Timestamp, WrappingAlgorithm,
 };
-use keyward_state::{Batch, Command, Envelope, ImportOptions, ImportType, RegionVersion, State};
+use keyward_state::{Batch, Command, Envelope, ImportOptions, ImportType, RegionVersion};
 
 use super::Keys;
 use super::context::{CallContext, PermittedKey};
-use super::deletion::DELETIONS_PER_ROUND;
 use crate::errors::hsm_error;
 use crate::resolve;
 
@@ -151,23 +149,6 @@ impl<E: Env> Keys<E> {
             .change(ctx.deadline, Command::DeleteImportedMaterial { key: key.id, material })
             .await?;
         Ok(DeleteImportedKeyMaterialResponse { key_id, key_material_id: material.to_string() })
-    }
-
-    /// Deletes imported material that has expired by the clocks of a majority.
-    pub(crate) async fn delete_expired_materials(&self, state: &State) -> Result<(), KmsError> {
-        let expired = state.expiries().take_while(|(date, ..)| self.host.node.majority_past(*date));
-        for (valid_to, key, material) in expired.take(DELETIONS_PER_ROUND).collect::<Vec<_>>() {
-            self.host
-                .change(
-                    self.host.step_deadline(),
-                    Command::ExpireMaterial { key, material, valid_to },
-                )
-                .await?;
-            tracing::warn!(%key, %material, "imported key material has expired, and was deleted");
-            let details = [("keyMaterialId", Value::Str(&material.to_string()))];
-            self.host.record_event("DeleteExpiredKeyMaterial", state, key, &details);
-        }
-        Ok(())
     }
 }
 

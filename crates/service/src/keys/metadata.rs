@@ -350,7 +350,13 @@ pub(crate) fn metadata(state: &State, region: &Region, key: &Key) -> KeyMetadata
     let key_type = key.key_type;
     let has_material_id = key_type.is_symmetric_encryption() && !key.materials.is_empty();
     let is_imported = key_type.origin.is_imported() && !key.needs_import();
-    let (key_state, stored) = (state.key_state(key), key.store.as_deref());
+    // Expired material is unusable, even while its deletion waits for an operator.
+    let has_expired = key.valid_to().is_some_and(|date| date <= state.time);
+    let key_state = match state.key_state(key) {
+        KeyState::Enabled if has_expired => KeyState::PendingImport,
+        other => other,
+    };
+    let stored = key.store.as_deref();
     let cluster = stored.and_then(|stored| state.key_store(&stored.store)?.cluster());
     let external_key = stored.and_then(|stored| stored.external_key.clone());
     KeyMetadata {

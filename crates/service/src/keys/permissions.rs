@@ -313,6 +313,9 @@ impl CallContext<'_> {
         }
         let id = key_of_blob(blob);
         let key = id.as_ref().ok().and_then(|id| self.state.key(id));
+        if let (Ok(id), None) = (&id, key) {
+            super::lost_material::note_unknown_key(self.state, id);
+        }
         let Some(name) = name else {
             let missing = || self.requester.opaque_denial(self.action(true), Subject::Ciphertext);
             id?;

@@ -40,7 +40,7 @@ impl<E: Env> RegionLinks<E> {
     async fn remove_ended_rows(&self, now: Timestamp) -> Result<usize, KmsError> {
         let state = self.host.node.state();
         let applied = |peer: &Arc<PeerRegion>| {
-            let cursor = self.links.get(&peer.region).applied;
+            let cursor = self.links.applied(&peer.region, &state);
             if cursor.history == state.history_id() { cursor.index } else { 0 }
         };
         let delivered = state.peer_regions().map(applied).fold(state.feed_head(), u64::min);

@@ -190,11 +190,18 @@ impl<E: Env> RegionLinks<E> {
         self.links.status(&state, now, self.host.node.region_now().0)
     }
 
+    /// Returns whether a history of `region` that this Region does not follow keeps pulling from
+    /// this node.
+    #[must_use]
+    pub fn has_other_history(&self, region: &Region) -> bool {
+        self.links.get(region).has_other_history(self.host.boot_now())
+    }
+
     /// Returns the status of all links as the leader.
     pub(crate) fn collect_link_reports(&self) -> Vec<LinkReport> {
-        let links = self.link_status();
+        let (links, state) = (self.link_status(), self.host.node.state());
         let report = |link: LinkStatus| LinkReport {
-            taken: self.links.get(&link.region).applied,
+            taken: self.links.applied(&link.region, &state),
             region: link.region,
             last_contact_ms: link.last_contact_ms,
             last_pull_ms: link.last_pull_ms,

@@ -34,7 +34,7 @@ impl<E: Env> RegionLinks<E> {
         while !self.host.remaining(until).is_zero() {
             self.host.env().sleep(pause.min(self.host.remaining(until))).await;
             let applied = if self.host.node.leads() {
-                Some(self.links.get(region).applied)
+                Some(self.links.applied(region, &self.host.node.state()))
             } else {
                 pause = NOTICE_POLL_INTERVAL_MAX.min(pause * 2);
                 let reports = self.link_reports(until).await.unwrap_or_default();

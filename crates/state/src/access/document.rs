@@ -128,6 +128,13 @@ pub struct BoundPolicy {
 }
 
 impl BoundPolicy {
+    /// Returns whether this is the [`closed_key_policy`] of an account.
+    pub(crate) fn is_closed(&self) -> bool {
+        let rest = self.document.text().strip_prefix(CLOSED_POLICY_START);
+        let account = rest.and_then(|rest| rest.strip_suffix(CLOSED_POLICY_END));
+        account.is_some_and(|account| account.parse::<AccountId>().is_ok())
+    }
+
     /// Returns the policy for a decision about the caller with this unique id.
     #[must_use]
     pub fn for_caller(&self, id: &str) -> ResourcePolicy<'_> {
@@ -144,6 +151,19 @@ pub fn default_key_policy(account: AccountId) -> BoundPolicy {
     let text = format!(
         r#"{{"Version":"2012-10-17","Id":"key-default-1","Statement":[{{"Sid":"Enable IAM User Permissions","Effect":"Allow","Principal":{{"AWS":"arn:aws:iam::{account}:root"}},"Action":"kms:*","Resource":"*"}}]}}"#
     );
+    let document = Document::built_in(PolicyKind::Key, "key policy".to_owned(), text);
+    BoundPolicy { document, principals: BTreeMap::new() }
+}
+
+/// How the text of [`closed_key_policy`] begins. Keys are stored with it, so it never changes.
+const CLOSED_POLICY_START: &str = r#"{"Version":"2012-10-17","Id":"keyward-closed-1","Statement":[{"Sid":"The policy of this key was lost in a restore","Effect":"Allow","Action":["kms:PutKeyPolicy","kms:GetKeyPolicy","kms:DescribeKey","kms:DisableKey","kms:List*"],"Resource":"*","Principal":{"AWS":"arn:aws:iam::"#;
+const CLOSED_POLICY_END: &str = r#":root"}}]}"#;
+
+/// Returns the policy of a key whose own policy is unknown. Nobody can use or enable the key. The
+/// IAM policies of the account decide who may give it a policy.
+#[must_use]
+pub fn closed_key_policy(account: AccountId) -> BoundPolicy {
+    let text = format!("{CLOSED_POLICY_START}{account}{CLOSED_POLICY_END}");
     let document = Document::built_in(PolicyKind::Key, "key policy".to_owned(), text);
     BoundPolicy { document, principals: BTreeMap::new() }
 }

@@ -11,7 +11,6 @@ use keyward_model::limits::ACCESS_KEYS_PER_PRINCIPAL_MAX;
 use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn, Timestamp};
 use keyward_sealed::SealedToken;
 
-use super::principals::disable;
 use super::{DONE, Tx};
 use crate::access::{
     EXPIRED_SESSION_KEPT_MS, HomeId, NewSession, SESSION_BYTES_MAX, Session, SessionKind,
@@ -253,7 +252,7 @@ impl Tx<'_> {
             }
             // Count the change even if the access key is disabled already. Its home Region may
             // have enabled it since.
-            Some(counts) => disable(counts, self.state.history_id()),
+            Some(counts) => self.count_disabling(counts),
             None => {
                 let is_counted = !active && self.state.version() >= crate::RegionVersion::GUARDS;
                 key.local_disablings += u64::from(is_counted);

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use keyward_model::limits::AUTHORITIES_MAX;
 use keyward_model::{ErrorCode, KmsError};
 
-use super::principals::disable;
 use super::{DONE, Tx};
 use crate::RegionVersion;
 use crate::access::HomeId;
@@ -20,7 +19,7 @@ use crate::rows::{Fingerprint, OutsideAuthority};
 
 impl Tx<'_> {
     /// Stores the authority as the latest change in this Region's feed.
-    fn publish_authority(&mut self, mut row: OutsideAuthority) {
+    pub(super) fn publish_authority(&mut self, mut row: OutsideAuthority) {
         let known = self.state.authority(&row.fingerprint, &self.state.region_id());
         let was_trusted = known.is_some_and(|it| it.home_id == row.home_id && it.is_trusted());
         if was_trusted && !row.is_trusted() && self.state.version() >= RegionVersion::GUARDS {
@@ -89,12 +88,11 @@ impl Tx<'_> {
                 "no outside authority has that fingerprint: `keyward authority list` lists them",
             ));
         }
-        let history = self.state.history_id();
         for row in known {
             let mut row = OutsideAuthority::clone(&row);
             // Count the removal even if the authority is removed already. Its home Region may have
             // trusted it again since, and this Region may not have received that yet.
-            disable(&mut row.removal_counts, history);
+            self.count_disabling(&mut row.removal_counts);
             self.publish_authority(row);
         }
         DONE

@@ -32,6 +32,7 @@ fn reserve_of(command: &Command) -> Option<u64> {
         // applied its own budgets.
         | Command::IntroduceMaterial { kind: RotationKind::Automatic, .. }
         | Command::MergeFeed { .. }
+        | Command::AdoptHomeRows { .. }
         | Command::Promote { .. }
         | Command::ForgetRegion { .. } => None,
         // A policy or a new key can revoke access. Sessions must not use up the room for it.

@@ -11,7 +11,6 @@ use keyward_model::limits::{
 use keyward_model::{EntityKind, ErrorCode, KmsError, Timestamp};
 use keyward_policy::{PrincipalName, eq_ignore_case};
 
-use super::principals::disable;
 use super::{DONE, Tx};
 use crate::access::{
     BUILT_IN_PREFIX, Document, Entity, EntityChange, PROVIDERS_PER_ACCOUNT_MAX,
@@ -61,7 +60,7 @@ impl Entity {
         .or_else(|| self.provider.as_ref()?.exceeded_limit())
     }
 
-    fn tombstone(&self) -> Self {
+    pub(super) fn tombstone(&self) -> Self {
         let empty = Self::new(self.kind, self.account, self.arn.clone());
         let empty = empty.created_in(self.home, self.created);
         Self { deleted: true, changed_at: self.changed_at, ..empty }
@@ -195,7 +194,7 @@ impl Tx<'_> {
         let mut principal =
             Principal { kinds: PrincipalKinds::default(), ..Principal::clone(&before) };
         if *change == EntityChange::Delete {
-            disable(&mut principal.disable_counts, self.state.history_id());
+            self.count_disabling(&mut principal.disable_counts);
             principal.certificates.values_mut().for_each(|record| record.revoked = true);
         }
         if principal != *before {
@@ -322,7 +321,7 @@ impl Tx<'_> {
         self.put_entity(Entity { changed_at, feed_index: entity.feed_index, ..entity.tombstone() });
     }
 
-    fn put_entity(&mut self, entity: Entity) {
+    pub(super) fn put_entity(&mut self, entity: Entity) {
         self.batch.put(
             Table::Entities,
             codec::row_key(&(entity.home, &entity.arn)),

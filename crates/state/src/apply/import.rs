@@ -179,7 +179,13 @@ impl Tx<'_> {
         }
         check_on_demand_limit(&key, &arn)?;
         key.rotation.on_demand += 1;
-        key.materials[key.current as usize + 1].kind = Some(RotationKind::OnDemand);
+        let after_current = Timestamp(key.current_material().introduced.0.saturating_add(1));
+        let next = &mut key.materials[key.current as usize + 1];
+        next.kind = Some(RotationKind::OnDemand);
+        if self.state.version() >= crate::RegionVersion::HISTORIES {
+            // Another Region may have rotated since the import, and the later material wins.
+            next.introduced = next.introduced.max(after_current);
+        }
         self.put_external_key(key);
         Ok(Reply::Introduced(staged))
     }

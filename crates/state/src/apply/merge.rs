@@ -22,7 +22,7 @@ use crate::state::{REGIONS_PER_KEY_MAX, bounded_time};
 use crate::version::RegionVersion;
 
 /// Returns a material of another Region as this Region stores it.
-fn received_material(material: &Material) -> Material {
+pub(super) fn received_material(material: &Material) -> Material {
     Material { introduced: bounded_time(material.introduced), ..material.clone() }
 }
 
@@ -188,6 +188,8 @@ impl Tx<'_> {
             self.delete_restored_key(&view.key);
         }
         let to_create = self.replica_to_create(&row, view);
+        let current = |tx: &Self| tx.state.key(&view.key).map(|key| key.current_material().id);
+        let current_before = current(self);
         if known.is_none() && to_create.is_none() && view.deletions.is_empty() {
             // The key does not concern this Region.
             return Ok(());
@@ -227,7 +229,10 @@ impl Tx<'_> {
             }
         }
         self.merge_replicated_generations(&mut row, view);
-        if known.as_ref() != Some(&row) || primary_has_missed_replica(&row, &own_region, from, view)
+        // The material that encrypts can change without the version, and so without the row.
+        if known.as_ref() != Some(&row)
+            || current(self) != current_before
+            || primary_has_missed_replica(&row, &own_region, from, view)
         {
             self.publish_multi_region(row);
         }
@@ -378,6 +383,7 @@ impl Tx<'_> {
             (current, pending) = (shared.current, shared.pending);
             self.respond_to_offer(row, &mut replication, &mut key, current);
         } else if replication.version.epoch.region == own_region {
+            self.outbid_other_history(&before, &mut replication, from, shared);
             self.merge_replica_view(row, &mut replication, from, &update.view, shared);
         }
         if replication.former_primary.as_ref() == Some(from)
@@ -385,6 +391,8 @@ impl Tx<'_> {
         {
             replication.former_primary = None;
         }
+        let (current, pending) =
+            self.keep_latest_material(&mut key, &before, shared, (current, pending));
         (key.materials, key.current) = order_materials(key.materials, current, pending);
         self.update_import_state(&mut key);
         let new_version = (replication.version.epoch != epoch).then(|| replication.version.clone());

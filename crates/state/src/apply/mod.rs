@@ -8,10 +8,13 @@ mod break_glass;
 mod budgets;
 mod certificate_families;
 mod certificates;
+mod diverged_keys;
 mod ended_rows;
 mod entities;
 mod grants;
+mod history;
 mod holders;
+mod home_rows;
 mod import;
 mod key_stores;
 mod keys;
@@ -24,14 +27,14 @@ mod receipts;
 mod reconciliation;
 mod recovery_key;
 mod region;
-mod restore;
+pub(crate) mod restore;
 mod revocations;
+mod secrets;
 mod signing_keys;
 mod upgrade;
 mod usage;
 
 pub use ended_rows::{EndedRow, TOMBSTONE_KEPT_DAYS};
-pub use restore::{RestorePlan, restore};
 pub use revocations::EndedAccess;
 
 use std::collections::BTreeMap;
@@ -44,6 +47,7 @@ use keyward_quota::{BucketId, Quota, QuotaName, WindowUse};
 
 use crate::codec;
 use crate::command::{Command, Envelope, Outcome, Reply};
+use crate::history::HistoryCause;
 use crate::multi_region::{MultiRegionKey, PeerRegion, Reconciliation, RegionKey};
 use crate::replica_deletion::DeletionSecret;
 use crate::rows::{
@@ -265,7 +269,7 @@ impl Tx<'_> {
             Command::ForgetRegion { region } => self.forget_region(region),
             Command::BeginHistory { history } => {
                 self.put_history(*history);
-                self.restart_key_tracking();
+                self.note_new_history(HistoryCause::OldDisks);
                 DONE
             }
             Command::ResolveOldestReconciliation { key } => self.resolve_reconciliation(*key, None),
@@ -315,6 +319,12 @@ impl Tx<'_> {
             Command::RecordBackup(record) => self.record_backup(record),
             Command::StoreIssuerKeys(row) => self.store_issuer_keys(row),
             Command::KeyStore(command) => self.run_key_store_command(command),
+            Command::BeginFeedRun { id } => self.begin_feed_run(*id),
+            Command::AdoptHomeRows { from, rows, compared } => {
+                self.adopt_home_rows(from, rows, *compared)
+            }
+            Command::DismissConflicts { count } => self.dismiss_conflicts(*count),
+            Command::Secrets(command) => self.run_secrets_command(command),
             Command::SetRecoveryKey { public_key, authority } => {
                 self.set_recovery_key(public_key, authority)
             }

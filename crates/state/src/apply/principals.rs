@@ -37,6 +37,17 @@ pub(super) fn disable(counts: &mut BTreeMap<HistoryId, DisableCount>, history: H
 }
 
 impl Tx<'_> {
+    /// Like [`disable`]. The count also passes Region time in seconds, and so every count that this
+    /// Region may have sent before it returned to old disks without knowing.
+    pub(super) fn count_disabling(&self, counts: &mut BTreeMap<HistoryId, DisableCount>) {
+        let history = self.state.history_id();
+        if self.state.version() >= crate::RegionVersion::HISTORIES {
+            let total = &mut counts.entry(history).or_default().total;
+            *total = u64::try_from(self.now.0 / 1000).unwrap_or(0).max(*total);
+        }
+        disable(counts, history);
+    }
+
     fn unknown_principal(&self, arn: &PrincipalArn) -> KmsError {
         let foreign = self.state.foreign_principals_named(arn).next();
         KmsError::new(
@@ -97,7 +108,7 @@ impl Tx<'_> {
         }
     }
 
-    fn publish_foreign_principal(&mut self, mut row: ForeignPrincipal) {
+    pub(super) fn publish_foreign_principal(&mut self, mut row: ForeignPrincipal) {
         if row.principal.is_disabled() {
             self.remove_sessions_of(row.home_id, &row.principal.arn);
         }
@@ -179,21 +190,14 @@ impl Tx<'_> {
         }
         // Count the change even if the principal is disabled already. Its home Region may have
         // enabled it since, and this Region may not have received that yet.
-        let history = self.state.history_id();
-        let disable = |principal: &Principal| {
-            let mut principal = principal.clone();
-            disable(&mut principal.disable_counts, history);
-            principal
-        };
-        if let Some(own) = own {
-            self.publish_principal(disable(&own));
+        if let Some(mut own) = own.as_deref().cloned() {
+            self.count_disabling(&mut own.disable_counts);
+            self.publish_principal(own);
         }
         for row in &foreign {
-            let principal = disable(&row.principal);
-            self.publish_foreign_principal(ForeignPrincipal {
-                principal,
-                ..ForeignPrincipal::clone(row)
-            });
+            let mut row = ForeignPrincipal::clone(row);
+            self.count_disabling(&mut row.principal.disable_counts);
+            self.publish_foreign_principal(row);
         }
         DONE
     }

@@ -192,15 +192,8 @@ impl Tx<'_> {
         }
         self.put_counters(counters);
         self.put_recovery(history, lost);
-        self.restart_key_tracking();
+        self.note_new_history(crate::HistoryCause::Recovery);
         DONE
-    }
-
-    /// A new history may lack uses of keys. So no key counts as unused before its beginning.
-    pub(super) fn restart_key_tracking(&mut self) {
-        if self.state.version() >= crate::RegionVersion::SAFE_RETRIES {
-            self.put_key_uses_since(self.now);
-        }
     }
 
     /// Records disk counters. A recorded counter never decreases.

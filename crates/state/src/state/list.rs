@@ -44,6 +44,15 @@ impl<T> Page<T> {
 }
 
 impl State {
+    /// Returns the keys of all accounts, by account and id, beginning after `after`.
+    pub fn keys_after(
+        &self,
+        after: Option<(AccountId, KeyId)>,
+    ) -> impl Iterator<Item = &Arc<crate::Key>> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.account_keys.range((from, Bound::Unbounded)).filter_map(|((_, id), ())| self.key(id))
+    }
+
     /// Lists the account's keys by id, beginning after `after`.
     #[must_use]
     pub fn list_keys(&self, account: AccountId, after: Option<KeyId>, limit: usize) -> Page<KeyId> {

@@ -54,6 +54,18 @@ impl State {
         if let Some(bytes) = store.get(Table::Meta, META_HISTORY)? {
             state.history = Some(row(Table::Meta, &bytes)?);
         }
+        if let Some(bytes) = store.get(Table::Meta, super::META_HISTORY_START)? {
+            state.history_start = Some(row(Table::Meta, &bytes)?);
+        }
+        if let Some(bytes) = store.get(Table::Meta, super::META_FEED_RUNS)? {
+            state.feed_runs = row(Table::Meta, &bytes)?;
+        }
+        if let Some(bytes) = store.get(Table::Meta, super::META_CONFLICTS)? {
+            state.conflicts = row(Table::Meta, &bytes)?;
+        }
+        if let Some(bytes) = store.get(Table::Meta, super::META_SECRET_REPLACEMENT)? {
+            state.secret_replacement = Some(row(Table::Meta, &bytes)?);
+        }
         if let Some(bytes) = store.get(Table::Meta, META_QUOTAS)? {
             state.quotas_revision = row(Table::Meta, &bytes)?;
         }

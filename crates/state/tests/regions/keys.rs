@@ -87,7 +87,7 @@ fn a_deleted_replica_comes_back_only_with_replicate_key() {
             .collect(),
         view: old,
     };
-    let cursor = Cursor { history: [1; 16], index: 1, made: Timestamp(1) };
+    let cursor = Cursor { history: [1; 16], index: 1, made: Timestamp(1), run: 0 };
     test.regions[1]
         .run(Command::MergeFeed {
             version: keyward_state::RegionVersion::OLDEST,
@@ -477,7 +477,7 @@ fn an_update_without_its_material_is_rejected_as_a_whole() {
     let mut test = replicated_everywhere();
     test.regions[0].introduce(0).expect("introduced");
     let view = test.regions[0].state.view_of(&key(0)).expect("a view");
-    let cursor = Cursor { history: [1; 16], index: 99, made: Timestamp(1) };
+    let cursor = Cursor { history: [1; 16], index: 99, made: Timestamp(1), run: 0 };
     let before = test.regions[1].state.peer_region(&region_name(0)).cloned();
     let keys = vec![KeyUpdate { view: view.clone(), tokens: Vec::new() }];
     let merge = Command::MergeFeed {
@@ -697,7 +697,7 @@ fn no_region_can_delete_a_key_in_another_one() {
         let merge = Command::MergeFeed {
             version: keyward_state::RegionVersion::OLDEST,
             from: region_name(0),
-            cursor: Cursor { history: [1; 16], index: 1, made: Timestamp(1) },
+            cursor: Cursor { history: [1; 16], index: 1, made: Timestamp(1), run: 0 },
             keys: vec![KeyUpdate { tokens: Vec::new(), view }],
             principals: Vec::new(),
             authorities: Vec::new(),
@@ -725,7 +725,7 @@ fn an_update_of_a_deleted_key_needs_no_material() {
     view.deletions.insert(region_name(1), deletion);
     assert!(test.regions[1].state.missing_materials(&view).is_empty());
     let update = KeyUpdate { tokens: Vec::new(), view };
-    let cursor = Cursor { history: [1; 16], index: 1, made: Timestamp(1) };
+    let cursor = Cursor { history: [1; 16], index: 1, made: Timestamp(1), run: 0 };
     let merge = Command::MergeFeed {
         version: keyward_state::RegionVersion::OLDEST,
         from: region_name(0),

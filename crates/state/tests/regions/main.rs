@@ -4,6 +4,7 @@
 
 mod access_keys;
 mod budgets;
+mod histories;
 mod identities;
 mod import;
 mod keys;
@@ -206,7 +207,7 @@ impl TestRegion {
         let index = if peer.cursor.history == history { peer.cursor.index } else { 0 };
         let rows: Vec<FeedEntry<'_>> = other.state.feed_after(index).take(limit).collect();
         let Some((index, made)) = rows.last().map(FeedEntry::last_change) else { return false };
-        let cursor = Cursor { history, index, made };
+        let cursor = Cursor { history, index, made, run: 0 };
         let principals =
             rows.iter().filter_map(|entry| other.state.replicated_principal(entry)).collect();
         let authorities = rows.iter().filter_map(State::replicated_authority).collect();
@@ -541,7 +542,7 @@ fn merge_from(
     principals: Vec<ForeignPrincipal>,
     authorities: Vec<OutsideAuthority>,
 ) -> Outcome {
-    let cursor = Cursor { history: [from as u8 + 1; 16], index: 999, made: Timestamp(0) };
+    let cursor = Cursor { history: [from as u8 + 1; 16], index: 999, made: Timestamp(0), run: 0 };
     let from = region_name(from);
     let access_keys = Vec::new();
     test.regions[to].run(Command::MergeFeed {

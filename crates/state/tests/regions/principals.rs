@@ -107,7 +107,7 @@ fn operators_and_principals_of_unknown_regions_are_not_replicated() {
     let mut invalid = replicated[0].clone();
     invalid.principal.kinds = PrincipalKinds { operator: true, ..PrincipalKinds::default() };
     let from = region_name(0);
-    let cursor = Cursor { history: [1; 16], index: 99, made: Timestamp(0) };
+    let cursor = Cursor { history: [1; 16], index: 99, made: Timestamp(0), run: 0 };
     let merge = Command::MergeFeed {
         version: keyward_state::RegionVersion::OLDEST,
         from,

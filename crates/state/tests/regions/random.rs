@@ -127,12 +127,21 @@ proptest! {
     #[test]
     fn regions_converge_and_no_deleted_key_comes_back(
         steps in prop::collection::vec(step(), 1..60),
+        is_finalized: bool,
     ) {
         let mut test = MultiRegionTest::new();
+        if is_finalized {
+            test.finalize();
+        }
         for step in &steps {
             test.run(step);
         }
         test.settle();
         test.check_agreement();
+        for number in (0..3).filter(|_| is_finalized) {
+            let mut currents: Vec<_> = test.regions.iter().filter_map(|it| it.current(number)).collect();
+            currents.dedup();
+            prop_assert!(currents.len() <= 1, "key {number} encrypts with {currents:?}");
+        }
     }
 }

@@ -103,7 +103,12 @@ impl TestRegion {
             let message = codec::encode_for(version, &sent).expect("a message");
             let merge = Command::MergeFeed {
                 from: from.clone(),
-                cursor: Cursor { history, index: other.state.feed_head(), made: Timestamp(0) },
+                cursor: Cursor {
+                    history,
+                    index: other.state.feed_head(),
+                    made: Timestamp(0),
+                    run: 0,
+                },
                 keys: Vec::new(),
                 principals: codec::decode(&message).expect("principals"),
                 authorities: Vec::new(),

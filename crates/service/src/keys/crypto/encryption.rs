@@ -15,6 +15,7 @@ use super::{KeyAlgorithm, reject_dry_run};
 use crate::errors::hsm_error;
 use crate::keys::Keys;
 use crate::keys::context::{CallContext, PermittedKey};
+use crate::keys::lost_material::unknown_material;
 use crate::resolve;
 
 /// A key with the algorithm and the encryption context of a request.
@@ -183,9 +184,8 @@ impl<E: Env> Keys<E> {
     ) -> Result<(SecretBytes, String), KmsError> {
         let blob = ParsedCiphertext::parse(blob).map_err(|_| KmsError::invalid_ciphertext())?;
         let key = &cipher.key.permitted.key;
-        // If the key does not have this material, the header was altered.
-        let material =
-            key.material(&blob.material_id()).ok_or_else(KmsError::invalid_ciphertext)?;
+        let id = blob.material_id();
+        let material = key.material(&id).ok_or_else(|| unknown_material(ctx.state, id))?;
         let backing_key = self.backing_key(ctx, key, material).await?;
         match self.host.hsm.decrypt(&backing_key, &blob, &cipher.context) {
             Ok(plaintext) => Ok((plaintext.into_unprotected().into(), material.id.to_string())),

@@ -1,0 +1,104 @@
+//! `keyward region history`, and the decisions that it asks for.
+
+use keyward_client::{Client, Retry};
+use keyward_console::Failure;
+use keyward_console::output::{Format, date, objects, outln, print_done, print_fields, print_list};
+use keyward_proto::v1;
+use serde_json::{Value, json};
+
+const OVERDUE: [&str; 3] = ["KeyId", "Date", "KeyMaterialId"];
+const CONFLICTS: [&str; 4] = ["Region", "Subject", "Kind", "Noticed"];
+
+/// Returns the Region's history, and what waits for a decision.
+pub async fn describe(client: &Client) -> Result<v1::DescribeHistoryResponse, Failure> {
+    let request = v1::DescribeHistoryRequest {};
+    let response =
+        client.region(Retry::Safe, request, |mut c, r| async move { c.describe_history(r).await });
+    Ok(response.await?)
+}
+
+pub async fn show(client: &Client, format: Format, check: bool) -> Result<(), Failure> {
+    let history = describe(client).await?;
+    let open_conflicts = history.conflict_count.saturating_sub(history.dismissed_count);
+    print(format, &history, open_conflicts);
+    if check && history.overdue_count + history.closed_count + open_conflicts > 0 {
+        return Err(Failure::new(format!(
+            "{} overdue deletions, {} closed keys and {open_conflicts} conflicts wait for a decision",
+            history.overdue_count, history.closed_count
+        ))
+        .next("see docs/operate/histories.md"));
+    }
+    Ok(())
+}
+
+fn print(format: Format, history: &v1::DescribeHistoryResponse, open_conflicts: u64) {
+    let overdue = history.overdue.iter().map(|one| {
+        vec![json!(one.key_id), json!(date(one.date.as_ref())), json!(one.key_material_id)]
+    });
+    let overdue: Vec<Vec<Value>> = overdue.collect();
+    let conflicts = history.conflicts.iter().map(|one| {
+        let noticed = date(one.noticed_date.as_ref());
+        vec![json!(one.region), json!(one.subject), json!(one.kind), json!(noticed)]
+    });
+    let conflicts: Vec<Vec<Value>> = conflicts.collect();
+    let mut fields = vec![
+        ("History", json!(history.history)),
+        ("Cause", json!(history.cause)),
+        ("Began", json!(history.began_date.as_ref().map(|began| date(Some(began))))),
+        ("OverdueCount", json!(history.overdue_count)),
+        ("ClosedKeyCount", json!(history.closed_count)),
+        ("ConflictCount", json!(open_conflicts)),
+        ("LastConflict", json!(history.conflict_count)),
+    ];
+    if format == Format::Json {
+        fields.extend([
+            ("Overdue", json!(objects(&OVERDUE, &overdue))),
+            ("ClosedKeys", json!(history.closed_keys)),
+            ("Conflicts", json!(objects(&CONFLICTS, &conflicts))),
+        ]);
+        return print_fields(format, &fields);
+    }
+    print_fields(format, &fields);
+    let section = |text: &str, columns: &[&str], rows: &[Vec<Value>]| {
+        if !rows.is_empty() {
+            outln!("\n{text}\n");
+            print_list(format, "", columns, rows);
+        }
+    };
+    section(
+        "These deletions and expiries are overdue, and their keys are unusable. Each waits for seven more days, since it may no\n\
+         longer be wanted. Cancel it or import the material again, or confirm it: keyward region confirm-deletions KEY",
+        &OVERDUE,
+        &overdue,
+    );
+    let closed: Vec<_> = history.closed_keys.iter().map(|arn| vec![json!(arn)]).collect();
+    section(
+        "These keys have returned from another Region without their policies. A key administrator opens each one:\n\
+         keyward key reopen KEY POLICY_FILE",
+        &["KeyId"],
+        &closed,
+    );
+    let text = format!(
+        "These Regions have lost changes that this one had received. Repeat those that you still want in their Region, and\n\
+         enable the disabled principals there. Then: keyward region dismiss-conflicts {}",
+        history.conflict_count
+    );
+    section(&text, &CONFLICTS, &conflicts);
+}
+
+pub async fn confirm(client: &Client, format: Format, key_ids: Vec<String>) -> Result<(), Failure> {
+    let request = v1::ConfirmDeletionsRequest { key_ids };
+    let confirmed = client
+        .region(Retry::IfUnsent, request, |mut c, r| async move { c.confirm_deletions(r).await });
+    print_fields(format, &[("Deleted", json!(confirmed.await?.deleted))]);
+    Ok(())
+}
+
+pub async fn dismiss(client: &Client, format: Format, last_conflict: u64) -> Result<(), Failure> {
+    let request = v1::DismissConflictsRequest { last_conflict };
+    client
+        .region(Retry::Safe, request, |mut c, r| async move { c.dismiss_conflicts(r).await })
+        .await?;
+    print_done(format, &format!("the conflicts up to number {last_conflict} are dismissed"));
+    Ok(())
+}

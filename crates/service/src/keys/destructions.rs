@@ -1,0 +1,141 @@
+//! Executes deletions and expiries whose dates have passed, unless the date is an old timer: one
+//! that a lost change may have cancelled, or that passed while nobody could cancel it.
+
+use keyward_audit::Value;
+use keyward_env::Env;
+use keyward_env::sabotage::{Bug, on};
+use keyward_model::{KmsError, Timestamp};
+use keyward_state::{Command, Destruction, State};
+
+use super::Keys;
+
+/// Maximum number of destructions in one round of housekeeping, so that a round stays short.
+const DESTRUCTIONS_PER_ROUND: usize = 64;
+/// How long an old timer waits for an operator: the shortest waiting period of KMS.
+const WAIT_DAYS: u32 = 7;
+/// A node that has not served for this long, in Region time, has missed that time.
+const GAP_MS: i64 = 60_000;
+
+/// Since when this node has seen Region time pass without a gap.
+#[derive(Debug)]
+pub(crate) struct Witness {
+    /// The beginning, and the last observation without the offset of a development Region's clock.
+    seen: Option<(Timestamp, Timestamp)>,
+    /// That offset, at the last observation or at the start. Dates that an operator passes by
+    /// advancing the clock are no old timers.
+    offset_ms: i64,
+}
+
+impl Witness {
+    pub(crate) fn new(state: &State) -> Self {
+        Self { seen: None, offset_ms: state.clock_offset_ms }
+    }
+
+    fn observe(&mut self, now: Timestamp, offset_ms: i64) -> Timestamp {
+        let unbroken = self.seen.filter(|(_, last)| now.0 - last.0 <= GAP_MS);
+        let since = unbroken.map_or(Timestamp(now.0 + self.offset_ms), |(since, _)| since);
+        (self.seen, self.offset_ms) = (Some((since, now)), offset_ms);
+        since
+    }
+}
+
+/// Returns when a destruction may be executed without an operator, by a node that has seen the time
+/// since `watched_since`.
+fn allowed_from(state: &State, due: &Destruction, watched_since: Timestamp) -> Timestamp {
+    let start = state.history_start.as_deref();
+    let returned = start.filter(|start| start.pending.contains(&(due.date, due.key)));
+    let missed = (due.date < watched_since).then_some(watched_since);
+    match returned.map(|start| start.began).max(missed) {
+        Some(since) if !on(Bug::OldTimerDestroys) => since.max(due.date).plus_days(WAIT_DAYS),
+        _ => due.date,
+    }
+}
+
+impl<E: Env> Keys<E> {
+    /// Notes that this node serves now. Returns since when it has done so, or `None` if it does not.
+    pub(crate) fn witness_time(&self) -> Option<Timestamp> {
+        let offset_ms = self.host.node.admit_now().ok()?.clock_offset_ms;
+        Some(self.witness.lock().observe(self.host.now(), offset_ms))
+    }
+
+    /// Executes the destructions that are allowed, by Region time and by the clocks of a majority.
+    pub(crate) async fn execute_destructions(&self, state: &State) {
+        let node = &self.host.node;
+        // The state of a recovered node does not say yet that its timers are old.
+        let Some(since) = self.witness_time().filter(|_| !node.is_recovering()) else { return };
+        let by_one_clock = on(Bug::DeletionByOneClock);
+        let own_clock = Timestamp(self.host.env().wall_now_ms() + state.clock_offset_ms);
+        let now = if by_one_clock { own_clock } else { node.region_now() };
+        // The record of an expiry would be lost while the trail fails.
+        let can_record = self.host.audit.check().is_ok();
+        let due = state.destructions_due(now).filter(|due| can_record || due.material.is_none());
+        let due = due.map(|due| (allowed_from(state, &due, since), due));
+        let due: Vec<_> =
+            due.filter(|(from, _)| *from <= now).take(DESTRUCTIONS_PER_ROUND).collect();
+        for (from, due) in due {
+            let key = due.key;
+            if node.state().history_start != state.history_start {
+                return;
+            } else if !by_one_clock && !node.majority_past(from) {
+                tracing::debug!(%key, "waiting until a majority of clocks has passed the date");
+            } else if let Err(error) = self.destroy(state, due, self.host.step_deadline()).await {
+                tracing::warn!(%key, %error, "failed to delete a key or its material; trying again");
+            }
+        }
+    }
+
+    /// Executes a destruction whose date has passed.
+    pub(crate) async fn destroy(
+        &self,
+        state: &State,
+        Destruction { date, key, material }: Destruction,
+        deadline: std::time::Duration,
+    ) -> Result<(), KmsError> {
+        let Some(material) = material else {
+            self.host.change(deadline, Command::DeleteKey { key, date }).await?;
+            tracing::info!(%key, "a key was permanently deleted");
+            self.trails.record_applied_changes();
+            return Ok(());
+        };
+        self.host
+            .change(deadline, Command::ExpireMaterial { key, material, valid_to: date })
+            .await?;
+        tracing::warn!(%key, %material, "imported key material has expired, and was deleted");
+        let details = [("keyMaterialId", Value::Str(&material.to_string()))];
+        self.host.record_event("DeleteExpiredKeyMaterial", state, key, &details);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyward_model::KeyId;
+    use keyward_state::{HistoryCause, HistoryStart};
+
+    use super::*;
+
+    const DAY: i64 = Timestamp::DAY_MS;
+
+    #[test]
+    fn a_gap_ends_what_a_node_has_witnessed_and_an_advanced_clock_does_not() {
+        let mut witness = Witness::new(&State::default());
+        assert_eq!(witness.observe(Timestamp(1000), 8 * DAY), Timestamp(1000));
+        assert_eq!(witness.observe(Timestamp(2000), 16 * DAY), Timestamp(1000));
+        assert_eq!(witness.observe(Timestamp(DAY), 16 * DAY), Timestamp(17 * DAY));
+    }
+
+    #[test]
+    fn only_an_old_timer_waits_again() {
+        let key = KeyId::from_random([1; 16]);
+        let from = |state: &State, date, watched_since| {
+            let due = Destruction { date: Timestamp(date * DAY), key, material: None };
+            allowed_from(state, &due, Timestamp(watched_since * DAY)).0 / DAY
+        };
+        let mut state = State::default();
+        assert_eq!((from(&state, 10, 5), from(&state, 10, 12)), (10, 19));
+        let (cause, pending) = (HistoryCause::Recovery, [(Timestamp(10 * DAY), key)].into());
+        let start = HistoryStart { cause, began: Timestamp(DAY), pending, parent: None };
+        state.history_start = Some(start.into());
+        assert_eq!((from(&state, 10, 5), from(&state, 11, 5)), (17, 11));
+    }
+}

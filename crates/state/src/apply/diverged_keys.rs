@@ -1,0 +1,70 @@
+//! Merges views of a multi-Region key whose versions alone do not say which one is right, because
+//! a promotion or a return to older state has lost changes.
+
+use keyward_model::{KeyMaterialId, Region};
+
+use super::Tx;
+use super::merge::received_material;
+use crate::history::ConflictKind;
+use crate::multi_region::{ReplicationState, SharedProperties};
+use crate::rows::{Key, Material};
+use crate::version::RegionVersion;
+
+impl Tx<'_> {
+    /// Returns the material that encrypts and the pending one, so that no material which either
+    /// Region has rotated away encrypts again. `chosen` are those of the higher version. `key` has
+    /// the materials of both `before` and `shared`.
+    pub(super) fn keep_latest_material(
+        &self,
+        key: &mut Key,
+        before: &Key,
+        shared: &SharedProperties,
+        chosen: (KeyMaterialId, Option<KeyMaterialId>),
+    ) -> (KeyMaterialId, Option<KeyMaterialId>) {
+        if self.state.version() < RegionVersion::HISTORIES {
+            return chosen;
+        }
+        let theirs = shared.materials.iter().filter(|material| material.id == shared.current);
+        // A malicious Region can send the last date that there is. The versions then decide again.
+        let both = theirs.chain(before.materials.get(before.current as usize));
+        let rank = |material: &Material| (material.introduced, material.id == chosen.0);
+        let Some(latest) = both.map(received_material).max_by_key(rank) else {
+            return chosen;
+        };
+        let is_still_pending = |id: &KeyMaterialId| {
+            let is_staged = |kind: Option<_>| key.key_type.origin.is_imported() && kind.is_none();
+            let material = key.material(id).filter(|material| material.id != latest.id);
+            material.is_some_and(|it| is_staged(it.kind) || it.introduced >= latest.introduced)
+        };
+        let (current, pending) = (latest.id, chosen.1.filter(is_still_pending));
+        match key.materials.iter_mut().find(|material| material.id == current) {
+            Some(known) if current != chosen.0 => *known = latest,
+            Some(_) => {}
+            None => return chosen,
+        }
+        (current, pending)
+    }
+
+    /// Begins the next version of a primary key if a replica has other properties under the present
+    /// one. Two histories of this Region have then used the same number.
+    pub(super) fn outbid_other_history(
+        &mut self,
+        key: &Key,
+        own: &mut ReplicationState,
+        from: &Region,
+        shared: &SharedProperties,
+    ) {
+        if self.state.version() < RegionVersion::HISTORIES || shared.version != own.version {
+            return;
+        }
+        let materials = (key.current_material().id, key.pending_material().map(|it| it.id));
+        let theirs = (shared.rotation, (shared.current, shared.pending), &shared.offer);
+        if theirs != (key.rotation, materials, &own.offer) {
+            own.version.sequence += 1;
+        }
+        let setting = |it: crate::Rotation| it.enabled.then_some(it.period_days);
+        if setting(shared.rotation) != setting(key.rotation) {
+            self.report_conflicts(from, vec![(key.id.to_string(), ConflictKind::Overwritten)]);
+        }
+    }
+}

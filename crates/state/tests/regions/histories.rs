@@ -1,0 +1,119 @@
+//! What Region version 10 adds for promotions and returns to older state.
+
+use keyward_model::Timestamp;
+use keyward_state::{Command, ConflictKind, Cursor, KeyUpdate, RegionVersion};
+
+use super::{MultiRegionTest, arn, key, merge_from, replicated_everywhere};
+
+impl MultiRegionTest {
+    pub(super) fn finalize(&mut self) {
+        for region in &mut self.regions {
+            let (version, nodes) = (RegionVersion::HISTORIES, [1].into());
+            region.run(Command::FinalizeUpgrade { version, nodes }).expect("finalized");
+        }
+    }
+
+    /// Returns a Region to its present state, after the others have received what `lost` does.
+    fn lose(&mut self, at: usize, lost: impl FnOnce(&mut Self)) {
+        let (state, store) = (self.regions[at].state.clone(), self.regions[at].store.copied());
+        lost(self);
+        self.settle();
+        (self.regions[at].state, self.regions[at].store) = (state, store);
+    }
+
+    fn begin_history(&mut self, at: usize) {
+        self.regions[at].run(Command::BeginHistory { history: [77; 16] }).expect("begun");
+        self.settle();
+    }
+}
+
+fn finalized() -> MultiRegionTest {
+    let mut test = replicated_everywhere();
+    test.finalize();
+    test
+}
+
+#[test]
+fn a_promoted_region_takes_the_material_that_it_had_missed() {
+    let mut test = finalized();
+    let leaked = test.regions[0].current(0);
+    test.regions[0].introduce(0).expect("introduced");
+    let material = test.regions[0].key(0).and_then(|key| key.pending_material()).expect("one").id;
+    test.regions[0].run(Command::ActivateMaterial { key: key(0), material }).expect("activated");
+    while test.pull(2, 0, 9) {}
+    test.regions[1].promote(0);
+    assert_eq!(test.regions[1].current(0), leaked);
+    for (to, from) in [(2, 1), (1, 2)] {
+        while test.pull(to, from, 9) {}
+        assert_eq!(test.regions[to].current(0), Some(material));
+    }
+    test.settle();
+    test.check_agreement();
+}
+
+#[test]
+fn material_with_the_last_possible_date_can_be_rotated_away() {
+    let mut test = finalized();
+    let known = test.regions[0].current(0);
+    let mut view = test.regions[1].state.view_of(&key(0)).expect("a view");
+    let shared = view.shared.as_mut().expect("a key");
+    shared.materials[0].introduced = Timestamp(i64::MAX);
+    shared.version.sequence += 1;
+    let update = KeyUpdate { view, tokens: Vec::new() };
+    merge_from(&mut test, (1, 0), vec![update], Vec::new(), Vec::new()).expect("merged");
+    test.settle();
+    test.regions[0].introduce(0).expect("introduced");
+    for (to, from) in [(2, 0), (1, 0), (0, 2)] {
+        while test.pull(to, from, 9) {}
+    }
+    test.settle();
+    assert!(test.regions.iter().all(|region| region.current(0) != known));
+}
+
+#[test]
+fn a_version_that_two_histories_have_used_is_outbid_and_reported() {
+    let mut test = finalized();
+    let rotate_every = |test: &mut MultiRegionTest, period_days| {
+        test.regions[0].run(Command::EnableRotation { key: key(0), period_days }).expect("set");
+    };
+    test.lose(0, |test| rotate_every(test, 90));
+    rotate_every(&mut test, 180);
+    test.begin_history(0);
+    test.check_agreement();
+    assert_eq!(test.regions[2].key(0).expect("a key").rotation.period_days, 180);
+    let conflicts = test.regions[0].state.conflicts.clone();
+    assert_eq!(conflicts.listed[0].kind, ConflictKind::Overwritten);
+    test.regions[0].run(Command::DismissConflicts { count: u64::MAX }).expect("dismissed");
+    assert_eq!(test.regions[0].state.conflicts.open(), 0);
+    assert!(test.regions[0].state.conflicts.listed.is_empty());
+}
+
+#[test]
+fn a_lost_enabling_does_not_cancel_a_later_disabling() {
+    let mut test = finalized();
+    test.regions[0].create_principal(1).expect("created");
+    let set = |test: &mut MultiRegionTest, disabled| {
+        test.regions[0].run(Command::SetPrincipalDisabled { arn: arn(1), disabled }).expect("set");
+    };
+    test.lose(0, |test| [true, false].into_iter().for_each(|disabled| set(test, disabled)));
+    set(&mut test, true);
+    test.begin_history(0);
+    assert!(test.regions.iter().all(|it| it.principal_of(0, 1).expect("known").is_disabled()));
+}
+
+#[test]
+fn a_cursor_shows_lost_changes_however_long_the_feed_has_become() {
+    let mut test = finalized();
+    let region = &mut test.regions[0];
+    region.run(Command::BeginFeedRun { id: 1 }).expect("begun");
+    let (history, head) = (region.state.history_id(), region.state.feed_head());
+    region.run(Command::BeginFeedRun { id: 2 }).expect("begun");
+    (1..4).for_each(|number| drop(region.create_principal(number)));
+    let is_lost = |index, run| {
+        region.state.has_lost_changes_before(&Cursor { history, index, run, made: Timestamp(0) })
+    };
+    assert!(!is_lost(head, 1) && !is_lost(head + 3, 2) && !is_lost(head + 3, 0));
+    assert!(
+        is_lost(head + 1, 1) && is_lost(head, 3) && is_lost(head + 4, 2) && is_lost(head + 4, 0)
+    );
+}
