@@ -1,0 +1,80 @@
+"""A date that may have been cancelled destroys nothing by itself (docs/operate/histories.md)."""
+
+import os
+
+import pytest
+from backup_support import shifted_clock
+from history_support import Site
+from support import OTHER_REGION, REGION, Regions, wait_until
+from test_restored_deletions import delete, is_gone
+
+
+def overdue(site):
+    return {one["KeyId"].rsplit("/")[-1] for one in site("region history")["Overdue"]}
+
+
+def test_a_deletion_from_an_old_disk_image_waits_for_a_person_or_for_seven_days(binary):
+    with Regions(binary) as regions:
+        here = Site(regions, REGION)
+        here.wait_for_links()
+        needed, confirmed, forgotten = keys = [here("key create")["KeyId"] for _ in range(3)]
+        ciphertext = here(f"key encrypt {needed}", stdin="secret")["CiphertextBlob"]
+        for key in keys:
+            here(f"key schedule-deletion {key} --days 7")
+        image = here.take_image()
+        here(f"key cancel-deletion {needed}")
+        here.multi_region_key(Site(regions, OTHER_REGION))
+        here.return_to(image)
+        wait_until(lambda: here("region status")["History"] != here("region status")["RegionId"])
+
+        delete(here, regions)
+        assert not any(is_gone(here, key) for key in keys)
+        assert overdue(here) == set(keys)
+        assert "3 overdue deletions" in here.fails("region history --check", status=1)
+
+        here(f"key cancel-deletion {needed}")
+        assert "nothing was deleted" in here.fails(f"region confirm-deletions {confirmed} {needed}")
+        assert here(f"region confirm-deletions {confirmed}")["Deleted"] == 1
+        assert (is_gone(here, confirmed), overdue(here)) == (True, {forgotten})
+        regions.advance_clock(days=7)
+        wait_until(lambda: is_gone(here, forgotten))
+        here(f"key enable {needed}")
+        assert here.run("key decrypt", stdin=ciphertext).stdout == "secret"
+
+
+@pytest.fixture
+def site(binary):
+    with Regions(binary, names=[REGION]) as regions:
+        yield Site(regions, REGION)
+
+
+def test_dates_that_passed_while_the_region_was_off_wait(site, tmp_path, monkeypatch):
+    imported, scheduled = site("key create --external")["KeyId"], site("key create")["KeyId"]
+    (site.regions.data / "material").write_bytes(os.urandom(32))
+    site(f"key import {imported} material --encoding raw --days 1")
+    site(f"key schedule-deletion {scheduled} --days 7")
+    with monkeypatch.context() as later:
+        later.setenv("LD_PRELOAD", shifted_clock(tmp_path, 8 * 24 * 60))
+        site.regions.restart()
+
+    # A leader rotates after it has looked for due deletions.
+    other = site("key create --multi-region")["KeyId"]
+    first = site.material(other)
+    site(f"key rotate {other}")
+    wait_until(lambda: site.material(other) != first)
+    assert site(f"key describe {scheduled}")["KeyState"] == "PendingDeletion"
+    assert site(f"key describe {imported}")["KeyState"] == "PendingImport"
+    assert "KMSInvalidState" in site.fails(f"key encrypt {imported}")
+    assert overdue(site) == {imported, scheduled}
+    assert site(f"region confirm-deletions {imported} {scheduled}")["Deleted"] == 2
+    assert overdue(site) == set()
+
+
+def test_a_caller_learns_that_the_material_was_lost_in_a_restore(site):
+    key = site("key create")["KeyId"]
+    site("snapshot save backup.snapshot")
+    site(f"key rotate {key}")
+    ciphertext = site(f"key encrypt {key}", stdin="secret")["CiphertextBlob"]
+    site.restore("backup.snapshot")
+    error = site.fails("key decrypt", stdin=ciphertext)
+    assert "InvalidCiphertext" in error and "was restored to an older state" in error
