@@ -165,7 +165,17 @@ const SERVICE_MODULES: &[&[&str]] = &[
     &["keys", "cluster", "secrets"],
     &["analysis"],
     // These only compose the parts, and are one unit: `Kms` holds the pipeline's counters.
-    &["kms", "pipeline", "peer", "housekeeping", "history", "multiplex", "readiness", "formats", "lib"],
+    &[
+        "kms",
+        "pipeline",
+        "peer",
+        "housekeeping",
+        "history",
+        "multiplex",
+        "readiness",
+        "formats",
+        "lib",
+    ],
 ];
 
 #[test]

@@ -21,6 +21,7 @@ Examples:
   keyward-sim --regions --seeds 0..50              50 seeds with three Regions each
   keyward-sim --access --seeds 0..50               50 seeds that also give and revoke access
   keyward-sim --upgrade --seeds 0..50              50 seeds with nodes of mixed versions
+  keyward-sim --restores --seeds 0..50             50 seeds that return Regions to older state
   keyward-sim --founding --seeds 0..10000          peers that found a Region by themselves
   keyward-sim --scene unreachable-holder           200 seeds of one scene
   keyward-sim --seed 31 --without stale-disks,4    without stale disks and fault 4
@@ -68,6 +69,9 @@ struct Arguments {
     /// Simulates only peers that found a Region by themselves.
     #[arg(long, conflicts_with_all = ["regions", "access", "retries", "upgrade", "scene", "growing", "faults", "without", "shrink"])]
     founding: bool,
+    /// Simulates an operator who restores, recovers and promotes three Regions, and starts old disks.
+    #[arg(long, conflicts_with_all = ["regions", "access", "retries", "web_identity", "upgrade", "founding", "scene", "growing", "faults"])]
+    restores: bool,
     /// Plays one scene, without other faults.
     #[arg(long, value_name = "NAME", value_parser = parse_scene, conflicts_with_all = ["regions", "growing", "faults", "without", "shrink"])]
     scene: Option<Scene>,
@@ -231,6 +235,7 @@ pub fn main() -> ExitCode {
         web_identity: arguments.web_identity,
         upgrade: arguments.upgrade,
         founding: arguments.founding,
+        restores: arguments.restores,
         scene: arguments.scene,
         limits: Some(Limits::new(faults, arguments.jobs)),
     };
@@ -319,6 +324,9 @@ pub(crate) fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
     }
     if options.founding {
         command += " --founding";
+    }
+    if options.restores {
+        command += " --restores";
     }
     if let Some(scene) = options.scene {
         command += &format!(" --scene {}", scene.name());

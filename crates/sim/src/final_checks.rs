@@ -162,6 +162,7 @@ fn compare_rows(sim: &Simulation) {
 pub async fn deleted_keys_are_purged(sim: &Arc<Simulation>) {
     let cluster = &sim.cluster;
     let end = cluster.world.now() + PURGED_WITHIN;
+    let confirm_at = cluster.world.now() + Duration::from_secs(1);
     let done = |index: usize| {
         cluster.running(index).is_some_and(|running| {
             let (node, state) = (running.kms.node(), running.kms.node().state());
@@ -176,6 +177,10 @@ pub async fn deleted_keys_are_purged(sim: &Arc<Simulation>) {
             return sim.model.lock().add_violation(what);
         }
         sleep(Duration::from_millis(50)).await;
+        // A date that has passed while the leader was down waits for an operator.
+        if let Some(leader) = cluster.leader().filter(|_| cluster.world.now() > confirm_at) {
+            cluster.confirm_overdue_deletions(leader).await;
+        }
     }
     // The next round of housekeeping wipes open keys from memory.
     sleep(Duration::from_millis(500)).await;

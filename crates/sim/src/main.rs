@@ -83,6 +83,7 @@ mod tests {
     #[cfg(any(debug_assertions, feature = "sabotage"))]
     mod known_bugs;
     mod limits;
+    mod restores;
     mod retries;
     mod seeded;
     mod upgrades;

@@ -10,6 +10,7 @@ mod final_checks;
 mod inter_region_network;
 mod plan;
 mod reference_model;
+pub mod restores;
 mod scenes;
 #[cfg(test)]
 pub mod steps;
@@ -90,20 +91,26 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let regions =
         Regions::new(seed, &plan, &world, FaultSchedule::without(options.without.clone()));
     regions.run_within(options.limits(), regions.run_scenario(seed, &plan, scene));
-    let mut model = regions.model.lock();
-    let (trace_hash, steps) = world.trace();
-    let messages: u64 = regions.clusters.iter().map(|cluster| cluster.network.delivered()).sum();
-    model.counters.steps = steps;
-    model.counters.messages = messages + regions.inter_region.network.delivered();
-    model.counters.simulated_ms = u64::try_from(world.now().as_millis()).unwrap_or(u64::MAX);
-    let (mut counters, mut violations) = (model.counters, std::mem::take(&mut model.violations));
-    for cluster in &regions.clusters {
-        cluster.report_upgrade(&mut counters, &mut violations);
-    }
-    Outcome { seed, trace_hash, counters, violations, faults: regions.schedule.take() }
+    regions.outcome(seed)
 }
 
 impl Regions {
+    fn outcome(&self, seed: u64) -> Outcome {
+        let mut model = self.model.lock();
+        let (trace_hash, steps) = self.world.trace();
+        let messages: u64 = self.clusters.iter().map(|cluster| cluster.network.delivered()).sum();
+        model.counters.steps = steps;
+        model.counters.messages = messages + self.inter_region.network.delivered();
+        model.counters.simulated_ms =
+            u64::try_from(self.world.now().as_millis()).unwrap_or(u64::MAX);
+        let (mut counters, mut violations) =
+            (model.counters, std::mem::take(&mut model.violations));
+        for cluster in &self.clusters {
+            cluster.report_upgrade(&mut counters, &mut violations);
+        }
+        Outcome { seed, trace_hash, counters, violations, faults: self.schedule.take() }
+    }
+
     fn new(
         seed: u64,
         plan: &RegionsPlan,

@@ -66,6 +66,8 @@ pub struct Options {
     pub upgrade: bool,
     /// Simulates only peers that found a Region by themselves.
     pub founding: bool,
+    /// Simulates an operator who returns three Regions to older state.
+    pub restores: bool,
     /// Plays one scene, without other faults.
     pub scene: Option<Scene>,
     /// The limits of the run. The default fits `faults`, in a process with few other runs.
@@ -100,6 +102,9 @@ pub struct Outcome {
 pub fn run(seed: u64, options: &Options) -> Outcome {
     if options.founding {
         return crate::founding::run(seed);
+    }
+    if options.restores {
+        return regions::restores::run(seed, options);
     }
     if options.regions || matches!(options.scene, Some(Scene::Regions(_))) {
         return regions::run(seed, options);

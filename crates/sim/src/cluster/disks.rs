@@ -31,6 +31,14 @@ pub struct DiskCopy {
     state: MemStore,
 }
 
+impl DiskCopy {
+    /// Returns the node, and copies of its log and its state.
+    #[must_use]
+    pub fn into_stores(self) -> (NodeId, MemStore, MemStore) {
+        (self.node, self.log.copied(), self.state.copied())
+    }
+}
+
 /// Why the Region does not accept a node, or why the node does not start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejection {
@@ -146,6 +154,15 @@ impl Cluster {
         machine.state = copy.map_or_else(MemStore::default, |copy| copy.state.copied());
         machine.must_reject = must_reject;
         machine.rejection = None;
+    }
+
+    /// Gives a stopped machine the stores of a node. It keeps its roots.
+    pub fn install(&self, index: usize, node: NodeId, log: MemStore, state: MemStore) {
+        let machine = &mut self.machines.lock()[index];
+        if machine.id != node {
+            machine.audit = AuditDisk::default();
+        }
+        (machine.id, machine.log, machine.state) = (node, log, state);
     }
 
     /// Wipes the machine and assigns it to a new node.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_authority::{Issuer, fingerprint, signing_request_for};
-use keyward_model::{KmsError, Timestamp};
+use keyward_model::{KeyId, KmsError, Timestamp};
 use keyward_service::{Caller, InitializationRequest, Kms};
 
 use super::{Cluster, address_of};
@@ -23,6 +23,8 @@ const OPERATOR: &str = "arn:aws:iam::111122223333:user/operator";
 const CLIENT: &str = "arn:aws:iam::111122223333:user/client";
 /// How long a call of an operator may take while the Region is set up.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long one of its calls about overdue deletions may take.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the caller who operates the Region.
 #[must_use]
@@ -97,6 +99,34 @@ impl Cluster {
             Ok(result) => result.map_err(|e| format!("{e:?}")),
             Err(error) => Err(error.to_string()),
         }
+    }
+
+    /// Returns the keys whose deletion waits for a decision, as node `index` reports them.
+    pub async fn overdue_deletions(&self, index: usize) -> Vec<KeyId> {
+        let report = self.operate(index, |kms| async move {
+            kms.operate("DescribeHistory", &operator(), DECISION_TIMEOUT, |call| {
+                kms.describe_history(call)
+            })
+            .await
+        });
+        report.await.into_iter().flat_map(|it| it.overdue).map(|(_, due)| due.key).collect()
+    }
+
+    /// Confirms these deletions.
+    pub async fn confirm_overdue_deletions(&self, index: usize) {
+        let overdue = self.overdue_deletions(index).await;
+        let keys: Vec<String> = overdue.iter().map(ToString::to_string).collect();
+        if keys.is_empty() {
+            return;
+        }
+        let confirmed = self.operate(index, |kms| async move {
+            kms.operate("ConfirmDeletions", &operator(), DECISION_TIMEOUT, |call| {
+                kms.confirm_destructions(call, &keys)
+            })
+            .await
+        });
+        // The leader may have executed one of them meanwhile.
+        drop(confirmed.await);
     }
 
     /// Starts the first machines, creates the Region on the first, adds the others and creates the

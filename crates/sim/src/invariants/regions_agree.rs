@@ -40,6 +40,21 @@ impl RegionalKey<'_> {
 
 /// Returns a description of each difference between the Regions. Empty if they agree.
 pub fn differences(regions: &Regions) -> Vec<String> {
+    with_states(regions, |states| {
+        let links = link_differences(&regions.clusters, states);
+        [keys(states), principals(states), authorities(states), links].concat()
+    })
+}
+
+/// Like [`differences`], only for keys.
+pub fn key_differences(regions: &Regions) -> Vec<String> {
+    with_states(regions, keys)
+}
+
+fn with_states(
+    regions: &Regions,
+    compare: impl FnOnce(&[(&Region, Arc<State>)]) -> Vec<String>,
+) -> Vec<String> {
     let mut states: Vec<(&Region, Arc<State>)> = Vec::new();
     for number in 0..regions.clusters.len() {
         match regions.leaders_state(number) {
@@ -47,8 +62,13 @@ pub fn differences(regions: &Regions) -> Vec<String> {
             None => return vec![format!("{} has no leader", regions.name(number))],
         }
     }
+    compare(&states)
+}
+
+/// Returns the keys on which Regions disagree.
+fn keys(states: &[(&Region, Arc<State>)]) -> Vec<String> {
     let mut keys: BTreeMap<KeyId, Vec<RegionalKey<'_>>> = BTreeMap::new();
-    for (region, state) in &states {
+    for (region, state) in states {
         for row in state.multi_region_keys() {
             if let (Some(here), Some(key)) = (&row.replication, state.key(&row.key)) {
                 keys.entry(row.key).or_default().push(RegionalKey { region, here, key });
@@ -56,15 +76,13 @@ pub fn differences(regions: &Regions) -> Vec<String> {
         }
     }
     let of_key = |(id, copies): (&KeyId, &Vec<RegionalKey<'_>>)| {
-        let difference = difference(copies).or_else(|| came_back(id, copies, &states))?;
+        let difference = difference(copies).or_else(|| came_back(id, copies, states))?;
         let rows = states.iter().map(|(region, state)| {
             (region, state.key(id).map(|key| key.state), state.multi_region(id))
         });
         Some(format!("{id}: {difference}; {:?}", rows.collect::<Vec<_>>()))
     };
-    let differences = keys.iter().filter_map(of_key).chain(principals(&states));
-    let links = link_differences(&regions.clusters, &states);
-    differences.chain(authorities(&states)).chain(links).collect()
+    keys.iter().filter_map(of_key).collect()
 }
 
 /// Returns the external authorities on which Regions disagree.

@@ -9,12 +9,12 @@ use std::time::Duration;
 use keyward_api::{
     CancelKeyDeletionRequest, CreateKeyRequest, DecryptRequest, DescribeKeyRequest,
     DisableKeyRequest, DisableKeyRotationRequest, EnableKeyRequest, EnableKeyRotationRequest,
-    EncryptRequest, EncryptResponse, ReplicateKeyRequest, Request, Response,
+    EncryptRequest, EncryptResponse, PutKeyPolicyRequest, ReplicateKeyRequest, Request, Response,
     RotateKeyOnDemandRequest, ScheduleKeyDeletionRequest, UpdatePrimaryRegionRequest,
 };
 use keyward_model::{ErrorCode, KeyId, KeyState, KmsError};
 use keyward_service::{Call, Pipeline};
-use keyward_state::State;
+use keyward_state::{State, default_key_policy};
 use tower::ServiceExt;
 
 use super::{MultiRegionSample, Regions, RegionsPlan};
@@ -215,6 +215,14 @@ impl Regions {
                     return false;
                 }
                 ErrorCode::DisabledException | ErrorCode::KMSInvalidStateException => return false,
+                // It has returned without its policy.
+                ErrorCode::AccessDeniedException
+                    if [before, &*after]
+                        .iter()
+                        .any(|it| it.key(&sample.key).is_some_and(|key| key.is_closed())) =>
+                {
+                    return false;
+                }
                 _ if !had => return false,
                 // A Region with old disks has forgotten some changes of the key. It has to receive
                 // them from the other Regions again.
@@ -310,6 +318,14 @@ impl Regions {
 
     /// Enables a key of a Region, or cancels its deletion.
     pub(super) async fn restore_key(&self, number: usize, key: KeyId, state: KeyState) {
+        let now = self.leaders_state(number);
+        if let Some(closed) = now.and_then(|now| now.key(&key).filter(|it| it.is_closed()).cloned())
+        {
+            let policy = default_key_policy(closed.account).document.text().to_owned();
+            let request =
+                PutKeyPolicyRequest { key_id: key.to_string(), policy, ..Default::default() };
+            drop(self.call_region(number, request.into(), Duration::from_secs(2)).await);
+        }
         let change = match state {
             KeyState::Disabled => MultiRegionChange::SetEnabled(key, true),
             KeyState::PendingDeletion | KeyState::PendingReplicaDeletion => {

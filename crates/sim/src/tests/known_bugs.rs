@@ -39,6 +39,8 @@ struct Case {
     upgrade: bool,
     /// Whether the bug needs peers that found a Region.
     founding: bool,
+    /// Whether the bug needs an operator who returns Regions to older state.
+    restores: bool,
     /// How long faults are injected, if the seed does not decide it.
     faults: Option<Duration>,
     /// The scene that the bug needs.
@@ -54,6 +56,7 @@ const fn case(bug: Bug, violation: &'static str) -> Case {
         web_identity: false,
         upgrade: false,
         founding: false,
+        restores: false,
         faults: None,
         scene: None,
     }
@@ -83,6 +86,10 @@ const fn founding(bug: Bug, violation: &'static str) -> Case {
     Case { founding: true, ..case(bug, violation) }
 }
 
+const fn restores(bug: Bug, violation: &'static str) -> Case {
+    Case { restores: true, ..case(bug, violation) }
+}
+
 const fn staged(bug: Bug, scene: Scene, violation: &'static str) -> Case {
     Case { scene: Some(scene), ..case(bug, violation) }
 }
@@ -99,6 +106,7 @@ impl Case {
             web_identity: self.web_identity,
             upgrade: self.upgrade,
             founding: self.founding,
+            restores: self.restores,
             faults: self.faults,
             scene: self.scene,
             ..Options::default()
@@ -185,6 +193,11 @@ const FOUND: &[Case] = &[
     staged(Bug::LoginWithoutClaim, Scene::StoreLogins, "A WRONG PIN IS TRIED AGAIN"),
     derived(Bug::ChainCheckedAtEndsOnly, "DERIVED ACCESS OUTLIVES ITS SOURCE (MiddleRole)"),
     derived(Bug::RenewalOutlivesSource, "DERIVED ACCESS OUTLIVES ITS SOURCE (FirstCertificate)"),
+    restores(Bug::OldTimerDestroys, "A KEY IS LOST"),
+    restores(Bug::LostKeyReturnsOpen, "A DENIED CALLER DECRYPTS"),
+    restores(Bug::FeedIndexesReused, "REGIONS DIFFER"),
+    restores(Bug::RotationUndone, "A ROTATION IS UNDONE"),
+    restores(Bug::LostRowsKept, "REGIONS DIFFER"),
     regions(Bug::DeletionNotReported, "REGIONS DIFFER"),
     regions(Bug::PageSkips, "REGIONS DIFFER"),
     regions(Bug::EarlyAcknowledgement, "A MATERIAL ENCRYPTS TOO EARLY"),

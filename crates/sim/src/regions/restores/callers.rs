@@ -1,0 +1,280 @@
+//! The calls that the operator makes for key owners and users, and what their results must be.
+
+use std::sync::Arc;
+
+use keyward_api::{
+    CreateKeyRequest, DecryptRequest, DescribeKeyRequest, EncryptRequest, GenerateRandomRequest,
+    KeyMetadata, PutKeyPolicyRequest, ReplicateKeyRequest, Request, Response,
+    RotateKeyOnDemandRequest,
+};
+use keyward_model::{KeyId, KeyState};
+use keyward_service::Caller;
+
+use super::{Operator, REGIONS, TIMEOUT};
+use crate::cluster::{access_caller, operator};
+use crate::regions::callers::MultiRegionChange;
+use crate::regions::{MultiRegionSample, Regions};
+use crate::simulation::described_key;
+
+/// A user of every Region, whom the policy of every key denies.
+fn outsider() -> Arc<Caller> {
+    access_caller("user/outsider")
+}
+
+fn visitor(number: usize) -> Arc<Caller> {
+    access_caller(&format!("user/visitor-{number}"))
+}
+
+fn strict_policy() -> String {
+    let statement = |effect: &str, principal: &str| {
+        format!(
+            r#"{{"Effect":"{effect}","Principal":{{"AWS":"{principal}"}},"Action":"kms:*","Resource":"*"}}"#
+        )
+    };
+    let account = statement("Allow", "arn:aws:iam::111122223333:root");
+    let denial = statement("Deny", outsider().principal.as_str());
+    format!(r#"{{"Version":"2012-10-17","Statement":[{account},{denial}]}}"#)
+}
+
+impl Regions {
+    async fn succeeds(&self, at: usize, request: impl Into<Request>) -> Option<Response> {
+        self.model.lock().counters.calls += 1;
+        self.call_region(at, request.into(), TIMEOUT).await?.ok()
+    }
+
+    async fn describe(&self, at: usize, key: KeyId) -> Option<KeyMetadata> {
+        let request = DescribeKeyRequest { key_id: key.to_string(), ..Default::default() };
+        described_key(&self.succeeds(at, request).await?).cloned()
+    }
+
+    async fn opens(&self, caller: &Arc<Caller>, at: usize, sample: &MultiRegionSample) -> bool {
+        let request = DecryptRequest { ciphertext_blob: sample.blob.clone(), ..Default::default() };
+        let result = self.call_region_as(caller, at, request.into(), TIMEOUT).await;
+        matches!(&result, Some(Ok(Response::Decrypt(it))) if it.plaintext == sample.plaintext)
+    }
+
+    async fn admits(&self, at: usize, number: usize) -> bool {
+        let request = GenerateRandomRequest { number_of_bytes: Some(8), custom_key_store_id: None };
+        matches!(
+            self.call_region_as(&visitor(number), at, request.into(), TIMEOUT).await,
+            Some(Ok(_))
+        )
+    }
+
+    async fn create_user(&self, at: usize, user: Arc<Caller>) -> Result<(), String> {
+        let created = self.clusters[at].operate(0, move |kms| async move {
+            let (who, kinds) = (operator(), ["user".to_owned()]);
+            kms.operate("CreatePrincipal", &who, TIMEOUT, |call| {
+                kms.identities.create_principal(call, user.principal.as_str(), &kinds, None, None)
+            })
+            .await
+        });
+        created.await.map(drop)
+    }
+
+    /// Gives a key the policy that every key of these runs has.
+    async fn put_strict_policy(&self, at: usize, key: KeyId) {
+        let (key_id, policy) = (key.to_string(), strict_policy());
+        self.succeeds(at, PutKeyPolicyRequest { key_id, policy, ..Default::default() }).await;
+    }
+}
+
+impl Operator {
+    pub(super) async fn create_outsiders(&self) -> Result<(), String> {
+        for at in 0..REGIONS {
+            self.regions.create_user(at, outsider()).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn create_key(&mut self, at: usize, is_multi_region: bool) -> Option<KeyId> {
+        let (multi_region, policy) = (Some(is_multi_region), Some(strict_policy()));
+        let request = CreateKeyRequest { multi_region, policy, ..Default::default() };
+        let key = described_key(&self.regions.succeeds(at, request).await?)?.key_id.parse().ok()?;
+        self.oracle.keys.push(key);
+        Some(key)
+    }
+
+    pub(super) async fn replicate(&self, at: usize, key: KeyId, to: usize) -> bool {
+        let request = ReplicateKeyRequest {
+            key_id: key.to_string(),
+            replica_region: self.regions.name(to).to_string(),
+            policy: Some(strict_policy()),
+            ..Default::default()
+        };
+        self.regions.succeeds(at, request).await.is_some()
+    }
+
+    /// Rotates a key without waiting for any other Region.
+    pub(super) async fn rotate(&self, at: usize, key: KeyId) -> bool {
+        let shared =
+            self.regions.describe(at, key).await.and_then(|it| it.multi_region_configuration);
+        let without_regions =
+            shared.into_iter().flat_map(|it| it.replica_keys).map(|it| it.region).collect();
+        let request = RotateKeyOnDemandRequest { key_id: key.to_string(), without_regions };
+        let is_done = self.regions.succeeds(at, request).await.is_some();
+        self.regions.model.lock().counters.rotated += u64::from(is_done);
+        is_done
+    }
+
+    /// Schedules the deletion of a key, or cancels it and enables the key.
+    pub(super) async fn change_deletion(&mut self, at: usize, key: KeyId) -> String {
+        if self.regions.change(at, &MultiRegionChange::CancelDeletion(key)).await {
+            self.oracle.unwanted.remove(&key);
+            self.regions.change(at, &MultiRegionChange::SetEnabled(key, true)).await;
+            return format!("the deletion of {key} is cancelled");
+        }
+        let is_done = self.regions.change(at, &MultiRegionChange::ScheduleDeletion(key)).await;
+        self.oracle.unwanted.extend(is_done.then_some(key));
+        format!("the deletion of {key} is scheduled: {is_done}")
+    }
+
+    /// Cancels the overdue deletions that a Region reports, unless their owners want them.
+    pub(super) async fn cancel_old_deletions(&self, at: usize) {
+        for key in self.regions.clusters[at].overdue_deletions(0).await {
+            if !self.oracle.given_up.contains(&key) {
+                self.regions.change(at, &MultiRegionChange::CancelDeletion(key)).await;
+            }
+        }
+    }
+
+    pub(super) async fn create_visitor(&mut self, at: usize) -> String {
+        let number = self.oracle.visitors.len();
+        self.oracle.visitors.push(at);
+        let created = self.regions.create_user(at, visitor(number)).await;
+        format!("{} creates visitor {number}: {created:?}", self.regions.name(at))
+    }
+
+    /// Disables a visitor in a Region, or enables one at home.
+    pub(super) async fn change_visitor(&mut self, at: usize) -> String {
+        if self.oracle.visitors.is_empty() {
+            return self.create_visitor(at).await;
+        }
+        let (number, disabled) =
+            (self.rng.index(self.oracle.visitors.len()), self.rng.permille(600));
+        let at = if disabled { at } else { self.oracle.visitors[number] };
+        let changed = self.regions.clusters[at].operate(0, move |kms| async move {
+            let (who, arn) = (operator(), visitor(number).principal.to_string());
+            kms.operate("DisablePrincipal", &who, TIMEOUT, |call| {
+                kms.identities.set_principal_disabled(call, &arn, disabled)
+            })
+            .await
+        });
+        let is_done = changed.await.is_ok();
+        if !disabled {
+            let of_images = self.images.iter_mut().flatten().map(|image| &mut image.seen);
+            of_images
+                .chain(&mut self.oracle.seen)
+                .for_each(|seen| _ = seen.disabled.remove(&number));
+        } else if is_done {
+            self.oracle.seen[at].disabled.insert(number);
+            self.regions.model.lock().counters.principals_disabled += 1;
+        }
+        format!("{} sets visitor {number} to disabled={disabled}: {is_done}", self.regions.name(at))
+    }
+
+    /// Uses every key and every visitor in every Region.
+    pub(super) async fn look_around(&mut self) -> Result<(), String> {
+        for at in 0..REGIONS {
+            for key in self.oracle.keys.clone() {
+                self.use_key(at, key).await?;
+            }
+            for number in 0..self.oracle.visitors.len() {
+                if self.regions.admits(at, number).await {
+                    self.oracle.seen[at].admitted.insert(number);
+                    if self.oracle.seen[at].disabled.contains(&number) {
+                        let name = self.regions.name(at);
+                        return Err(format!(
+                            "A DISABLED CALLER IS ADMITTED: visitor {number} in {name}"
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn use_key(&mut self, at: usize, key: KeyId) -> Result<(), String> {
+        let (regions, plaintext) = (Arc::clone(&self.regions), key.bytes().to_vec());
+        let request = EncryptRequest {
+            key_id: key.to_string(),
+            plaintext: plaintext.clone(),
+            ..Default::default()
+        };
+        let response = regions.succeeds(at, request).await;
+        let Some(Response::Encrypt(response)) = &response else { return Ok(()) };
+        let (name, blob) = (regions.name(at), response.ciphertext_blob.clone());
+        let parsed = keyward_hsm::ParsedCiphertext::parse(&blob).map_err(|why| why.to_string())?;
+        let material = parsed.material_id().to_string();
+        if !self.oracle.seen[at].encrypts_with(key, &material) {
+            return Err(format!(
+                "A ROTATION IS UNDONE: {key} in {name} encrypts with {material} again"
+            ));
+        }
+        let sample = MultiRegionSample { key, region: at, blob, plaintext };
+        if regions.opens(&outsider(), at, &sample).await {
+            return Err(format!("A DENIED CALLER DECRYPTS: with {key} in {name}"));
+        }
+        let samples = &mut self.oracle.samples;
+        let known = samples.iter().position(|(known, _)| *known == material);
+        self.oracle.seen[at].samples.insert(known.unwrap_or(samples.len()));
+        samples.extend(known.is_none().then_some((material, sample)));
+        Ok(())
+    }
+
+    /// Describes the visitors whom only some Regions admit, or one that all must reject.
+    pub(super) async fn differences_in_access(&self) -> Vec<String> {
+        let mut differences = Vec::new();
+        for number in 0..self.oracle.visitors.len() {
+            let mut admits = Vec::new();
+            for at in 0..REGIONS {
+                admits.push(self.regions.admits(at, number).await);
+            }
+            let is_revoked = self.oracle.seen.iter().any(|seen| seen.disabled.contains(&number));
+            if admits.contains(&true) && (is_revoked || admits.contains(&false)) {
+                differences.push(format!(
+                    "visitor {number} (revoked: {is_revoked}) is admitted: {admits:?}"
+                ));
+            }
+        }
+        differences
+    }
+
+    /// Makes every key that still exists usable, as its owner would.
+    pub(super) async fn reopen_everything(&self) {
+        for (at, key) in
+            (0..REGIONS).flat_map(|at| self.oracle.keys.iter().map(move |key| (at, *key)))
+        {
+            self.regions.put_strict_policy(at, key).await;
+            for state in [KeyState::PendingDeletion, KeyState::Disabled] {
+                self.regions.restore_key(at, key, state).await;
+            }
+        }
+    }
+
+    /// Checks that each Region decrypts what it had when its present state was made, and all Regions
+    /// with the key what any of them had.
+    pub(super) async fn check_ciphertexts(&self) -> Result<(), String> {
+        for (number, (_, sample)) in self.oracle.samples.iter().enumerate() {
+            let (key, had) =
+                (sample.key, |at: usize| self.oracle.seen[at].samples.contains(&number));
+            for at in (0..REGIONS)
+                .filter(|_| (0..REGIONS).any(had) && !self.oracle.given_up.contains(&key))
+            {
+                let (name, exists) =
+                    (self.regions.name(at), self.regions.describe(at, key).await.is_some());
+                if had(at) && !exists {
+                    return Err(format!("A KEY IS LOST: {key} in {name}"));
+                }
+                if exists && !self.regions.opens(&self.regions.caller, at, sample).await {
+                    return Err(format!(
+                        "A CIPHERTEXT DOES NOT DECRYPT at the end: of {key} in {name}"
+                    ));
+                }
+                self.regions.model.lock().counters.decrypted_elsewhere +=
+                    u64::from(exists && at != sample.region);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,23 @@
+//! Regions that an operator returns to older state.
+
+use crate::{Counters, Options, run};
+
+const SEEDS: u64 = 40;
+
+#[test]
+fn no_return_to_older_state_loses_a_key_or_undoes_a_revocation() {
+    let options = Options { restores: true, ..Options::default() };
+    let mut sum = Counters::default();
+    for seed in 0..SEEDS {
+        let outcome = run(seed, &options);
+        assert!(
+            outcome.violations.is_empty(),
+            "--restores --seed {seed}: {:?}",
+            outcome.violations
+        );
+        sum.add(&outcome.counters);
+    }
+    let happened = [sum.old_copies, sum.rotated, sum.principals_disabled, sum.decrypted_elsewhere];
+    assert!(happened.iter().all(|count| *count > SEEDS), "{sum:?}");
+    assert_eq!(run(7, &options), run(7, &options));
+}
