@@ -225,8 +225,8 @@ screenshot: test-binaries setup-long $(VENV)/long-ready ## Rewrite docs/govern/c
 chaos: setup-long ## Ten minutes of random faults on three machines made of network namespaces
 	KEYWARD_CHAOS_SEED=$${KEYWARD_CHAOS_SEED:-$$(date +%s)} KEYWARD_CHAOS_SECONDS=600 $(LONG_TEST) -p keyward --test region chaos::timing:: -- --nocapture
 
-fuzz: setup ## Give the parsers that have a fuzz_ test mutated samples until stopped; `make test` replays a fixed set
-	while KEYWARD_FUZZ_SECONDS=60 cargo test --locked --workspace --quiet fuzz_; do :; done
+fuzz: setup ## Fuzz each parser in turn until stopped, guided by coverage. ONLY=name runs one, and SECONDS=n one pass
+	python3 -B tests/fuzz/run.py $(if $(ONLY),--only $(ONLY)) $(if $(SECONDS),--seconds $(SECONDS))
 
 sim: setup-release ## Simulate seeds until stopped
 	cargo run --release --locked -p keyward-sim -- --seeds 0..1000000 --jobs 2

@@ -43,6 +43,11 @@ mod copy;
 mod elements;
 mod error;
 mod files;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
+#[cfg(test)]
+mod fuzz_tests;
 mod json;
 mod mapped;
 mod page;

@@ -593,4 +593,28 @@ mod tests {
         assert_eq!(successor.subject().as_raw(), new.subject().as_raw());
         assert_ne!(old.subject().as_raw(), new.subject().as_raw());
     }
+
+    #[test]
+    fn fuzz_certificates_and_signing_requests() {
+        let (now, region) = (Timestamp(1_800_000_000_000), "eu-west-1".parse().unwrap());
+        let authority = Authority::generate("eu-west-1", &OsEntropy, now).unwrap();
+        let (private_key, request) = signing_request().unwrap();
+        let public_key = crate::requested_key(&request).unwrap();
+        let point = &public_key[P256_SPKI.len()..];
+        let attested =
+            authority.attest_region_key(point, &region, [7; 16], &OsEntropy, now).unwrap();
+        let own = authority.certificate();
+        let samples =
+            [&attested.certificate[..], own, &request[..], &public_key[..], &private_key[..]];
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::SHORT, &samples, |bytes| {
+            drop((crate::requested_key(bytes), crate::signing_request_for(bytes)));
+            let _ = (crate::is_usable_key(bytes), crate::is_authority_of(&region, bytes));
+            if let Ok(found) = verify_attestation(bytes, own) {
+                assert_eq!((&found.region, &found.public_key[..]), (&region, point));
+            }
+            let Ok(certificate) = parse(bytes) else { return false };
+            let _ = (subject_of(&certificate), has_bound_serial(&certificate));
+            true
+        });
+    }
 }

@@ -113,3 +113,28 @@ pub fn fingerprint(certificate: &[u8]) -> [u8; 32] {
     fingerprint.copy_from_slice(digest.as_ref());
     fingerprint
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_names_in_certificates() {
+        let (region, id) = ("eu-west-1".parse::<Region>().unwrap(), [0xa7; 16]);
+        let samples = [
+            Subject::Principal("arn:aws:iam::111122223333:user/a".parse().unwrap()),
+            Subject::Node(1),
+            Subject::JoiningNode(u64::MAX),
+            Subject::Invitation(id),
+            Subject::Region(region.clone(), id),
+            Subject::Snapshot(region, id),
+        ];
+        crate::fuzz::fuzz(&samples.map(|subject| subject.uri()), |bytes| {
+            let Some(subject) = Subject::from_uri(&String::from_utf8_lossy(bytes)) else {
+                return false;
+            };
+            assert_eq!(Subject::from_uri(&subject.uri()), Some(subject));
+            true
+        });
+    }
+}

@@ -12,6 +12,9 @@
 //! * `succession.rs` connects the current authority with those that it has replaced.
 
 mod authority;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod identity;
 mod public_key;
 mod request;

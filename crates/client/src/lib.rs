@@ -23,6 +23,9 @@ mod data_keys;
 mod data_plane;
 pub mod esdk;
 mod failover;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod old_names;
 mod session;
 

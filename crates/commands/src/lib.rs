@@ -29,6 +29,9 @@ mod cluster;
 mod cluster_health;
 mod diagnose;
 mod file;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod gaps;
 mod hsms;
 mod keys;

@@ -27,6 +27,9 @@ mod bootstrap;
 mod connection;
 mod connector;
 mod files;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod handshake;
 mod identities;
 mod identity;

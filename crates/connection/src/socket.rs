@@ -197,4 +197,19 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn fuzz_proxy_headers() {
+        crate::fuzz::fuzz(&valid_headers().map(|(bytes, _)| bytes), |bytes| {
+            let untrusted = parse(bytes, false);
+            assert!(matches!(untrusted, None | Some((Header::Absent | Header::Untrusted, 0))));
+            let Some((header, length)) = parse(bytes, true) else {
+                assert!(bytes.len() < HEADER_BYTES_MAX);
+                return false;
+            };
+            // What follows a header does not change it.
+            assert!(length == 0 || parse(&bytes[..length], true) == Some((header, length)));
+            length > 0
+        });
+    }
 }

@@ -21,6 +21,9 @@ mod deployment;
 mod diagnostics;
 mod effect;
 mod final_checks;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod history;
 mod invariants;
 mod key_store;

@@ -173,4 +173,17 @@ mod tests {
         let call = parse_line(0, r#"{"operation":"store"}"#, 10_000);
         assert!(call.outcome.starts_with("invalid line: missing field"), "{}", call.outcome);
     }
+
+    #[test]
+    fn fuzz_output_of_programs() {
+        let sample = r#"{"operation":"store","took_us":1500,"ended":"DisabledException"}"#;
+        crate::fuzz::fuzz(&[sample], |bytes| {
+            let line = String::from_utf8_lossy(bytes);
+            let name = crate::command_text::find_error_name(&line);
+            assert!(name.is_none_or(|name| name.ends_with("Exception")));
+            let call = parse_line(0, &line, 10_000);
+            assert!(call.ended_us() == 10_000 && call.operation.chars().count() <= TEXT_MAX);
+            call.operation != "(line)"
+        });
+    }
 }

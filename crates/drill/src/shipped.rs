@@ -65,3 +65,25 @@ pub fn list(format: Format) -> Result<(), Failure> {
     print_list(format, "Drills", &["Name", "Seconds", "Needs", "Title"], &rows);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_drill_files() {
+        let samples: Vec<_> = SHIPPED.iter().map(|(_, text)| *text).collect();
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::SHORT, &samples, |bytes| {
+            match Drill::parse("f", &String::from_utf8_lossy(bytes)) {
+                Ok(drill) => {
+                    assert!(!drill.regions().is_empty() && !drill.load_duration().is_zero())
+                }
+                Err(diagnostics) => {
+                    assert!(diagnostics.to_string().starts_with("f:"));
+                    return false;
+                }
+            }
+            true
+        });
+    }
+}

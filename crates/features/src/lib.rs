@@ -6,3 +6,7 @@
 //! depends on it.
 //!
 //! `tests/layers.rs` fails if a library or a feature is missing here.
+
+// For `tests/support/fuzz.rs`, so that no other crate has to name it.
+#[cfg(fuzzing)]
+pub use bolero;

@@ -54,6 +54,9 @@ mod context;
 mod domain;
 mod error;
 mod file_key;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod hsm;
 mod import;
 mod kdf;

@@ -235,4 +235,17 @@ mod tests {
             assert!(OuterCiphertext::parse(&changed).is_none(), "byte {at} is {value}");
         }
     }
+
+    #[test]
+    fn fuzz_key_store_ciphertexts() {
+        let inner = inner(1);
+        let sample = InnerCiphertext::new(&inner).unwrap().wrap(&outer(12, 3, 33)).unwrap();
+        crate::fuzz::fuzz(&[sample], |bytes| {
+            let Some(parsed) = OuterCiphertext::parse(bytes) else { return false };
+            let StoreCiphertext { iv, metadata, ciphertext, tag } = &parsed.for_store();
+            let lengths = [iv.len() as u8, metadata.len() as u8];
+            assert_eq!([parsed.aad(), &lengths, iv, metadata, ciphertext, tag].concat(), bytes);
+            true
+        });
+    }
 }

@@ -16,6 +16,9 @@ mod access;
 mod certificates;
 mod digits;
 mod error;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod input;
 mod kind;
 mod material;

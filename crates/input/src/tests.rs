@@ -3,6 +3,7 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::fuzz::{Replay, fuzz_with};
 use crate::{Input, InputError, Kind, MaterialEncoding, TokenFormat, earlier_readings, encode_pem};
 
 const BUNDLE: TokenFormat = TokenFormat { name: "bundle", prefix: "keyward-test-1." };
@@ -399,4 +400,87 @@ fn the_programs_read_files_only_through_this_crate() {
         }
     }
     assert!(checked > 100, "the sources were not found");
+}
+
+#[test]
+fn fuzz_texts_and_secrets() {
+    let mut samples = saved("pässword 🔑\n second\n");
+    samples.push(b"p\xe4ssword\r\n\x1a".into());
+    fuzz_with(Replay::edits(2000), &samples, |bytes| {
+        let file = input(bytes);
+        drop((file.earlier_secret(), file.doubt_about_secret(), earlier_readings(bytes)));
+        let Ok(text) = file.text() else { return false };
+        assert!(!text.contains(['\r', '\0']) && text.as_bytes().starts_with(&file.secret()));
+        let position = text.toml_error(Some(bytes.len() / 2..bytes.len()), "why");
+        assert!(position.to_string().starts_with("f: line "));
+        true
+    });
+}
+
+#[test]
+fn fuzz_digits_and_key_material() {
+    let mut samples = mailed(&format!("{}\n", STANDARD.encode(noise(1, 70))));
+    samples.push(format!("Ciphertext: \"{}\",\n", STANDARD.encode(noise(2, 32))));
+    samples.push("00:1a:2B:\n  ff".to_owned());
+    fuzz_with(Replay::SHORT, &samples, |bytes| {
+        let file = input(bytes);
+        for encoding in MaterialEncoding::ALL.map(|(encoding, _)| Some(encoding)) {
+            assert!(!file.material(encoding).is_ok_and(|material| material.bytes.is_empty()));
+        }
+        drop(file.material(None));
+        // The encoding of any bytes is read back.
+        if !bytes.is_empty() {
+            let encoded = wrapped(&STANDARD.encode(bytes), 64, "\n");
+            assert_eq!(*input(encoded).base64().unwrap(), bytes);
+        }
+        file.base64().is_ok()
+    });
+}
+
+#[test]
+fn fuzz_pem_files() {
+    // Signatures of Ed25519 need no randomness, so the samples are the same in each run.
+    let private =
+        |seed| [&b"0.\x02\x01\x000\x05\x06\x03+ep\x04\"\x04 "[..], &noise(seed, 32)].concat();
+    let pair = |seed| rcgen::KeyPair::try_from(private(seed)).unwrap();
+    let mut parameters = rcgen::CertificateParams::default();
+    parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let authority = parameters.self_signed(&pair(1)).unwrap();
+    let issuer = rcgen::Issuer::new(parameters, pair(1));
+    let leaf = rcgen::CertificateParams::default().signed_by(&pair(2), &issuer).unwrap();
+    let key_file = encode_pem("PRIVATE KEY", &private(2)).to_string();
+    let mut samples = vec![private(2), leaf.der().to_vec(), STANDARD.encode(private(2)).into()];
+    samples.push([authority.pem(), key_file.clone(), leaf.pem()].concat().into());
+    samples.extend(mailed(&key_file).into_iter().take(5).map(Vec::from));
+    fuzz_with(Replay::SHORT, &samples, |bytes| {
+        let file = input(bytes);
+        drop((file.public_key(), file.signing_request(), file.has_more_than_certificates()));
+        let chain = file.chain().map(|mut chain| {
+            let mut all = file.authorities().unwrap();
+            all.sort();
+            chain.sort();
+            assert_eq!(chain, all);
+        });
+        let key = file.private_key().map(|key| {
+            assert_eq!(input(key.to_pem()).private_key().unwrap().der, key.der);
+        });
+        chain.is_ok() || key.is_ok()
+    });
+}
+
+#[test]
+fn fuzz_mailed_tokens_and_shares() {
+    let message = noise(1, 40);
+    let token = BUNDLE.encode(&message).to_string();
+    let mut samples = mailed(&format!("{token}\n"));
+    samples.extend([wrapped(&token, 30, "=\n"), "Share 1:\n> abcd-1234-\n> EFGH\n".to_owned()]);
+    fuzz_with(Replay::edits(1000), &samples, |bytes| {
+        let file = input(bytes);
+        if let Ok(share) = file.share(&[12], &|digits| digits.starts_with(b"ABCD")) {
+            assert!(share.len() == 12 && share.iter().all(u8::is_ascii_alphanumeric));
+        }
+        let Ok(found) = BUNDLE.decode(&file) else { return false };
+        assert_eq!(BUNDLE.decode(&input(&*BUNDLE.encode(&found))).unwrap(), found);
+        true
+    });
 }

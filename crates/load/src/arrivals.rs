@@ -325,4 +325,25 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn fuzz_load_options() {
+        let samples = [
+            "100..2000/s:1.5s, 0:500ms, 30",
+            "encrypt=70%,generate-data-key",
+            "32=9,4096=1",
+            "p99.9<=20ms",
+        ];
+        crate::fuzz::fuzz(&samples, |bytes| {
+            let (text, mut rng) = (&*String::from_utf8_lossy(bytes), ChaCha8Rng::seed_from_u64(1));
+            let schedule = Schedule::parse(text, TEN).map(|schedule| {
+                let end = schedule.duration() + Duration::from_micros(1);
+                assert!(schedule.arrivals(Spacing::Uniform, 1).take(20).all(|at| at <= end));
+            });
+            let mix = crate::Mix::parse(text).map(|mix| mix.draw(&mut rng));
+            let size = crate::Sizes::parse(text).map(|sizes| sizes.all()[sizes.draw(&mut rng)]);
+            let goal = crate::Goal::parse(text).map(|goal| assert!(goal.quantile < 1.0));
+            schedule.is_ok() || mix.is_ok() || size.is_ok() || goal.is_ok()
+        });
+    }
 }

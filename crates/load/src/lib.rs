@@ -22,6 +22,9 @@ pub mod aws;
 mod call;
 pub mod compare;
 mod connection;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod grpc;
 mod keys;
 mod mix;

@@ -554,4 +554,38 @@ mod tests {
         let paths = ["a/b", "a:b", &"a".repeat(510), &"a".repeat(511)];
         assert_eq!(paths.map(is_simple), [Some(true), Some(false), Some(false), None]);
     }
+
+    #[test]
+    fn fuzz_ids_and_arns() {
+        /// An id has only one spelling.
+        fn parsed<T: FromStr + ToString>(text: &str) -> Option<T> {
+            text.parse().ok().inspect(|id: &T| assert_eq!(id.to_string(), text))
+        }
+        let samples = [
+            "1234abcd-12ab-34cd-56ef-1234567890ab",
+            "mrk-1234abcd12ab34cd56ef1234567890ab",
+            "cks-1234567890abcdef0",
+            "111122223333",
+            "us-gov-west-1",
+            "alias/aws/s3",
+            "arn:aws:iam::111122223333:role/a(b)/c+d",
+            "arn:aws:iam::000000000000:service/s3.amazonaws.com",
+        ];
+        crate::fuzz::fuzz(&samples, |bytes| {
+            let text = &*String::from_utf8_lossy(bytes);
+            let principal = parsed::<PrincipalArn>(text).inspect(|arn| {
+                assert!(text.starts_with(&arn.kind().arn(arn.account(), "/")));
+            });
+            let region = parsed::<Region>(text).inspect(|region| {
+                let key = KeyId::from_random([7; 16]);
+                assert!(key_arn(region, AccountId::NONE, key).ends_with(&key.to_string()));
+            });
+            principal.is_some()
+                | region.is_some()
+                | parsed::<KeyId>(text).is_some()
+                | parsed::<AccountId>(text).is_some()
+                | parsed::<AliasName>(text).is_some()
+                | parsed::<crate::CustomKeyStoreId>(text).is_some()
+        });
+    }
 }

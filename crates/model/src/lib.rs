@@ -20,6 +20,9 @@ mod access;
 mod causes;
 mod digits;
 mod error;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod ids;
 mod key_state;
 mod key_store;

@@ -10,6 +10,9 @@
 //!   `s3/http.rs` signs, sends and repeats requests.
 
 mod directory;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod s3;
 
 use std::fs::File;

@@ -50,6 +50,27 @@ struct Listed {
     last_modified: String,
 }
 
+impl Page {
+    fn parse(body: &[u8]) -> Result<Self, &'static str> {
+        quick_xml::de::from_reader(body).map_err(|_| "the response is not a list of objects")
+    }
+
+    /// Returns the objects in a folder below `prefix`. Their names begin with the folder.
+    fn objects(&self, prefix: &str, folder: &str) -> Result<Vec<Object>, &'static str> {
+        let start = format!("{prefix}{folder}/");
+        let object = |listed: &Listed| {
+            let modified = OffsetDateTime::parse(&listed.last_modified, &Rfc3339)
+                .map_err(|_| "the list has an invalid LastModified")?;
+            Ok(Object {
+                name: listed.key[prefix.len()..].to_owned(),
+                bytes: listed.size,
+                modified: Timestamp(modified.unix_timestamp() * 1000),
+            })
+        };
+        self.contents.iter().filter(|listed| listed.key.starts_with(&start)).map(object).collect()
+    }
+}
+
 impl Bucket {
     /// `path` is `BUCKET` or `BUCKET/PREFIX`.
     pub(crate) fn new(path: &str, options: &S3Options, timeout: Duration) -> Result<Self, Failure> {
@@ -92,24 +113,14 @@ impl Bucket {
         let failed = |error: Error| self.failure("list", folder, &error);
         let invalid = |why: &str| failed(Error::Invalid(why.to_owned()));
         let prefix = format!("{}{folder}/", self.prefix);
-        let mut query =
-            Query::from([("list-type".into(), "2".into()), ("prefix".into(), prefix.clone())]);
+        let mut query = Query::from([("list-type".into(), "2".into()), ("prefix".into(), prefix)]);
         let (mut objects, mut tokens) = (Vec::new(), BTreeSet::new());
         while tokens.len() < PAGES_MAX {
             let request = Request::new(Method::GET, format!("/{}", self.name));
             let request = Request { query: query.clone(), ..request };
             let body = self.endpoint.send(&request, Sink::Memory(PAGE_BYTES_MAX)).await;
-            let page: Page = quick_xml::de::from_reader(&*body.map_err(failed)?)
-                .map_err(|_| invalid("the response is not a list of objects"))?;
-            for listed in page.contents.into_iter().filter(|one| one.key.starts_with(&prefix)) {
-                let modified = OffsetDateTime::parse(&listed.last_modified, &Rfc3339)
-                    .map_err(|_| invalid("the list has an invalid LastModified"))?;
-                objects.push(Object {
-                    name: listed.key[self.prefix.len()..].to_owned(),
-                    bytes: listed.size,
-                    modified: Timestamp(modified.unix_timestamp() * 1000),
-                });
-            }
+            let page = Page::parse(&body.map_err(failed)?).map_err(invalid)?;
+            objects.extend(page.objects(&self.prefix, folder).map_err(invalid)?);
             if !page.is_truncated {
                 return Ok(objects);
             }
@@ -177,5 +188,24 @@ impl Bucket {
             Err(error) if !error.is_code("NoSuchKey") => Err(self.failure("delete", name, &error)),
             _ => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_listings_of_object_stores() {
+        let sample = "<?xml version=\"1.0\"?><ListBucketResult><IsTruncated>true</IsTruncated>\
+            <Contents><Key>é/audit/a&amp;b</Key><Size>7</Size>\
+            <LastModified>2026-01-02T03:04:05.000Z</LastModified></Contents>\
+            <NextContinuationToken>t</NextContinuationToken></ListBucketResult>";
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::edits(2000), &[sample], |bytes| {
+            let listed = Page::parse(bytes).and_then(|page| page.objects("é/", "audit"));
+            let Ok(objects) = listed else { return false };
+            assert!(objects.iter().all(|object| object.name.starts_with("audit/")));
+            !objects.is_empty()
+        });
     }
 }

@@ -6,6 +6,9 @@
 mod claims;
 mod discovery;
 mod error;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod json;
 mod key;
 mod key_set;

@@ -5,10 +5,9 @@ use aws_lc_rs::signature::{self, EcdsaKeyPair, KeyPair, RsaKeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use keyward_model::Timestamp;
-use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 
+use crate::fuzz::{Replay, fuzz_with};
 use crate::mint::{self, Signer};
 use crate::*;
 
@@ -460,32 +459,10 @@ fn a_token_can_name_a_source_identity_and_its_roles() {
     }
 }
 
-/// Calls `accepts` with mutated samples. Some must pass, and some must fail.
-fn fuzz(samples: &[String], runs: usize, mut accepts: impl FnMut(&[u8]) -> bool) {
-    // `make fuzz` sets the variable and repeats the test, so each run needs another seed.
-    let seed = std::env::var_os("KEYWARD_FUZZ_SECONDS").map_or(0, |_| std::process::id());
-    println!("seed {seed}");
-    let mut rng = ChaCha8Rng::seed_from_u64(seed.into());
-    let alphabet = format!("{}é\\u0000\\n -1e99 null[]#?@%*", samples.concat()).into_bytes();
-    let mut accepted = 0;
-    for sample in samples.iter().cycle().take(runs) {
-        let mut bytes = sample.clone().into_bytes();
-        for _ in 0..rng.random_range(1..3) {
-            let at = rng.random_range(0..bytes.len() - 2);
-            let from = if rng.random() { 0 } else { alphabet.len() - 30 };
-            let inserted = &alphabet[rng.random_range(from..alphabet.len() - 3)..];
-            let inserted = &inserted[..rng.random_range(0..4)];
-            bytes.splice(at..at + rng.random_range(0..3), inserted.iter().copied());
-        }
-        accepted += usize::from(accepts(&bytes));
-    }
-    assert!(0 < accepted && accepted < runs, "{accepted} of {runs} were accepted");
-}
-
 #[test]
 fn fuzz_urls() {
     let samples = ["https://a.example:1/b/./c/", "https://[::1]:65535/%41", "https://10.0.0.1?a=b"];
-    fuzz(&samples.map(String::from), 30_000, |bytes| {
+    fuzz_with(Replay::edits(30_000), &samples, |bytes| {
         let text = String::from_utf8_lossy(bytes);
         if let Ok(issuer) = Issuer::parse(&text) {
             assert!(issuer.discovery_url().same_origin(&HttpsUrl::parse(&text).unwrap()));
@@ -501,7 +478,7 @@ fn fuzz_urls() {
 #[test]
 fn fuzz_discovery_documents() {
     let issuer = issuer();
-    fuzz(&[mint::discovery(&issuer)], 20_000, |bytes| {
+    fuzz_with(Replay::edits(20_000), &[mint::discovery(&issuer)], |bytes| {
         let Ok(document) = Discovery::parse(bytes, &issuer) else { return false };
         let plain: Value = serde_json::from_slice(bytes).unwrap();
         assert!(plain["issuer"] == issuer.url() && plain["jwks_uri"] == document.jwks_uri.as_str());
@@ -520,7 +497,7 @@ fn fuzz_key_sets() {
     });
     assert_eq!(set(&[rsa.clone(), ec.clone()]).unwrap().len(), 2);
     let samples = [json!({"keys": [ec]}), json!({"keys": [rsa, ec]})];
-    fuzz(&samples.map(|it| it.to_string()), 5_000, |bytes| {
+    fuzz_with(Replay::edits(5_000), &samples.map(|it| it.to_string()), |bytes| {
         let Ok(keys) = KeySet::parse(bytes) else { return false };
         assert!(keys.key_ids().all(|id| keys.knows(Some(id))));
         assert_eq!(KeySet::parse(keys.to_json().as_bytes()), Ok(keys));
@@ -532,7 +509,7 @@ fn fuzz_key_sets() {
 fn fuzz_tokens() {
     let signer = Signer::new(0, "a");
     let (keys, token) = (mint::key_set(&[&signer]), signer.sign(&payload(&json!({}))));
-    fuzz(std::slice::from_ref(&token), 5_000, |bytes| {
+    fuzz_with(Replay::edits(5_000), std::slice::from_ref(&token), |bytes| {
         let text = String::from_utf8_lossy(bytes);
         assert_eq!(verify(&text, &keys).is_ok(), text.trim_ascii() == token);
         Token::parse(&text).is_ok()
@@ -547,7 +524,7 @@ fn fuzz_claims() {
         json!({TAGS: tags, SOURCE_IDENTITY: "ann", ROLES: ["arn:a"]}),
     ];
     let header = encode(r#"{"alg":"RS256"}"#);
-    fuzz(&samples.map(|it| payload(&it).to_string()), 20_000, |bytes| {
+    fuzz_with(Replay::edits(20_000), &samples.map(|it| payload(&it).to_string()), |bytes| {
         let text = format!("{header}.{}.AA", encode(bytes));
         let Ok(token) = Token::parse(&text) else { return false };
         assert!(token.check_time(Timestamp(i64::MIN)).is_err());

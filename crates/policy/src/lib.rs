@@ -28,6 +28,9 @@ mod error;
 mod evaluate;
 mod explain;
 mod forbidden;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod grant;
 mod lint;
 mod matcher;

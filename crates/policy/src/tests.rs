@@ -2,9 +2,7 @@
 
 mod web_identities;
 
-use rand::{RngExt, SeedableRng};
-use rand_chacha::ChaCha8Rng;
-
+use crate::fuzz::{Replay, fuzz_with};
 use crate::*;
 
 const EVERYTHING: &str = r#""Principal":"*","Action":"kms:*","Resource":"*""#;
@@ -256,7 +254,6 @@ fn lint_reports_each_rule() {
     assert_eq!(rules(document("Deny", alias)), ["alias-as-resource"]);
 }
 
-/// Does not use `tests/support/fuzz.rs`, which would make this crate's tests depend on a runtime.
 #[test]
 fn fuzz_policy_documents() {
     let samples = [
@@ -284,21 +281,8 @@ fn assert_consistent(policy: &Policy, request: &Request<'_, '_>) {
     drop(policy.lint(&["kms:Decrypt"]));
 }
 
-/// Calls `check` with 20,000 mutations of each sample.
+/// Calls `check` with 20,000 edits of each sample.
 fn fuzz(samples: &[String], check: impl Fn(&str)) {
-    // `make fuzz` sets the variable and repeats the test, so each run needs another seed.
-    let seed = std::env::var_os("KEYWARD_FUZZ_SECONDS").map_or(0, |_| std::process::id());
-    println!("seed {seed}");
-    let mut rng = ChaCha8Rng::seed_from_u64(seed.into());
-    let alphabet: Vec<char> = samples.concat().chars().collect();
-    for sample in samples.iter().cycle().take(20_000 * samples.len()) {
-        let mut text: Vec<char> = sample.chars().collect();
-        for _ in 0..rng.random_range(1..3) {
-            let at = rng.random_range(0..text.len() - 2);
-            let inserted =
-                &alphabet[rng.random_range(0..alphabet.len() - 3)..][..rng.random_range(0..4)];
-            text.splice(at..at + rng.random_range(0..3), inserted.iter().copied());
-        }
-        check(&String::from_iter(text));
-    }
+    let replay = Replay::edits(20_000 * samples.len());
+    fuzz_with(replay, samples, |bytes| check(&String::from_utf8_lossy(bytes)));
 }

@@ -510,4 +510,27 @@ mod tests {
         assert!(!limit(Window::Second, 30, 30).is_prepaid());
         assert!(limit(Window::Minute, 1_000_000, 0).is_prepaid());
     }
+
+    #[test]
+    fn fuzz_quota_names() {
+        let samples = [
+            "each-account all",
+            "account symmetric-crypto 111122223333",
+            "principal CreateKey arn:aws:iam::111122223333:user/a",
+            "key-store data-key-pair-RSA_2048 cks-1234567890abcdef0",
+        ];
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::SHORT, &samples, |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            let mut words = text.splitn(3, ' ');
+            let (kind, pool) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+            let holder = words.next();
+            let (Ok(scope), Ok(covers)) = (Scope::parse(kind, holder), pool.parse::<Covers>())
+            else {
+                return false;
+            };
+            assert_eq!((scope.kind(), scope.holder().as_deref()), (kind, holder));
+            assert_eq!(covers.to_string(), pool);
+            true
+        });
+    }
 }

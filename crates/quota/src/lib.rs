@@ -20,6 +20,9 @@
 
 mod definition;
 mod divide;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod ledger;
 mod pool;
 mod prepaid;

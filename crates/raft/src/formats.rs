@@ -56,3 +56,16 @@ fn every_table_and_every_row_of_log_meta_has_golden_bytes() {
     formats.assert_has_rows("log_meta", include_str!("log_store.rs"));
     formats.assert_has_rows("meta", include_str!("state_machine.rs"));
 }
+
+#[test]
+fn fuzz_log_entries_and_replication() {
+    let records = crate::fuzz_records::golden_records("raft.txt");
+    let samples: Vec<_> = records.into_iter().map(|(_, record, _)| record).collect();
+    crate::fuzz::fuzz(&samples, |bytes| {
+        wire::decode::<LogEntry<RealEnv>>(bytes).is_ok()
+            | wire::decode::<Position>(bytes).is_ok()
+            | codec::decode::<Recovery>(bytes).is_ok()
+            | codec::decode::<PeerRequest<RealEnv>>(bytes).is_ok()
+            | codec::decode::<PeerResponse<RealEnv>>(bytes).is_ok()
+    });
+}

@@ -24,6 +24,12 @@ mod disk;
 mod exclusion;
 #[cfg(test)]
 mod formats;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz_records.rs"]
+mod fuzz_records;
 mod lease;
 mod log_store;
 mod messages;

@@ -341,10 +341,6 @@ pub trait Transport: Send + Sync + 'static {
 }
 
 #[cfg(test)]
-#[path = "../../../tests/support/fuzz.rs"]
-mod fuzz;
-
-#[cfg(test)]
 mod tests {
     use keyward_env::RealEnv;
     use keyward_model::Timestamp;
@@ -365,7 +361,7 @@ mod tests {
             PeerRequest::App(vec![1, 2, 3]),
         ]
         .map(|request| codec::encode(&request));
-        fuzz::fuzz(&samples, |bytes| {
+        crate::fuzz::fuzz(&samples, |bytes| {
             let _ = codec::decode::<PeerRequest<RealEnv>>(bytes);
             let _ = codec::decode::<PeerResponse<RealEnv>>(bytes);
         });

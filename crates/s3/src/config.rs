@@ -234,4 +234,17 @@ mod tests {
         assert_eq!(["https://a:1", "http://127.0.0.1:1/", "http://[::1]"].map(is_valid), [true; 3]);
         assert_eq!(["http://a", "http://10.0.0.1", "https://a/b", "a:1"].map(is_valid), [false; 4]);
     }
+
+    #[test]
+    fn fuzz_s3_configuration() {
+        let sample = include_str!("../../../deploy/keyward-s3.toml");
+        let lines = sample.lines().filter(|line| !line.starts_with('#'));
+        let sample = lines.collect::<Vec<_>>().join("\n");
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::SHORT, &[sample], |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            let Ok(config) = toml::from_str::<Config>(&text) else { return false };
+            assert!(config.keyward.endpoints.iter().all(|endpoint| endpoint.url("/").is_ok()));
+            config.check().map_err(|(keys, _)| assert!(span_of(&text, &keys).is_some())).is_ok()
+        });
+    }
 }

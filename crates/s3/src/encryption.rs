@@ -203,3 +203,16 @@ fn full_context(context: &Pairs, bucket: &Bucket, key: &str, bucket_key: bool) -
     full.insert(CONTEXT_KEY.into(), arn);
     Ok(full)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_s3_encryption_contexts() {
+        crate::fuzz::fuzz(&[r#"{"a":"\u00e9"}"#, r#"{"Keyward:owner":"service"}"#], |bytes| {
+            let context = parse_context(&BASE64_STANDARD.encode(bytes));
+            context.map(|context| assert!(!context.contains_key(MARK.0))).is_ok()
+        });
+    }
+}

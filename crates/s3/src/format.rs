@@ -217,4 +217,23 @@ mod tests {
         assert!(own.open(Subject::Object(&[]), &manifest).is_err());
         assert!(own.open(Subject::Object(&[part]), &Manifest::Plain(None)).is_err());
     }
+
+    #[test]
+    fn fuzz_s3_stored_chunks() {
+        let plain = Codec { path: "bucket/key".into(), key: None };
+        let codecs =
+            [codec("bucket/key", 7), plain].map(|codec| codec.chunks(&content("file", 0, 5)));
+        let samples = codecs.each_ref().map(|codec| {
+            let mut chunk = b"hello".to_vec();
+            codec.encode(0, &mut chunk);
+            chunk
+        });
+        crate::fuzz::fuzz(&samples, |bytes| {
+            let [sealed, plain] =
+                codecs.each_ref().map(|codec| codec.decode(0, &mut bytes.to_vec()));
+            // A fuzzer can find another CRC, but no other tag.
+            assert_eq!(sealed, bytes == samples[0]);
+            sealed || plain
+        });
+    }
 }

@@ -14,6 +14,12 @@ mod encryption;
 mod error;
 mod format;
 mod front;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz_head.rs"]
+mod fuzz_head;
 mod keyward;
 mod limits;
 mod listener;

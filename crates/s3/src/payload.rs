@@ -209,4 +209,16 @@ mod tests {
             assert!(decode(&BODY.replace(old, new), 7).await.is_err(), "{new:?}");
         }
     }
+
+    #[test]
+    fn fuzz_s3_chunked_bodies() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::edits(2000), &[BODY], |bytes| {
+            let body = String::from_utf8_lossy(bytes);
+            let [pieces, whole] =
+                [3, usize::MAX].map(|size| runtime.block_on(decode(&body, size)).ok());
+            assert_eq!(pieces, whole);
+            whole.map(|(content, _)| assert_eq!(content.len(), 5)).is_some()
+        });
+    }
 }

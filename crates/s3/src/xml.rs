@@ -167,3 +167,40 @@ pub fn finish(body: &str, request_id: &str) -> String {
     }
     finished
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_s3_xml() {
+        let samples = [
+            "<?xml version=\"1.0\"?>\r\n<Delete><Object><Key>a&#13;&#x3c;&amp;&#33;é</Key></Object></Delete>",
+            "<Tagging><TagSet><Tag><Key>a</Key><Value/></Tag></TagSet></Tagging>",
+            "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>\"a\"</ETag></Part>\
+             </CompleteMultipartUpload>",
+            "<ServerSideEncryptionConfiguration><Rule><BlockedEncryptionTypes><EncryptionType>SSE-C\
+             </EncryptionType></BlockedEncryptionTypes></Rule></ServerSideEncryptionConfiguration>",
+        ];
+        let operations = [
+            "CompleteMultipartUpload",
+            "CreateBucket",
+            "DeleteObjects",
+            "PutBucketEncryption",
+            "PutObjectTagging",
+        ];
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::edits(1000), &samples, |bytes| {
+            let response = finish(&String::from_utf8_lossy(bytes), "id");
+            assert!(response.chars().all(|c| is_allowed(c) && c != '\r'));
+            let Ok(normal) = normalize(bytes) else { return false };
+            let (_, elements) = normal.split_once('<').unwrap_or_default();
+            assert!(
+                normal.chars().all(is_allowed)
+                    && !elements.contains("<!")
+                    && !elements.contains("<?")
+            );
+            let Ok(body) = without_blocked_types(normal) else { return false };
+            operations.map(|operation| explain(operation, body.as_bytes()).is_ok()).contains(&true)
+        });
+    }
+}

@@ -19,6 +19,12 @@ mod action_names;
 mod body;
 mod closing;
 mod forwarding;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz_head.rs"]
+mod fuzz_head;
 mod health;
 mod native;
 mod operations;

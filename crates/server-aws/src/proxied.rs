@@ -160,4 +160,25 @@ mod tests {
             assert_eq!(secure(values), Some(false), "{values:?}");
         }
     }
+
+    #[test]
+    fn fuzz_forwarded_headers() {
+        let trusted = Networks::try_from(vec!["10.0.0.0/8".to_owned()]).unwrap();
+        let samples = [
+            "POST /\nx-forwarded-for: 192.0.2.1:4711, ::ffff:10.0.0.1\nx-forwarded-proto: https",
+            "POST /\nx-forwarded-for: unknown\nx-forwarded-for: [2001:db8::1], 10.0.0.1",
+        ];
+        crate::fuzz::fuzz(&samples, |bytes| {
+            let Some(Parts { mut headers, .. }) = crate::fuzz_head::head(bytes) else {
+                return false;
+            };
+            let is_valid = client_address(&headers, &trusted).is_ok();
+            // Nothing that a client writes outweighs what the proxy appends.
+            headers.append(X_FORWARDED_FOR, HeaderValue::from_static("198.51.100.1"));
+            headers.append(X_FORWARDED_PROTO, HeaderValue::from_static("http"));
+            assert_eq!(client_address(&headers, &trusted).unwrap(), "198.51.100.1".parse().ok());
+            assert_eq!(uses_https(&headers), Some(false));
+            is_valid
+        });
+    }
 }

@@ -139,4 +139,33 @@ mod tests {
         let text = error(Service::Iam, &KmsError::validation("<a>&\0"), "id");
         assert!(text.contains("<Message>&lt;a&gt;&amp;\u{FFFD}</Message>"), "{text}");
     }
+
+    #[test]
+    fn fuzz_query_protocol() {
+        let samples = [
+            "Action=GetUser&Version=2010-05-08&UserName=a%2Bb",
+            "Action=ListRoles&MaxItems=10&PathPrefix=%2Fa%2F",
+            "Action=PutUserPolicy&UserName=a&PolicyName=b&PolicyDocument=%7B+%7D",
+            "Action=AssumeRole&RoleArn=arn:aws:iam::111122223333:role/a&RoleSessionName=bc\
+             &DurationSeconds=900&Tags.member.1.Key=a&Tags.member.1.Value=%C3%A9\
+             &TransitiveTagKeys.member.1=a&PolicyArns.member.1.arn=arn:aws:iam::aws:policy/a",
+        ];
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::edits(3000), &samples, |bytes| {
+            let request = decode(Service::Sts, bytes).or_else(|_| decode(Service::Iam, bytes));
+            let checked = request.and_then(|request| {
+                let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+                let mut form = format!("Action={}", request.action.name());
+                for (name, value) in &request.parameters {
+                    form += &format!("&{}={}", encoded(name), encoded(value));
+                }
+                let again = [Service::Sts, Service::Iam].map(|one| decode(one, form.as_bytes()));
+                assert!(again.iter().flatten().any(|again| again.parameters == request.parameters));
+                drop((request.public_parameters(), request.pairs("Tags").count()));
+                request.validate()
+            });
+            let Err(rejection) = checked else { return true };
+            assert_eq!(error(Service::Iam, &rejection, "id").matches('<').count(), 12);
+            false
+        });
+    }
 }

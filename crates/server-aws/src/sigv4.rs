@@ -485,4 +485,23 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn fuzz_credential_scopes() {
+        let region = "us-east-1".parse().unwrap();
+        let samples = ["kms", "sts", "iam"].map(|service| {
+            format!(
+                "POST /\nhost: a\nx-amz-date: 20150830T123600Z\nx-amz-target: TrentService.ListKeys\n\
+                 authorization: AWS4-HMAC-SHA256 Credential=A/{}, SignedHeaders={SIGNED}, Signature=0",
+                SCOPE.replace("kms", service)
+            )
+        });
+        crate::fuzz::fuzz(&samples, |bytes| {
+            let Some(head) = crate::fuzz_head::head(bytes) else { return false };
+            let guessed = Service::of(&head.headers);
+            let checked =
+                SignedRequest::parse(&head).and_then(|request| request.check(&region, NOW));
+            checked.map(|service| assert_eq!(service, guessed)).is_ok()
+        });
+    }
 }

@@ -9,7 +9,6 @@ mod common;
 mod aws;
 
 #[path = "../../../tests/support/fuzz.rs"]
-#[allow(dead_code, reason = "these tests need only the mutations")]
 mod fuzz;
 
 mod protocol;

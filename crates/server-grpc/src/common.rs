@@ -266,4 +266,13 @@ mod tests {
             assert_eq!(parse_timeout(bad), None, "{bad}");
         }
     }
+
+    #[test]
+    fn fuzz_grpc_timeouts() {
+        crate::fuzz::fuzz(&["250m", "99999999H", "1n"], |bytes| {
+            let timeout = parse_timeout(&String::from_utf8_lossy(bytes));
+            assert!(timeout.is_none() || bytes.is_ascii() && bytes.len() <= 9);
+            timeout.is_some()
+        });
+    }
 }

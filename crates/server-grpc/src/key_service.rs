@@ -343,4 +343,15 @@ mod tests {
         assert_eq!(frame.into_trailers().expect("trailers")["grpc-status"], "0");
         assert!(body.is_end_stream() && body.frame().await.is_none());
     }
+
+    #[test]
+    fn fuzz_grpc_messages() {
+        let context = b"\x0a\x07alias/a\x12\x02hi\x1a\x06\x0a\x01a\x12\x01b";
+        let samples = [[&[0, 0, 0, 0, 21], &context[..]].concat(), vec![0, 0, 0, 0, 2, 8, 32]];
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::SHORT, &samples, |bytes| {
+            let body = Bytes::copy_from_slice(bytes);
+            let requests = Operation::ALL.iter().filter_map(|one| decode(*one, body.clone()).ok());
+            requests.filter(|request| keyward_api::validate(request).is_ok()).count() > 0
+        });
+    }
 }

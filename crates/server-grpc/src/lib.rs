@@ -29,6 +29,9 @@ mod common;
 mod connection;
 mod data_plane;
 mod errors;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod health;
 mod hsm;
 mod join;

@@ -27,6 +27,9 @@ mod digest;
 mod errors;
 #[cfg(test)]
 mod formats;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod history;
 mod host;
 mod housekeeping;

@@ -364,4 +364,34 @@ mod tests {
         let many = (0..51).map(|i| tag(&i.to_string(), "")).collect();
         assert_eq!(code(many), ErrorCode::TagException);
     }
+
+    #[test]
+    fn fuzz_key_names_and_markers() {
+        let (state, region) = (State::default(), "eu-west-1".parse().unwrap());
+        let resolver = KeyResolver { state: &state, region: &region, account: AccountId::NONE };
+        let samples = [
+            "alias/a".to_owned(),
+            "arn:aws:kms:eu-west-1:111122223333:alias/a".to_owned(),
+            "arn:aws:kms:eu-west-1:111122223333:key/1234abcd-12ab-34cd-56ef-1234567890ab"
+                .to_owned(),
+            marker_of('a', "alias/a"),
+        ];
+        crate::fuzz::fuzz(&samples, |bytes| {
+            let text = &*String::from_utf8_lossy(bytes);
+            if let Ok(Some(name)) = marker::<AliasName>('a', Some(text)) {
+                assert!(marker_of('a', name.as_str()).eq_ignore_ascii_case(text));
+            }
+            let (short, arn) = match resolver.parse(text, true) {
+                Ok(KeyReference::Key(account, id)) => {
+                    (id.to_string(), key_arn(&region, account, id))
+                }
+                Ok(KeyReference::Alias(account, name)) => {
+                    (name.to_string(), alias_arn(&region, account, &name))
+                }
+                Err(_) => return false,
+            };
+            assert!(text == short || text == arn);
+            true
+        });
+    }
 }

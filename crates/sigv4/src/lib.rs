@@ -8,6 +8,12 @@
 
 mod canonical;
 mod date;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz_head.rs"]
+mod fuzz_head;
 mod key;
 mod parse;
 mod text;
@@ -110,5 +116,40 @@ mod tests {
         assert_eq!(canonical_query(&query), "a=x%20y%2B&a-b=~%2F&uploads=");
         assert_eq!(parse_query("a=1&%61=2"), None);
         assert_eq!(parse_query("a=%ff"), None);
+    }
+
+    #[test]
+    fn fuzz_signatures_of_requests() {
+        let samples = [
+            "POST /\nhost: a\nx-amz-date: 20260102T030405Z\nauthorization: AWS4-HMAC-SHA256 \
+             Credential=A/20260102/eu-west-1/kms/aws4_request, SignedHeaders=host;x-amz-date, \
+             Signature=00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff",
+            "PUT /a\nhost: a\nb: c  d\nb: e\ndate: Fri, 02 Jan 2026 03:04:05 GMT\nauthorization: \
+             AWS4-HMAC-SHA256 Credential=A/b/c/d/e,SignedHeaders=b;date;host,Signature=0",
+            "GET /a%20b?c=d+%C3%A9&e&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=A%2Fb/c/d/e\
+             &X-Amz-Date=20260102T030405Z&X-Amz-SignedHeaders=host&X-Amz-Signature=0\nhost: a",
+        ];
+        fuzz::fuzz(&samples, |bytes| {
+            let Some(head) = fuzz_head::head(bytes) else { return false };
+            let Some(query) = parse_query(head.uri.query().unwrap_or_default()) else {
+                return false;
+            };
+            let (canonical, mut signed) = (canonical_query(&query), query.clone());
+            signed.remove("X-Amz-Signature");
+            assert_eq!(parse_query(&canonical), Some(signed));
+            let found = Authorization::from_headers(&head.headers);
+            let Ok(found) = found.or_else(|_| Authorization::from_query(&query)) else {
+                return false;
+            };
+            assert_eq!(date::parse_basic_date(&found.date), Some(found.seconds));
+            if let Some(signature) = found.signature_bytes() {
+                assert_eq!(hex::encode(signature), found.signature.to_ascii_lowercase());
+            }
+            let request = canonical_request(&head, "/", &canonical, found.signed_headers, b"hash");
+            assert!(request.ends_with(b"\nhash"));
+            let Ok(credential) = found.credential() else { return false };
+            assert_eq!(credential.scope_parts.join("/"), credential.scope);
+            true
+        });
     }
 }

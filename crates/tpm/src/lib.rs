@@ -13,6 +13,9 @@
 
 mod commands;
 mod error;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod session;
 mod transport;
 mod wire;

@@ -195,4 +195,74 @@ mod tests {
         let opened = Link::open(&Address::Path(file.path().into()), Duration::from_secs(1));
         assert!(matches!(opened, Err(TpmError::NotATpm)));
     }
+
+    /// A TPM that ignores commands, and sends the next of its responses for each read.
+    struct Script(io::Cursor<Vec<u8>>);
+
+    impl Read for Script {
+        fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+            let size = self.0.get_ref().get(self.0.position() as usize + 2..).unwrap_or_default();
+            let size = Reader(size).u32().unwrap_or(1);
+            (&mut self.0).take(size.into()).read(bytes)
+        }
+    }
+
+    impl Write for Script {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// Returns what a TPM sends while a secret is sealed to PCR 0, up to the first HMAC that counts.
+    fn responses_to_sealing() -> Vec<u8> {
+        use crate::wire::sized;
+        let response = |parts: &[&[u8]]| {
+            let size = (HEADER_BYTES + parts.concat().len()) as u32;
+            [&NO_SESSIONS[..], &size.to_be_bytes(), &[0; 4], &parts.concat()].concat()
+        };
+        let (handle, nonce) = ([2, 0, 0, 0], sized(&[7; 32]));
+        let in_session =
+            |results: &[u8]| [&[0, 0], &sized(results)[..], &nonce, &[1], &nonce].concat();
+        // The base point of P-256.
+        let [x, y] = [
+            [0x6b17_d1f2_e12c_4247_f8bc_e6e5_63a4_40f2, 0x7703_7d81_2deb_33a0_f4a1_3945_d898_c296],
+            [0x4fe3_42e2_fe1a_7f9b_8ee7_eb4a_7c0f_9e16, 0x2bce_3357_6b31_5ece_cbb6_4068_37bf_51f5],
+        ]
+        .map(|halves| sized(halves.map(u128::to_be_bytes).as_flattened()));
+        let template =
+            [0x23, 0x0b, 3, 0x472, 0, 6, 0x80, 0x43, 0x10, 3, 0x10].map(u16::to_be_bytes);
+        let public = sized(&[template.as_flattened(), &x, &y].concat());
+        [
+            response(&[&[0; 4], &[0, 0, 0, 1, 0, 0x0b, 3, 1, 0, 0], &[0, 0, 0, 1], &nonce]),
+            response(&[&handle, &nonce]),
+            response(&[&handle, &in_session(&public)]),
+            response(&[&handle, &nonce]),
+            response(&[&in_session(&[sized(b"private"), sized(b"public")].concat())]),
+        ]
+        .concat()
+    }
+
+    #[test]
+    fn fuzz_tpm_responses() {
+        let handles =
+            vec![0x80, 1, 0, 0, 0, 23, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0x80, 0, 0, 0];
+        let samples = [responses_to_sealing(), handles.repeat(2)];
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::SHORT, &samples, |bytes| {
+            let link = || Link {
+                stream: Some(Box::new(Script(io::Cursor::new(bytes.to_vec())))),
+                is_emulator: true,
+                deadline: Duration::ZERO,
+                handles: Vec::new(),
+            };
+            drop(link().flush_leftovers());
+            // No script knows the session's key.
+            let error = crate::commands::seal(&mut link(), b"", b"secret", &[0]).unwrap_err();
+            assert!(!error.to_string().is_empty());
+            matches!(error, TpmError::Altered)
+        });
+    }
 }

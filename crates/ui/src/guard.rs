@@ -142,4 +142,25 @@ mod tests {
             assert!(!is_own_path(text), "{text}");
         }
     }
+
+    #[test]
+    fn fuzz_console_headers_and_cookies() {
+        let address = "127.0.0.1:7080".parse().unwrap();
+        let samples = [
+            "POST /keys\nhost: localhost:7080\norigin: http://localhost:7080\ncookie: a=b; keyward-7080=c",
+            "GET /?a=b\nhost: [::1]:7080\nsec-fetch-site: cross-site\nsec-fetch-dest: document",
+        ];
+        crate::fuzz::fuzz(&samples, |bytes| {
+            let Some(head) = crate::fuzz_head::head(bytes) else { return false };
+            let Ok(host) = check(&head, address, Reach::ThisMachine) else { return false };
+            assert!(host.ends_with(":7080"));
+            assert!(
+                head.method != Method::POST || head.headers["origin"] == format!("http://{host}")
+            );
+            assert!(
+                crate::sessions::cookies(&head.headers, host).all(|value| !value.contains(';'))
+            );
+            true
+        });
+    }
 }

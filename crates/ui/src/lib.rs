@@ -20,6 +20,12 @@ mod assets;
 mod command;
 mod credentials;
 mod detached;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz_head.rs"]
+mod fuzz_head;
 mod guard;
 mod html;
 mod pages;

@@ -124,3 +124,22 @@ impl Visit {
         RealEnv.wall_now_ms() + offset.unwrap_or(0)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_console_forms_and_queries() {
+        crate::fuzz::fuzz(&["key=alias%2Fa&tags=a%3Db%0D%0A&text=%C3%A9+%22%26&_empty"], |bytes| {
+            let Ok(fields) = Fields::parse(bytes) else { return };
+            assert!(fields.0.len() <= FIELDS_MAX);
+            // A link that repeats a field gives the same value, and nothing else.
+            for (name, value) in fields.0 {
+                let link = Link::to("/").with(&name, &value).to_string();
+                assert!(crate::guard::is_own_path(&link));
+                assert_eq!(Fields::parse(&link.as_bytes()[2..]).unwrap().0, [(name, value)]);
+            }
+        });
+    }
+}

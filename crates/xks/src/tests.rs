@@ -236,3 +236,14 @@ fn fuzz_responses() {
         assert!(errors.iter().flatten().all(|error| !error.detail.contains(SECRET)));
     });
 }
+
+#[test]
+fn fuzz_proxy_endpoints() {
+    use crate::target::Endpoint;
+    crate::fuzz::fuzz(&["https://xks.example:8443", "https://192.0.2.1"], |bytes| {
+        let Ok(endpoint) = Endpoint::parse(&String::from_utf8_lossy(bytes)) else { return false };
+        let again = Endpoint::parse(&format!("https://{}", endpoint.authority())).unwrap();
+        assert_eq!((&again.host, again.port), (&endpoint.host, endpoint.port));
+        true
+    });
+}

@@ -70,11 +70,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fuzz_a_token_cannot_add_parameters_to_a_form(text in r"\s?([a-c&+% \n]{0,3}\.?){3}\s?") {
+        fn a_token_cannot_add_parameters_to_a_form(text in r"\s?([a-c&+% \n]{0,3}\.?){3}\s?") {
             if let Ok(token) = token_of(text.as_bytes()) {
                 let form = keyward_sigv4::parse_query(&format!("Token={}", *token)).unwrap();
                 prop_assert_eq!(form, [("Token".to_owned(), text.trim().to_owned())].into());
             }
         }
+    }
+
+    #[test]
+    fn fuzz_token_files() {
+        crate::fuzz::fuzz(&["aGVhZA.Ym9keQ==.c2ln-_\n", "\u{feff} a.b.c\r\n"], |bytes| {
+            let Ok(token) = token_of(bytes) else { return false };
+            let form = keyward_sigv4::parse_query(&format!("Token={}", *token)).unwrap();
+            assert_eq!(form, [("Token".to_owned(), token.to_string())].into());
+            true
+        });
     }
 }

@@ -189,3 +189,26 @@ pub async fn trails(store: &Store, manifest: Option<&Manifest>) -> Result<Trails
 pub fn newest_trail(trails: &Trails, node: NodeId) -> Option<TrailName> {
     trails.keys().copied().rfind(|name| name.node == node)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_names_in_backup_stores() {
+        let taken = OffsetDateTime::UNIX_EPOCH.format(TIME).unwrap();
+        let snapshot = format!("{SNAPSHOTS}/eu-west-1-{taken}-{}.snapshot", "a".repeat(ID_DIGITS));
+        crate::fuzz::fuzz(&[snapshot.as_str(), "node-2.3", "node-1"], |bytes| {
+            let name = String::from_utf8_lossy(bytes).into_owned();
+            let trail =
+                TrailName::parse(&name).map(|trail| assert!(trail.folder().ends_with(&name)));
+            let object =
+                Object { name: name.clone(), bytes: 0, modified: keyward_model::Timestamp(0) };
+            let snapshot = StoredSnapshot::parse(object).map(|snapshot| {
+                assert_eq!(format!("{SNAPSHOTS}/{}", snapshot.name()), name);
+                assert!(!snapshot.name().contains('/'));
+            });
+            trail.or(snapshot).is_some()
+        });
+    }
+}

@@ -210,4 +210,13 @@ mod tests {
             assert!(matches!(bad.check(), Err(RootError::ParamsRange(_))), "{bad:?}");
         }
     }
+
+    #[test]
+    fn fuzz_passphrase_root_files() {
+        crate::fuzz::fuzz(&[sample().to_text()], |bytes| {
+            let Ok(file) = ParamsFile::parse(&String::from_utf8_lossy(bytes)) else { return false };
+            assert_eq!(ParamsFile::parse(&file.to_text()), Ok(file));
+            true
+        });
+    }
 }

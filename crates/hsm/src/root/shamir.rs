@@ -591,4 +591,21 @@ mod tests {
         std::fs::write(fixture.path(), text.replace("needed = 2", "needed = 3")).unwrap();
         assert!(matches!(block_on(fixture.first.health()), Err(RootError::Changed { .. })));
     }
+
+    #[test]
+    fn fuzz_shares_and_their_root_files() {
+        let sharing = crate::root::shares::Sharing(small_arena());
+        let mut shares = sharing.split([1; 16], &[2; 32], (2, 3), &SeededEntropy::new(1)).unwrap();
+        let share = shares.take_share(2).unwrap().expose().expose().to_vec();
+        let file = ShareFile { digest: [1; 16], needed: 2, shares: 3, check: [2; CHECK_BYTES] };
+        let samples = [share, file.to_text().into_bytes()];
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::edits(1000), &samples, |bytes| {
+            let share = sharing.parse(bytes).map(|share| {
+                assert_eq!((share.id(), share.counts(), share.number()), ([1; 16], (2, 3), 2));
+            });
+            let file = ShareFile::parse(&String::from_utf8_lossy(bytes))
+                .map(|file| assert_eq!(ShareFile::parse(&file.to_text()), Ok(file)));
+            share.is_ok() || file.is_ok()
+        });
+    }
 }

@@ -149,3 +149,20 @@ fn explain(error: io::Error) -> io::Error {
         _ => error,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_load_endpoints() {
+        crate::fuzz::fuzz(&["https://kms.example:8443/", "http://[::1]"], |bytes| {
+            let Ok(endpoint) = Endpoint::parse(&String::from_utf8_lossy(bytes)) else {
+                return false;
+            };
+            let again = Endpoint::parse(&endpoint.uri.to_string()).unwrap();
+            assert_eq!((&again.name, again.port), (&endpoint.name, endpoint.port));
+            true
+        });
+    }
+}

@@ -216,4 +216,22 @@ mod tests {
             assert!(error.to_string().contains(expected), "{rest:.50}: {error}");
         }
     }
+
+    #[test]
+    fn fuzz_http_responses() {
+        let samples = [
+            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc",
+            "HTTP/1.1 400 No\r\nTransfer-Encoding: chunked\r\n\r\n1;x\r\na\r\n0\r\nA: 1\r\n\r\n",
+            "HTTP/1.0 200 OK\r\nConnection: x, close\r\n\r\nabc",
+        ];
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        crate::fuzz::fuzz(&samples, |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            let [whole, halves] = [0, text.len() / 2]
+                .map(|cut| runtime.block_on(read(&text, cut)).ok().map(|(body, _)| body));
+            // The limit counts all bytes that have arrived.
+            assert!(whole == halves || text.len() > RESPONSE_BYTES_MAX);
+            whole.is_some()
+        });
+    }
 }

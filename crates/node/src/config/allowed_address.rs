@@ -211,4 +211,19 @@ mod tests {
         assert!(toml::from_str::<crate::WebIdentitySection>(&many).is_err());
         assert!(toml::from_str::<crate::KeyStoresSection>(&many).is_err());
     }
+
+    #[test]
+    fn fuzz_allowed_addresses() {
+        crate::fuzz::fuzz(
+            &["public:8443", "10.0.1.0/24:443", "[fd00::/64]:6443", "::1"],
+            |bytes| {
+                let Ok(entry) = String::from_utf8_lossy(bytes).parse::<AllowedAddress>() else {
+                    return false;
+                };
+                assert!(entry.port != Some(0));
+                assert!(entry.network.is_none_or(|all| all == all.trunc() && all.prefix_len() > 0));
+                true
+            },
+        );
+    }
 }

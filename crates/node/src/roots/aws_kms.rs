@@ -316,4 +316,20 @@ mod tests {
             assert_eq!(url(arn), None, "{arn}");
         }
     }
+
+    #[test]
+    fn fuzz_arns_of_aws_roots() {
+        let samples = ["arn:aws:kms:eu-west-1:111122223333:key/a", "arn:aws-us-gov:kms:a::alias/b"];
+        crate::fuzz::fuzz(&samples, |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            let Some(Ok(url)) = Arn::parse(&text).map(|arn| arn.url_of("kms")) else {
+                return false;
+            };
+            let region = url.strip_prefix("https://kms.").unwrap().strip_suffix(".amazonaws.com");
+            assert!(
+                region.unwrap().bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+            );
+            true
+        });
+    }
 }

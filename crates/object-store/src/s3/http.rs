@@ -214,11 +214,12 @@ impl Endpoint {
             return self.receive(body, sink).await;
         }
         let body = self.receive(body, Sink::Memory(ERROR_BYTES_MAX)).await.unwrap_or_default();
-        let Rejection { code, message } = quick_xml::de::from_reader(&*body).unwrap_or_default();
-        Err(Error::Rejected(
-            status,
-            Rejection { code: self.shown(code), message: self.shown(message) },
-        ))
+        Err(Error::Rejected(status, self.rejection(&body)))
+    }
+
+    fn rejection(&self, body: &[u8]) -> Rejection {
+        let Rejection { code, message } = quick_xml::de::from_reader(body).unwrap_or_default();
+        Rejection { code: self.shown(code), message: self.shown(message) }
     }
 
     /// Makes a text of the store fit for a message. Some stores quote the request.
@@ -331,5 +332,27 @@ impl fmt::Display for Error {
             Self::Invalid(why) => f.write_str(why),
             Self::Disk(error) => write!(f, "cannot write a local file: {error}"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_errors_of_object_stores() {
+        const SECRET: &str = "never-quoted";
+        let credentials =
+            Credentials { id: String::new().into(), secret: SECRET.to_owned().into(), token: None };
+        let (address, roots) = (("http", "127.0.0.1"), RootCertStore::empty());
+        let endpoint = Endpoint::new(address, "a", credentials, roots, Duration::ZERO).unwrap();
+        let sample =
+            format!("<Error><Code>NoSuchKey</Code><Message>a&#10;{SECRET}</Message></Error>");
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::edits(2000), &[sample], |bytes| {
+            let error = Error::Rejected(StatusCode::NOT_FOUND, endpoint.rejection(bytes));
+            let shown = error.to_string();
+            assert!(!shown.contains(SECRET) && !shown.contains(char::is_control));
+            error.is_code("NoSuchKey")
+        });
     }
 }

@@ -77,7 +77,7 @@ async fn open_source(
     Ok(Some((source, transfer::read(pin, codec, object.contents, range).await?)))
 }
 
-fn source_range(request: &Request, size: u64) -> S3Result<Range<u64>> {
+pub(super) fn source_range(request: &Request, size: u64) -> S3Result<Range<u64>> {
     match request.header("x-amz-copy-source-range").map(dto::Range::parse) {
         None => Ok(0..size),
         Some(Ok(dto::Range::Int { first, last: Some(last) })) if last < size => Ok(first..last + 1),

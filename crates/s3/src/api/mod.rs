@@ -8,6 +8,8 @@ mod listing;
 mod multipart;
 mod objects;
 mod preconditions;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 

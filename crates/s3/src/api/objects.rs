@@ -276,7 +276,7 @@ impl Call {
 }
 
 /// Returns the bytes that `Range` or `partNumber` select.
-fn requested_range(request: &Request, object: &Object) -> S3Result<Option<Range<u64>>> {
+pub(super) fn requested_range(request: &Request, object: &Object) -> S3Result<Option<Range<u64>>> {
     // A date never matches, because an object can change twice within a second.
     let is_current =
         request.header("if-range").is_none_or(|etag| preconditions::matches(etag, object));

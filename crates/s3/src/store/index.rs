@@ -321,3 +321,41 @@ fn decode<R: Row>(key: &[u8], value: &[u8]) -> StoreResult<R> {
         StoreError::Damaged(format!("row {} of {INDEX_FILE} is invalid", key.escape_ascii()))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use crate::format::{Codec, Content, DataKey, Manifest, Subject};
+    use crate::store::{Bucket, Object, Part, Upload};
+
+    /// Returns the row in a text that has the right CRC.
+    fn row<R: Row>(json: &[u8]) -> Option<R> {
+        decode(b"key", &[json, &crc(b"key", json)].concat()).ok()
+    }
+
+    #[test]
+    fn fuzz_s3_index_rows() {
+        let codec =
+            Codec { path: "bucket/key".into(), key: Some(DataKey::new(vec![7; 32].into())) };
+        let content = Content { file: "file".into(), number: 1, size: 5 };
+        let (contents, manifest) = ([content.clone(), content.clone()], Manifest::Plain(None));
+        let object = serde_json::json!({
+            "etag": "a", "modified": 1, "attributes": {"headers": {"a": "b"}, "tags": {}},
+            "contents": contents, "manifest": codec.seal(Subject::Object(&contents), None),
+        });
+        let samples = [
+            serde_json::to_vec(&object),
+            serde_json::to_vec(&Bucket::default()),
+            serde_json::to_vec(&Upload::default()),
+            serde_json::to_vec(&Part { etag: "a".into(), modified: 1, content, manifest }),
+        ];
+        let replay = crate::fuzz::Replay::edits(2000);
+        crate::fuzz::fuzz_with(replay, &samples.map(Result::unwrap), |bytes| {
+            drop((row::<Bucket>(bytes), row::<Upload>(bytes), row::<Part>(bytes)));
+            let Some(object) = row::<Object>(bytes) else { return false };
+            let (size, subject) = (object.size(), Subject::Object(&object.contents));
+            codec.open(subject, &object.manifest).map(|_| assert_eq!(size, 10)).is_ok()
+        });
+    }
+}

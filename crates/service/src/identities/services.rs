@@ -304,3 +304,22 @@ impl<E: Env> Identities<E> {
         .await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_strings_to_sign() {
+        let sample = "AWS4-HMAC-SHA256\n20260102T030405Z\n20260102/eu-west-1/s3/aws4_request\n00ff";
+        crate::fuzz::fuzz(&[sample], |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            let Some((scope, _, hash)) = parse_string_to_sign(&text, "s3") else { return false };
+            assert!(
+                scope.ends_with("/s3/aws4_request")
+                    && text.ends_with(&format!("\n{scope}\n{hash}"))
+            );
+            true
+        });
+    }
+}

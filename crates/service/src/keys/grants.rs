@@ -551,4 +551,14 @@ mod tests {
         ];
         assert_eq!(named_grant(key, "n", account, &terms, Some(&retiring)), expected.concat());
     }
+
+    #[test]
+    fn fuzz_grant_tokens() {
+        let named = (KeyId::from_random([1; 16]), parse_id(&"2a".repeat(32)).unwrap());
+        crate::fuzz::fuzz(&[token(named.0, &named.1, [3; 8])], |bytes| {
+            parse_token(&String::from_utf8_lossy(bytes))
+                .map(|found| assert_eq!(found, named))
+                .is_ok()
+        });
+    }
 }

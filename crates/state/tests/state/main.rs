@@ -1,5 +1,10 @@
 //! Tests of the state of one Region.
 
+mod damaged_rows;
+#[path = "../../../../tests/support/fuzz.rs"]
+mod fuzz;
+#[path = "../../../../tests/support/fuzz_records.rs"]
+mod fuzz_records;
 mod key_stores;
 mod memory;
 mod model;

@@ -293,4 +293,15 @@ mod tests {
             ["1", "1-", "1-2_", "a-1", "1--2"].iter().all(|it| Cursor::parse(Some(it)).is_err())
         );
     }
+
+    #[test]
+    fn fuzz_console_cursors() {
+        crate::fuzz::fuzz(&["1-20_2-18446744073709551615"], |bytes| {
+            let Ok(cursor) = Cursor::parse(Some(&String::from_utf8_lossy(bytes))) else {
+                return false;
+            };
+            assert_eq!(Cursor::parse(cursor.text().as_deref()).unwrap(), cursor);
+            true
+        });
+    }
 }

@@ -179,4 +179,25 @@ mod tests {
         assert_eq!(statement_lines(&spread), [3..=5, 6..=11]);
         assert_eq!(super::spread(&spread), None);
     }
+
+    /// An input is a finding, and from the second line on a policy.
+    #[test]
+    fn fuzz_console_findings_and_policies() {
+        let policy = r#"{"Statement":[{"Effect":"Allow"},{"Sid":"é\"}","Effect":"Deny"}]}"#;
+        let samples = [
+            "key policy, statement 2 (Sid é\"}), line 1 explicitly denies kms:Sign.",
+            "Allowed by inline policy p of user a, statement 1, line 1.",
+            "trust policy of role r, statement 1, line 1 does not apply: why",
+        ];
+        crate::fuzz::fuzz(&samples.map(|finding| format!("{finding}\n{policy}")), |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            let (finding, policy) = text.split_once('\n').unwrap_or_default();
+            if let (Some(spread), Ok(document)) =
+                (spread(policy), serde_json::from_str::<Value>(policy))
+            {
+                assert_eq!(serde_json::from_str::<Value>(&spread).unwrap(), document);
+            }
+            Reference::parse(finding).and_then(|reference| reference.locate(policy)).is_some()
+        });
+    }
 }

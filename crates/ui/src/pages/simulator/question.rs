@@ -133,4 +133,13 @@ mod tests {
             assert!(read_context(line).is_err(), "{line}");
         }
     }
+
+    #[test]
+    fn fuzz_console_contexts() {
+        crate::fuzz::fuzz(&["a=b=c\r\n\n \"d=\\n\" = \" \\u00e9\"\né="], |bytes| {
+            let Ok(pairs) = read_context(&String::from_utf8_lossy(bytes)) else { return false };
+            assert_eq!(read_context(&write_context(&pairs)).unwrap(), pairs);
+            true
+        });
+    }
 }
