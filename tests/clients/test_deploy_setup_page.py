@@ -157,7 +157,7 @@ class Site:
         return [node["Node"] for node in nodes]
 
     def private_keys_on_first_node(self):
-        return self.machines[NODES[0]].run("find /root /etc/keyward -name recovery.key -o -name operator.key")
+        return self.machines[NODES[0]].run("find /root /etc -name recovery.key -o -name operator.key")
 
 
 class ControlGroups:
