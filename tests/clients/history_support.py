@@ -9,7 +9,12 @@ import signal
 from support import ACCOUNT, run, wait_until
 from test_access_commands import Person
 
-ROOT_ONLY = {"Effect": "Allow", "Principal": {"AWS": f"arn:aws:iam::{ACCOUNT}:root"}, "Action": "kms:*", "Resource": "*"}
+ROOT_ONLY = {
+    "Effect": "Allow",
+    "Principal": {"AWS": f"arn:aws:iam::{ACCOUNT}:root"},
+    "Action": "kms:*",
+    "Resource": "*",
+}
 
 
 def policy(*statements):
@@ -63,7 +68,9 @@ class Site(Person):
         """Waits until this Region and all others have each other's changes."""
 
         def is_current(link):
-            return link["HeardMilliseconds"] is not None and not (link["Failing"] or link["Behind"] or link["Unshipped"])
+            return link["HeardMilliseconds"] is not None and not (
+                link["Failing"] or link["Behind"] or link["Unshipped"]
+            )
 
         wait_until(lambda: (status := self("region status"))["Admitted"] and all(map(is_current, status["Links"])))
 

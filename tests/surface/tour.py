@@ -343,6 +343,7 @@ def records(k: Shell, key: str, config: pathlib.Path) -> None:
         backup list --from store
         backup verify --from store
         backup fetch --from store --snapshot fetched.snapshot --audit fetched
+        backup rehearse --from store --recovery-key recovery.key
         recovery-key remove
         snapshot inspect snapshot
         snapshot verify snapshot --config {config}
@@ -400,7 +401,7 @@ def replication(k: Shell, regions: Regions) -> None:
     k("region admit")
     k("region history")
     k("region dismiss-conflicts 0")
-    k.write("reopened.json", k(f"key policy show {key}"))
+    k.write("reopened.json", json.dumps(k(f"key policy show {key}")))
     k(f"key reopen {key} reopened.json")
     # Only now, because the bundle has the nodes' own addresses, past the proxies that cut the link.
     k(f"region add bundle --accounts {ACCOUNT} --keys all")

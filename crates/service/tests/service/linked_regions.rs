@@ -185,7 +185,13 @@ async fn a_link_of_an_earlier_version_gets_no_row_that_it_cannot_decode() {
     primary.call_action(&operator, &request, &Trace::default(), TIMEOUT).await.unwrap();
     let [first, second] = arns;
     let arns = [first, second, "arn:aws:iam::111122223333:oidc-provider/issuer.example".to_owned()];
-    let pull = PullRequest { applied: Cursor::default(), after: None, wait_ms: 0, limit: 256 };
+    let pull = PullRequest {
+        applied: Cursor::default(),
+        after: None,
+        wait_ms: 0,
+        limit: 256,
+        history: [0; 16],
+    };
     let (pull, id) = (RegionRequest::Pull(pull), replica.node().state().region_id());
     for (version, expected) in [
         (RegionVersion::GUARDS, [0, 3, 0]),
@@ -257,7 +263,13 @@ async fn the_material_of_a_key_with_origin_external_is_never_exported() {
 async fn a_leader_without_a_lease_serves_neither_the_feed_nor_key_material() {
     let regions = LinkedRegions::start().await;
     let materials = regions.materials_request(regions.replicated_key("AWS_KMS").await);
-    let feed = PullRequest { applied: Cursor::default(), after: None, wait_ms: 0, limit: 1 };
+    let feed = PullRequest {
+        applied: Cursor::default(),
+        after: None,
+        wait_ms: 0,
+        limit: 1,
+        history: [0; 16],
+    };
 
     // The test has one thread. The node cannot renew its lease until the test yields.
     while regions.primary.node().still_serving() {
