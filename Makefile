@@ -9,7 +9,7 @@ SHELL := /bin/sh
 .PHONY: test test-long test-timing long-binaries reference book
 .PHONY: test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
-.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console hot-code screenshot chaos fuzz sim clean
+.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console bench-restore hot-code screenshot chaos fuzz sim clean
 
 VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
@@ -215,6 +215,9 @@ bench-pods: build $(VENV)/ready ## Measure what 10,000 web identity sessions in 
 
 bench-console: build $(VENV)/long-ready ## Measure the web console with 100,000 keys; fails above 1 s for a page, or 100 MB
 	$(PYTHON) benches/console.py target/release/keyward
+
+bench-restore: build $(VENV)/long-ready ## Measure restores of 10,000 and 100,000 keys; fails if they grow faster than the keys
+	$(PYTHON) benches/restore.py target/release/keyward
 
 hot-code: build ## Profile a node with perf, and rewrite the list of functions that the linker keeps together
 	python3 -B benches/hot_code.py target/release/keyward

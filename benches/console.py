@@ -80,8 +80,8 @@ def send_all(method: Callable[..., Any], requests: Iterable[object]) -> Iterator
     yield from (call.result() for call in waiting)
 
 
-def create_keys(regions: Any, count: int) -> list[str]:
-    """Gives each key an alias, a description and a tag."""
+def create_keys(regions: Any, count: int, first: int = 0) -> list[str]:
+    """Gives each key an alias, a description and a tag. The aliases are numbered from `first`."""
     messages, kms = stubs.messages, stubs.services.KeyServiceStub(stubs.channels(regions.env[support.REGION])[0])
     requests = (
         messages.CreateKeyRequest(
@@ -92,7 +92,7 @@ def create_keys(regions: Any, count: int) -> list[str]:
     keys = [response.KeyMetadata.KeyId for response in send_all(kms.CreateKey.future, requests)]
     aliases = (
         messages.CreateAliasRequest(AliasName=f"alias/service-{number:06}", TargetKeyId=key)
-        for number, key in enumerate(keys)
+        for number, key in enumerate(keys, first)
     )
     collections.deque(send_all(kms.CreateAlias.future, aliases), maxlen=0)
     return keys

@@ -161,6 +161,12 @@ BENCHMARKS = [
         "on loading,\nthe time until the third request's page is complete.",
         ["make", "bench-console"],
     ),
+    Benchmark(
+        "restore",
+        "Restores",
+        "`keyward snapshot restore` with a recovery key. With a merge, half of the keys come from a later snapshot.",
+        ["make", "bench-restore"],
+    ),
     region("start", "Start", "The time until `keyward dev up` is ready."),
     region("kills", "Node failures", "Three nodes, of which one stops."),
 ]
