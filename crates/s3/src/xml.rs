@@ -36,14 +36,6 @@ pub fn normalize(body: &[u8]) -> S3Result<String> {
     if text.matches('<').count() > TAGS_MAX {
         return Err(s3_error!(MalformedXML, "The body has more than {TAGS_MAX} tags."));
     }
-    // `s3s` drops such parts of a text, so that a key would name another object.
-    let (_, after_declaration) = text.split_once('<').unwrap_or_default();
-    if after_declaration.contains("<!") || after_declaration.contains("<?") {
-        return Err(s3_error!(
-            MalformedXML,
-            "Remove CDATA sections, comments and processing instructions."
-        ));
-    }
     let (mut normal, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(first) = rest.chars().next() {
         let (c, length) = match first {
@@ -63,6 +55,15 @@ pub fn normalize(body: &[u8]) -> S3Result<String> {
             _ => normal.push(c),
         }
         rest = &rest[length..];
+    }
+    // `s3s` drops such parts of a text, so that a key would name another object. A reference can
+    // have completed the markup.
+    let (_, after_declaration) = normal.split_once('<').unwrap_or_default();
+    if after_declaration.contains("<!") || after_declaration.contains("<?") {
+        return Err(s3_error!(
+            MalformedXML,
+            "Remove CDATA sections, comments and processing instructions."
+        ));
     }
     Ok(normal)
 }
@@ -176,6 +177,7 @@ mod tests {
     fn fuzz_s3_xml() {
         let samples = [
             "<?xml version=\"1.0\"?>\r\n<Delete><Object><Key>a&#13;&#x3c;&amp;&#33;é</Key></Object></Delete>",
+            "<Delete><Object><Key>a<&#33;--b--></Key></Object></Delete>",
             "<Tagging><TagSet><Tag><Key>a</Key><Value/></Tag></TagSet></Tagging>",
             "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>\"a\"</ETag></Part>\
              </CompleteMultipartUpload>",
