@@ -5,7 +5,7 @@ use std::sync::Arc;
 use keyward_env::{Entropy, OsEntropy};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
 use ring::hkdf;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use zeroize::Zeroizing;
 
 use crate::checksum::Checksum;
@@ -32,7 +32,16 @@ pub struct Content {
     /// The part number, or 0 for an object that was uploaded in one request.
     pub number: u16,
     /// The size of the plaintext.
+    #[serde(deserialize_with = "possible_size")]
     pub size: u64,
+}
+
+/// Rejects a size above 5 TiB, which only a damaged row has. So sums of sizes do not overflow.
+fn possible_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    match u64::deserialize(deserializer)? {
+        size if size <= 5 << 40 => Ok(size),
+        _ => Err(serde::de::Error::custom("no file is that large")),
+    }
 }
 
 /// Holds the checksum of an object or a part. If encrypted, it also authenticates the list of

@@ -344,7 +344,10 @@ mod tests {
             "etag": "a", "modified": 1, "attributes": {"headers": {"a": "b"}, "tags": {}},
             "contents": contents, "manifest": codec.seal(Subject::Object(&contents), None),
         });
+        let mut huge = object.clone();
+        huge["contents"][0]["size"] = u64::MAX.into();
         let samples = [
+            serde_json::to_vec(&huge),
             serde_json::to_vec(&object),
             serde_json::to_vec(&Bucket::default()),
             serde_json::to_vec(&Upload::default()),
