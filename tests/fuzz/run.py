@@ -103,7 +103,8 @@ def run(target: Target, seconds: int) -> bool:
     for directory in (target.crate / corpus, target.crate / failures, log.parent):
         directory.mkdir(parents=True, exist_ok=True)
     limits = f"-max_total_time={seconds} -timeout={INPUT_SECONDS_MAX} -max_len={INPUT_BYTES_MAX}"
-    options = f"{corpus} -artifact_prefix={failures}/ {limits}"
+    # Fast inputs get more turns.
+    options = f"{corpus} -artifact_prefix={failures}/ {limits} -entropic_scale_per_exec_time=1"
     env = {**os.environ, "KEYWARD_FUZZ_CORPUS": str(corpus), "BOLERO_LIBFUZZER_ARGS": options}
     # With one thread, the test runs in the thread that gets libFuzzer's alarm.
     command = [target.executable, "--exact", target.test, "--nocapture", "--test-threads=1"]
