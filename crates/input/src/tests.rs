@@ -340,7 +340,7 @@ fn no_change_of_a_file_causes_a_panic() {
 }
 
 /// The files of the programs that read something else than a person's text, and what they read.
-const OTHER_READERS: [(&str, &str); 18] = [
+const OTHER_READERS: [(&str, &str); 19] = [
     ("commands/src/access/break_glass.rs", "its own pending file"),
     ("commands/src/audit/verify_export.rs", "compressed exports"),
     ("commands/src/backup/", "snapshots"),
@@ -348,6 +348,7 @@ const OTHER_READERS: [(&str, &str); 18] = [
     ("commands/src/diagnose/archive.rs", "a node's metrics"),
     ("commands/src/file.rs", "files of any size, exactly"),
     ("commands/src/pending.rs", "its own pending file"),
+    ("commands/src/secrets.rs", "an answer at a terminal"),
     ("commands/src/upgrade.rs", "an answer at a terminal"),
     ("drill/src/runner.rs", "files to compare"),
     ("drill/src/upgrade/", "binaries and logs"),
