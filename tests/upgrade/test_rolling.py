@@ -21,9 +21,8 @@ pytestmark = pytest.mark.integration
 RELEASES = {"ac50cd6": 3, "b3a7e88": 9}
 OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 10
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
-SCHEMA_ERROR = re.compile(
-    f"the record has schema [{OLD_VERSION + 1}-{NEW_VERSION}], and this build knows schemas 1 to {OLD_VERSION}"
-)
+LATER_SCHEMAS = "|".join(map(str, range(OLD_VERSION + 1, NEW_VERSION + 1)))
+SCHEMA_ERROR = re.compile(f"the record has schema ({LATER_SCHEMAS}), and this build knows schemas 1 to {OLD_VERSION}")
 FINALIZE = ["cluster", "upgrade", "finalize", "--yes"]
 
 each_release = pytest.mark.parametrize("release", RELEASES)

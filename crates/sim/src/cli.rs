@@ -345,6 +345,16 @@ fn report(outcome: &Outcome, options: &Options, bug: Option<Bug>) {
     for violation in &outcome.violations {
         say!("  {violation}");
     }
+    // The operator's steps are few, and usually explain the failure.
+    if options.restores {
+        report_faults(outcome);
+    }
+}
+
+fn report_faults(outcome: &Outcome) {
+    for fault in &outcome.faults {
+        say!("  {:8.3} s  {:>11}  {}", fault.at.as_secs_f64(), fault.kind.to_string(), fault.what);
+    }
 }
 
 fn report_shrunken(seed: u64, options: &Options, bug: Option<Bug>) {
@@ -362,8 +372,6 @@ fn report_shrunken(seed: u64, options: &Options, bug: Option<Bug>) {
         return;
     };
     say!("shrunk in {} runs to these faults:", shrunken.runs);
-    for fault in &shrunken.outcome.faults {
-        say!("  {:8.3} s  {:>11}  {}", fault.at.as_secs_f64(), fault.kind.to_string(), fault.what);
-    }
+    report_faults(&shrunken.outcome);
     report(&shrunken.outcome, &Options { without: shrunken.without, ..options.clone() }, bug);
 }

@@ -30,12 +30,16 @@ pub enum HomeRow {
     Authority(Fingerprint, Option<DisableCounts>),
 }
 
-/// Disables again what the home Region has disabled, if only a lost change has lifted that.
-/// Returns whether this changes the counts.
+/// Takes back each lift that the home Region has lost. Returns whether this changes the counts.
 pub(crate) fn undo_lost_lifts(counts: &mut DisableCounts, at_home: &DisableCounts) -> bool {
     let mut is_changed = false;
-    for (history, at_home) in at_home.iter().filter(|(_, count)| count.total > count.lifted) {
-        if let Some(count) = counts.get_mut(history).filter(|count| count.lifted > at_home.lifted) {
+    for (history, count) in counts {
+        let at_home = at_home.get(history).copied().unwrap_or_default();
+        if count.lifted > at_home.lifted {
+            // If the disabling is lost too, both are forgotten. A third Region may still send it.
+            if count.total <= count.lifted {
+                count.total = at_home.total;
+            }
             count.lifted = at_home.lifted;
             is_changed = true;
         }

@@ -349,13 +349,15 @@ pub(crate) fn metadata(state: &State, region: &Region, key: &Key) -> KeyMetadata
     let multi_region = state.multi_region(&key.id).and_then(|row| row.replication.as_ref());
     let key_type = key.key_type;
     let has_material_id = key_type.is_symmetric_encryption() && !key.materials.is_empty();
-    let is_imported = key_type.origin.is_imported() && !key.needs_import();
     // Expired material is unusable, even while its deletion waits for an operator.
     let has_expired = key.valid_to().is_some_and(|date| date <= state.time);
     let key_state = match state.key_state(key) {
         KeyState::Enabled if has_expired => KeyState::PendingImport,
         other => other,
     };
+    let is_imported = key_type.origin.is_imported()
+        && !key.needs_import()
+        && key_state != KeyState::PendingImport;
     let stored = key.store.as_deref();
     let cluster = stored.and_then(|stored| state.key_store(&stored.store)?.cluster());
     let external_key = stored.and_then(|stored| stored.external_key.clone());

@@ -8,6 +8,8 @@ use super::{MultiRegionTest, arn, key, merge_from, replicated_everywhere};
 impl MultiRegionTest {
     pub(super) fn finalize(&mut self) {
         for region in &mut self.regions {
+            // Disable counts rely on real dates: one clock's seconds stay below another's milliseconds.
+            region.now += 20_000 * super::DAY;
             let (version, nodes) = (RegionVersion::HISTORIES, [1].into());
             region.run(Command::FinalizeUpgrade { version, nodes }).expect("finalized");
         }

@@ -61,6 +61,14 @@ impl Regions {
         )
     }
 
+    /// Returns how often a visitor was disabled and enabled, by history. Only explains a failure.
+    fn disable_counts(&self, at: usize, number: usize) -> Option<Vec<(u8, u64, u64)>> {
+        let (state, arn) = (self.leaders_state(at)?, &visitor(number).principal);
+        let foreign = || state.foreign_principals_named(arn).next().map(|row| &row.principal);
+        let counts = &state.principal(arn).map(|own| &**own).or_else(foreign)?.disable_counts;
+        Some(counts.iter().map(|(history, it)| (history[0], it.total, it.lifted)).collect())
+    }
+
     async fn create_user(&self, at: usize, user: Arc<Caller>) -> Result<(), String> {
         let created = self.clusters[at].operate(0, move |kms| async move {
             let (who, kinds) = (operator(), ["user".to_owned()]);
@@ -232,8 +240,10 @@ impl Operator {
             }
             let is_revoked = self.oracle.seen.iter().any(|seen| seen.disabled.contains(&number));
             if admits.contains(&true) && (is_revoked || admits.contains(&false)) {
+                let counts: Vec<_> =
+                    (0..REGIONS).map(|at| self.regions.disable_counts(at, number)).collect();
                 differences.push(format!(
-                    "visitor {number} (revoked: {is_revoked}) is admitted: {admits:?}"
+                    "visitor {number} (revoked: {is_revoked}) is admitted: {admits:?}, with {counts:?}"
                 ));
             }
         }
