@@ -60,7 +60,8 @@ class Host:
         text = CONFIGURATION.format(region=REGION, address=f"127.0.0.1:{self.port}", key=KEY)
         text += "".join(f'{name} = "{value}"\n' for name, value in root.items() if value)
         (self.directory / "keyward.toml").write_text(text)
-        return self.call("cluster", "init", "--region", REGION, "--config", "keyward.toml")
+        # Some tokens first generate an RSA key.
+        return self.call("cluster", "init", "--region", REGION, "--config", "keyward.toml", "--timeout", "60")
 
     def init(self, module, **root):
         """Creates the Region, and a file that is encrypted with one of its keys."""
