@@ -123,6 +123,8 @@ pub struct Node<E: Env> {
     /// Set if this node was recovered as the single member of its Region (`recover.rs`). The
     /// replicated state may not contain the recovery yet.
     recovery: Option<Recovery>,
+    /// Whether the state has contained the recovery. A later history can remove its traces.
+    is_recovery_recorded: AtomicBool,
     /// Whether the Region exists twice: it was recovered or restored on another node, although this
     /// node belongs to a running majority.
     contested: AtomicBool,
@@ -254,6 +256,7 @@ impl<E: Env> Node<E> {
             installing: Mutex::new(None),
             abstains_until,
             recovery: record.recovery,
+            is_recovery_recorded: AtomicBool::new(false),
             contested: AtomicBool::new(false),
             rejected_exclusions: AtomicU64::new(0),
             given_up_by: Mutex::new(None),

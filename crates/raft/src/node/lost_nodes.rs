@@ -26,15 +26,18 @@ impl<E: Env> Node<E> {
     /// not contain the recovery yet.
     #[must_use]
     pub fn is_recovering(&self) -> bool {
-        self.recovery.as_ref().is_some_and(|recovery| !recovery.is_in(&self.state()))
+        let Some(recovery) = &self.recovery else { return false };
+        if !self.is_recovery_recorded.load(Ordering::Relaxed) && recovery.is_in(&self.state()) {
+            self.is_recovery_recorded.store(true, Ordering::Relaxed);
+        }
+        !self.is_recovery_recorded.load(Ordering::Relaxed)
     }
 
     /// Writes a recovery to the replicated state, and tells the lost nodes as soon as they can be
     /// reached.
     pub(super) async fn reject_lost_nodes(self: Arc<Self>) {
-        let mut is_recorded = !self.is_recovering();
         while !self.is_stopped() {
-            if let Some(recovery) = self.recovery.as_ref().filter(|_| !is_recorded)
+            if let Some(recovery) = self.recovery.as_ref().filter(|_| self.is_recovering())
                 && self.leads()
             {
                 let Recovery { history, lost } = recovery.clone();
@@ -43,7 +46,9 @@ impl<E: Env> Node<E> {
                 // is proposed again.
                 let envelope = Envelope { id: history, time: Timestamp(0), command, call: None };
                 let timeout = Duration::from_millis(self.config.timers.lease_ttl_ms);
-                is_recorded = self.propose(envelope, timeout).await.is_ok();
+                if self.propose(envelope, timeout).await.is_ok() {
+                    self.is_recovery_recorded.store(true, Ordering::Relaxed);
+                }
             }
             if self.leads() {
                 let lost = Arc::clone(&self.visible.load().lost);

@@ -1,8 +1,8 @@
 //! **A multi-Region key has at most one primary in each epoch.** An epoch is the period in which
 //! one Region has the primary. Each change that the primary makes creates a new version of the key:
-//! the epoch and a sequence number. A version has the same content on every node of every Region.
-//! Without a promotion, the number of an epoch belongs to one Region, and changes that a primary
-//! made before it moved are not lost.
+//! the epoch and a sequence number. A version has the same settings on every node of every Region.
+//! Without a promotion, it also has the same materials, the number of an epoch belongs to one Region,
+//! and changes that a primary made before it moved are not lost.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -41,6 +41,10 @@ impl VersionContent {
             rotation: key.rotation,
             base: here.lineage.last().cloned(),
         }
+    }
+
+    fn has_settings_of(&self, other: &Self) -> bool {
+        *self == Self { current: self.current, waiting: self.waiting, ..other.clone() }
     }
 
     /// Returns the part that must survive a move of the primary. The related Regions are left out,
@@ -83,6 +87,8 @@ impl OnePrimary {
         let known = self.versions.entry(id).or_default();
         match known.get(version) {
             Some(other) if *other == content => return,
+            // After a promotion, each Region takes the latest material that it hears of.
+            Some(other) if model.promoted.contains(&id) && other.has_settings_of(&content) => return,
             Some(other) => model.add_violation(format!(
                 "ONE VERSION WITH TWO CONTENTS: {version:?} of {id} in {name} is {content:?}, and was {other:?}"
             )),
