@@ -48,7 +48,6 @@ LONG_TARGETS = {
 }
 TIMING_TARGETS = {
     "keyward::region": ["--test", "region"],
-    "keyward::costs": ["--test", "costs"],
     "keyward-crypto::algorithms": ["--test", "algorithms"],
     "keyward-hsm::hsm": ["--test", "hsm"],
     "keyward-policy::policy": ["--test", "policy"],
