@@ -146,3 +146,19 @@ def test_grants_that_their_region_has_lost_end_and_lost_revocations_win(two):
     assert there("region history --check")["Conflicts"] == []
     here(f"principal enable {revoked.arn}")
     wait_until(lambda: encrypts(revoked) == [True, True])
+
+
+def test_a_change_after_a_restore_does_not_hide_a_lost_revocation(two):
+    here, there = two
+    key, user = here.multi_region_key(there), here.principal("revoked")
+    here("snapshot save backup.snapshot")
+    here(f"policy detach KeywardKeyUser {user.user}")
+    here.wait_for_links()
+    here.regions.fault("cut", REGION, OTHER_REGION)
+    here.restore("backup.snapshot")
+    here(f"policy attach KeywardKeyAdministrator {user.user}")
+    here.regions.fault("heal")
+    here.wait_for_links()
+    assert not there.visiting(user).works(f"key encrypt {key}")
+    assert there.conflicts() == {(user.arn, "reverted"), (user.arn, "disabled")}
+    wait_until(lambda: not here.visiting(user).works(f"key encrypt {key}"))

@@ -92,7 +92,7 @@ pub struct Conflict {
 }
 
 /// What has happened to the subject of a [`Conflict`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ConflictKind {
     /// Its home Region no longer has it, so it no longer counts here.
     Lost,
@@ -100,7 +100,8 @@ pub enum ConflictKind {
     Reverted,
     /// A lost change may have restricted this principal, so it was disabled in all Regions.
     Disabled,
-    /// Two histories of this Region gave a key different rotation settings. The current one won.
+    /// Two histories of a key's primary Region have different rotation settings for it, or each has
+    /// rotated it. One has won, and all material is kept.
     Overwritten,
 }
 

@@ -115,8 +115,8 @@ impl Comparison {
         let (home, mut rows) = (self.home, Vec::new());
         for entity in entities.iter().filter(|one| one.home == home) {
             self.entities.remove(&slot(entity));
-            let known = state.entity_row(&home, &entity.arn).filter(|known| known.feed_index > 0);
-            if known.is_some_and(|known| known.changed_at > entity.changed_at) {
+            let known = state.entity_row(&home, &entity.arn);
+            if known.is_some_and(|known| entity.has_lost(known, true)) {
                 rows.push(HomeRow::Entity(entity.arn.clone(), Some(Box::new(entity.clone()))));
             }
         }
@@ -164,7 +164,11 @@ impl State {
     /// compared yet.
     #[must_use]
     pub fn must_compare_with(&self, peer: &PeerRegion) -> bool {
-        let history = peer.cursor.history;
+        self.is_new_history(peer, peer.cursor.history)
+    }
+
+    /// Returns whether `history` is such a history of `peer`.
+    pub(crate) fn is_new_history(&self, peer: &PeerRegion, history: HistoryId) -> bool {
         self.version() >= RegionVersion::HISTORIES
             && history != HistoryId::default()
             && history != *self.conflicts.compared.get(&peer.region_id).unwrap_or(&peer.region_id)

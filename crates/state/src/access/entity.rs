@@ -25,6 +25,8 @@ use crate::version::RegionVersion;
 
 /// Maximum size of all entities that a Region creates, in bytes. Every linked node stores them.
 pub(crate) const REGION_ENTITY_BYTES_MAX: usize = 256 << 20;
+/// The most times in [`Entity::changes`].
+const CHANGES_MAX: usize = 16;
 
 /// An IAM entity. Fields that its kind does not have are empty. It refers only to entities of its
 /// own account and home Region, and to built-in policies.
@@ -77,6 +79,10 @@ pub struct Entity {
     /// The settings of an OpenID Connect provider, unless it is deleted.
     #[serde(with = "codec::Since::<8>")]
     pub provider: Option<Box<OidcProvider>>,
+    /// The times of the last changes under this ARN, oldest first and including `changed_at`. They
+    /// show whether the row continues another one, or comes from a history that has lost it.
+    #[serde(with = "codec::Since::<10>")]
+    pub changes: Vec<Timestamp>,
 }
 
 /// A version of a managed policy.
@@ -138,6 +144,7 @@ impl Entity {
             last_version: 0,
             service_scope: None,
             provider: None,
+            changes: Vec::new(),
         }
     }
 
@@ -213,6 +220,31 @@ impl Entity {
     /// Returns the ARNs of the groups and policies that the entity depends on.
     pub fn references(&self) -> impl Iterator<Item = &String> {
         self.attached.iter().chain(&self.boundary).chain(&self.groups)
+    }
+
+    /// Records that this row replaces `former`.
+    pub(crate) fn follow(&mut self, former: Option<&Self>) {
+        let earlier = former.into_iter().flat_map(|it| it.changes.iter().chain([&it.changed_at]));
+        let mut changes: Vec<Timestamp> = earlier.copied().chain([self.changed_at]).collect();
+        changes.dedup();
+        self.changes = changes[changes.len().saturating_sub(CHANGES_MAX)..].to_vec();
+    }
+
+    /// Returns whether this row includes the last change of `other`. `None` if its list of changes
+    /// does not reach back far enough.
+    pub(crate) fn includes(&self, other: &Self) -> Option<bool> {
+        if other.changed_at >= self.changed_at {
+            return Some(other.changed_at == self.changed_at);
+        }
+        let reaches = *self.changes.first()? <= other.changed_at;
+        reaches.then(|| self.changes.contains(&other.changed_at))
+    }
+
+    /// Returns whether this row lacks the last change of `known`, or may lack it because the home
+    /// Region `has_returned` to older state. Below version 10, a later row counts as complete.
+    pub(crate) fn has_lost(&self, known: &Self, has_returned: bool) -> bool {
+        let is_in_doubt = has_returned && !self.changes.is_empty();
+        known.feed_index > 0 && !self.includes(known).unwrap_or(!is_in_doubt)
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -344,6 +376,7 @@ impl State {
             && entity.arn.bytes().all(|byte| byte.is_ascii_graphic())
             && entity.id == entity.unique_id()
             && entity.feed_index > 0
+            && entity.changes.len() <= CHANGES_MAX
             && entity.created == bounded_time(entity.created)
             && entity.exceeded_limit().is_none()
             && entity.bytes() <= 2 * ENTITY_BYTES_MAX;

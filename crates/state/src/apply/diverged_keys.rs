@@ -6,8 +6,8 @@ use keyward_model::{KeyMaterialId, Region};
 use super::Tx;
 use super::merge::received_material;
 use crate::history::ConflictKind;
-use crate::multi_region::{ReplicationState, SharedProperties};
-use crate::rows::{Key, Material};
+use crate::multi_region::{KeyUpdate, KeyView, ReplicationState, SharedProperties};
+use crate::rows::{Key, Material, Rotation};
 use crate::version::RegionVersion;
 
 impl Tx<'_> {
@@ -48,10 +48,9 @@ impl Tx<'_> {
     /// Begins the next version of a primary key if a replica has other properties under the present
     /// one. Two histories of this Region have then used the same number.
     pub(super) fn outbid_other_history(
-        &mut self,
+        &self,
         key: &Key,
         own: &mut ReplicationState,
-        from: &Region,
         shared: &SharedProperties,
     ) {
         if self.state.version() < RegionVersion::HISTORIES || shared.version != own.version {
@@ -62,9 +61,46 @@ impl Tx<'_> {
         if theirs != (key.rotation, materials, &own.offer) {
             own.version.sequence += 1;
         }
-        let setting = |it: crate::Rotation| it.enabled.then_some(it.period_days);
-        if setting(shared.rotation) != setting(key.rotation) {
-            self.report_conflicts(from, vec![(key.id.to_string(), ConflictKind::Overwritten)]);
+    }
+
+    /// Reports the keys on which two histories of their primary Region differ, before one wins.
+    /// `has_returned` says that `from` has just returned to older state.
+    pub(super) fn report_diverged_keys(
+        &mut self,
+        from: &Region,
+        updates: &[KeyUpdate],
+        has_returned: bool,
+    ) {
+        if self.state.version() < RegionVersion::HISTORIES {
+            return;
         }
+        let diverged = updates.iter().filter(|update| {
+            self.has_diverged(from, &update.view, has_returned) && self.may_update_key(from, update)
+        });
+        let found = diverged.map(|it| (it.view.key.to_string(), ConflictKind::Overwritten));
+        self.report_conflicts(from, found.collect());
+    }
+
+    fn has_diverged(&self, from: &Region, view: &KeyView, has_returned: bool) -> bool {
+        let own = self.state.multi_region(&view.key).and_then(|row| row.replication.as_ref());
+        let (Some(key), Some(own), Some(shared)) = (self.state.key(&view.key), own, &view.shared)
+        else {
+            return false;
+        };
+        // What a promotion overwrites becomes a reconciliation instead.
+        if shared.version.epoch != own.version.epoch {
+            return false;
+        }
+        let primary = &own.version.epoch.region;
+        let is_of_other_history = match self.own_region().is_ok_and(|region| region == *primary) {
+            true => shared.version >= own.version,
+            false => has_returned && from == primary && shared.version > own.version,
+        };
+        let setting = |it: Rotation| it.enabled.then_some(it.period_days);
+        let current = key.current_material().id;
+        let have_both_rotated = key.material(&shared.current).is_none()
+            && shared.materials.iter().all(|material| material.id != current);
+        have_both_rotated
+            || (is_of_other_history && setting(shared.rotation) != setting(key.rotation))
     }
 }

@@ -20,6 +20,7 @@ use crate::codec;
 use crate::command::{Outcome, Reply};
 use crate::rows::{Principal, PrincipalKinds};
 use crate::store::Table;
+use crate::version::RegionVersion;
 
 fn already_exists(entity: &Entity) -> KmsError {
     let message = match entity.kind {
@@ -280,6 +281,9 @@ impl Tx<'_> {
             entity.exceeded_limit().or_else(|| self.exceeded_storage(&entity))
         {
             return Err(KmsError::limit_exceeded(format!("Cannot exceed quota for {name}: {max}")));
+        }
+        if self.state.version() >= RegionVersion::HISTORIES {
+            entity.follow(self.state.entity_row(&entity.home, &entity.arn).map(|row| &**row));
         }
         entity.feed_index = self.state.feed_head() + 1;
         self.put_entity(entity);

@@ -1,5 +1,6 @@
 //! Beginning a history, and the rows that [`crate::history`] describes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keyward_model::{Region, Timestamp};
@@ -52,6 +53,8 @@ impl Tx<'_> {
         if found.is_empty() {
             return;
         }
+        // Several lost changes can disable one principal.
+        let found: BTreeSet<_> = found.into_iter().collect();
         let mut conflicts = Conflicts::clone(&self.state.conflicts);
         conflicts.count += found.len() as u64;
         conflicts.listed.extend(found.into_iter().map(|(subject, kind)| Conflict {

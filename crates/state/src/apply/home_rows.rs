@@ -32,7 +32,7 @@ impl State {
     }
 
     /// Returns whether `now` may allow something that `lost` does not.
-    fn may_allow_more(&self, now: &Entity, lost: &Entity) -> bool {
+    pub(super) fn may_allow_more(&self, now: &Entity, lost: &Entity) -> bool {
         let (of_now, of_lost) = (self.documents_of(now), self.documents_of(lost));
         let only = |these: &[Option<&Document>], others: &[Option<&Document>], is_allow| {
             let mut only_here = these.iter().filter(|one| !others.contains(one));
@@ -46,7 +46,7 @@ impl State {
     }
 
     /// Returns the principals whose permissions depend on an entity.
-    fn dependents_of(&self, entity: &Entity) -> Vec<PrincipalArn> {
+    pub(super) fn dependents_of(&self, entity: &Entity) -> Vec<PrincipalArn> {
         if let Some(arn) = entity.principal_arn() {
             return vec![arn];
         }
@@ -59,6 +59,28 @@ impl State {
 }
 
 impl Tx<'_> {
+    /// Merges the entities in a page of their home Region. It may have changed one again after it
+    /// lost a change, and the new row must not replace the lost one unnoticed.
+    pub(super) fn merge_home_entities(
+        &mut self,
+        from: &Region,
+        entities: &[Entity],
+        has_returned: bool,
+    ) {
+        let mut found = Found::new();
+        for entity in entities {
+            let known = self.state.entity_row(&entity.home, &entity.arn);
+            // An earlier row may only be late. The comparison of the whole feed decides about it.
+            let replaced = known.filter(|known| known.changed_at < entity.changed_at);
+            if replaced.is_some_and(|known| entity.has_lost(known, has_returned)) {
+                self.adopt_entity(&entity.home, &entity.arn, Some(entity), &mut found);
+            } else {
+                self.merge_entity(entity);
+            }
+        }
+        self.report_conflicts(from, found);
+    }
+
     pub(super) fn adopt_home_rows(
         &mut self,
         from: &Region,
@@ -146,8 +168,8 @@ impl Tx<'_> {
         let now = now.or_else(|| lost.principal_arn().map(|_| empty()));
         if now.is_some_and(|now| before.may_allow_more(&now, &lost)) {
             for arn in before.dependents_of(&lost) {
-                let known = self.state.foreign_principal(&arn, home);
-                let Some(row) = known.filter(|row| !row.principal.is_disabled()) else { continue };
+                // It counts even for a disabled principal, whose home Region may have enabled it.
+                let Some(row) = self.state.foreign_principal(&arn, home) else { continue };
                 let mut row = ForeignPrincipal::clone(row);
                 self.count_disabling(&mut row.principal.disable_counts);
                 self.publish_foreign_principal(row);

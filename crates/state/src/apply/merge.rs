@@ -86,12 +86,12 @@ impl Tx<'_> {
         for entity in entities {
             self.state.check_entity(from, entity)?;
         }
+        let has_returned = self.state.is_new_history(&peer, cursor.history);
+        self.report_diverged_keys(from, keys, has_returned);
         for update in keys {
             self.merge_key(from, update)?;
         }
-        for entity in entities {
-            self.merge_entity(entity);
-        }
+        self.merge_home_entities(from, entities, has_returned);
         self.remove_expired_sessions();
         for principal in principals {
             self.merge_principal(&peer.region_id, principal);
@@ -145,7 +145,7 @@ impl Tx<'_> {
         }
     }
 
-    fn may_update_key(&self, from: &Region, update: &KeyUpdate) -> bool {
+    pub(super) fn may_update_key(&self, from: &Region, update: &KeyUpdate) -> bool {
         let received: Vec<KeyMaterialId> = update.tokens.iter().map(|(id, _)| *id).collect();
         self.state.may_update_key(from, &update.view, &received)
     }
@@ -383,7 +383,7 @@ impl Tx<'_> {
             (current, pending) = (shared.current, shared.pending);
             self.respond_to_offer(row, &mut replication, &mut key, current);
         } else if replication.version.epoch.region == own_region {
-            self.outbid_other_history(&before, &mut replication, from, shared);
+            self.outbid_other_history(&before, &mut replication, shared);
             self.merge_replica_view(row, &mut replication, from, &update.view, shared);
         }
         if replication.former_primary.as_ref() == Some(from)

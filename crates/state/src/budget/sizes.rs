@@ -194,6 +194,7 @@ impl Charged for Entity {
         let bytes = 896
             + scope
             + provider
+            + if self.changes.is_empty() { 0 } else { ALLOCATION + 8 * self.changes.len() }
             + 3 * self.arn.len()
             + self.description.len()
             + pairs(&self.tags)

@@ -1,8 +1,11 @@
 //! What Region version 10 adds for promotions and returns to older state.
 
-use keyward_model::Timestamp;
-use keyward_state::{Command, ConflictKind, Cursor, KeyUpdate, RegionVersion};
+use std::collections::BTreeSet;
 
+use keyward_model::Timestamp;
+use keyward_state::{Command, ConflictKind, Cursor, EntityChange, KeyUpdate, RegionVersion};
+
+use super::identities::KEY_USER;
 use super::{MultiRegionTest, arn, key, merge_from, replicated_everywhere};
 
 impl MultiRegionTest {
@@ -118,4 +121,73 @@ fn a_cursor_shows_lost_changes_however_long_the_feed_has_become() {
     assert!(
         is_lost(head + 1, 1) && is_lost(head, 3) && is_lost(head + 4, 2) && is_lost(head + 4, 0)
     );
+}
+
+impl MultiRegionTest {
+    fn conflict_kinds(&self) -> BTreeSet<ConflictKind> {
+        self.regions.iter().flat_map(|it| &it.state.conflicts.listed).map(|it| it.kind).collect()
+    }
+
+    fn tag_user(&mut self, times: usize) {
+        for number in 0..times {
+            let tags = [("number".to_owned(), number.to_string())].into();
+            self.regions[0].change_user(EntityChange::Tag(tags)).expect("tagged");
+        }
+    }
+}
+
+#[test]
+fn diverged_rotation_settings_are_reported_whichever_history_has_more_changes() {
+    for (lost, new) in [(90..93, 180..181), (90..91, 180..183)] {
+        let mut test = finalized();
+        let set = |test: &mut MultiRegionTest, period_days| {
+            test.regions[0].run(Command::EnableRotation { key: key(0), period_days }).expect("set");
+        };
+        test.lose(0, |test| lost.for_each(|days| set(test, days)));
+        assert!(test.conflict_kinds().is_empty());
+        new.for_each(|days| set(&mut test, days));
+        test.begin_history(0);
+        test.check_agreement();
+        assert_eq!(test.conflict_kinds(), [ConflictKind::Overwritten].into());
+    }
+}
+
+#[test]
+fn a_key_that_both_histories_have_rotated_is_reported() {
+    let mut test = finalized();
+    test.lose(0, |test| drop(test.regions[0].introduce(0).expect("introduced")));
+    let material = test.regions[0].new_material();
+    test.regions[0].introduce(0).expect("introduced");
+    test.regions[0].run(Command::ActivateMaterial { key: key(0), material }).expect("activated");
+    test.begin_history(0);
+    test.check_agreement();
+    assert_eq!(test.conflict_kinds(), [ConflictKind::Overwritten].into());
+}
+
+#[test]
+fn new_changes_of_an_entity_do_not_hide_a_lost_restriction() {
+    for changes in [1, 40] {
+        let mut test = finalized();
+        test.regions[0].create_principal(1).expect("created");
+        let detach = EntityChange::Detach(KEY_USER.to_owned());
+        test.lose(0, |test| drop(test.regions[0].change_user(detach).expect("detached")));
+        test.tag_user(changes);
+        test.begin_history(0);
+        assert!(test.regions.iter().all(|it| it.principal_of(0, 1).expect("known").is_disabled()));
+        assert_eq!(test.conflict_kinds(), [ConflictKind::Reverted, ConflictKind::Disabled].into());
+    }
+}
+
+#[test]
+fn changes_that_a_region_has_only_missed_are_no_conflict() {
+    let mut test = finalized();
+    test.regions[0].create_principal(1).expect("created");
+    test.regions[0].change_user(EntityChange::Detach(KEY_USER.to_owned())).expect("detached");
+    test.settle();
+    test.tag_user(40);
+    test.settle();
+    test.tag_user(3);
+    test.regions[0].change_user(EntityChange::Attach(KEY_USER.to_owned())).expect("attached");
+    test.begin_history(0);
+    assert!(test.conflict_kinds().is_empty());
 }

@@ -12,7 +12,7 @@ use keyward_state::{
 use super::{DAY, MultiRegionTest, TestRegion, arn, error_code, key, region_name, sealed_token};
 
 const HOME: HomeId = [1; 16];
-const KEY_USER: &str = "arn:aws:iam::aws:policy/KeywardKeyUser";
+pub(super) const KEY_USER: &str = "arn:aws:iam::aws:policy/KeywardKeyUser";
 
 impl TestRegion {
     /// Returns the user of Region 0, as this Region knows it.
@@ -20,7 +20,7 @@ impl TestRegion {
         self.state.entity(&HOME, arn(1).as_str()).map(|entity| Entity::clone(entity))
     }
 
-    fn change_user(&mut self, change: EntityChange) -> Outcome {
+    pub(super) fn change_user(&mut self, change: EntityChange) -> Outcome {
         let Entity { arn, id, .. } = self.user().expect("the user");
         self.run(Command::ChangeEntity { arn, id, change })
     }

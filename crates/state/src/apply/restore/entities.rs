@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use keyward_model::{EntityKind, PrincipalArn};
 
-use super::timeline::Timeline;
+use super::timeline::{Timeline, has_change};
 use crate::access::{Entity, HomeId};
 use crate::apply::principals::disable;
 use crate::apply::{EndedAccess, Tx};
@@ -26,6 +26,23 @@ fn is_incomplete(state: &State, entity: &Entity, depth: u8) -> bool {
         let named = state.entity(&entity.home, arn);
         named.is_none_or(|named| depth > 1 && is_incomplete(state, named, depth - 1))
     })
+}
+
+/// Returns the principals that one sibling may have restricted by a change of this entity, which the
+/// later change of another sibling overwrites.
+fn lose_restrictions(timeline: &Timeline<'_>, entity: &Entity) -> Vec<PrincipalArn> {
+    let states = timeline.news().chain([timeline.backup]);
+    let rows = states.filter_map(|it| Some((it, it.entity_row(&entity.home, &entity.arn)?)));
+    let rows: Vec<_> = rows.filter(|(_, row)| row.feed_index > 0).collect();
+    let Some(&(winner, newest)) = rows.iter().max_by_key(|(_, row)| row.changed_at) else {
+        return Vec::new();
+    };
+    let overwritten = rows.iter().filter(|(state, row)| {
+        !newest.includes(row).unwrap_or_else(|| has_change(winner, state, row.changed_at))
+            && state.may_allow_more(newest, row)
+    });
+    let states = overwritten.flat_map(|(state, _)| [*state, winner]);
+    states.flat_map(|state| state.dependents_of(newest)).collect()
 }
 
 impl Tx<'_> {
@@ -65,8 +82,14 @@ impl Tx<'_> {
             }
             ended.changed_entities.insert(entity.arn.clone());
         }
-        // One sibling may have deleted a policy that another one has attached.
         for entity in entities() {
+            for arn in lose_restrictions(timeline, entity) {
+                if let Some(dependent) = self.state.entity(&entity.home, arn.as_str()).cloned() {
+                    self.close_entity(&dependent, ended);
+                    ended.changed_entities.insert(entity.arn.clone());
+                }
+            }
+            // One sibling may have deleted a policy that another one has attached.
             let restored = self.state.entity(&entity.home, &entity.arn);
             if restored.is_some_and(|it| is_incomplete(self.state, it, REFERENCE_DEPTH))
                 && !is_incomplete(timeline.backup, entity, REFERENCE_DEPTH)

@@ -28,6 +28,16 @@ fn continues(later: &State, earlier: &State) -> bool {
     ends.any(|(history, time)| history == earlier.history_id() && time >= earlier.time)
 }
 
+/// Returns whether `state` certainly has a change that `other` has from that time.
+pub(super) fn has_change(state: &State, other: &State, made: Timestamp) -> bool {
+    let ends = |it: &State| {
+        let parent = it.history_start.as_ref().and_then(|start| start.parent);
+        let ends = parent.into_iter().chain([(it.history_id(), it.time)]);
+        ends.filter(move |(_, until)| made <= *until).map(|(history, _)| history)
+    };
+    continues(state, other) || ends(state).any(|history| ends(other).any(|it| it == history))
+}
+
 impl State {
     /// Returns whether this state can have known a row that was created at that time. A restored
     /// Region has missed what happened between its backup and its restore.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use keyward_model::{AccountId, KeyId, KeyState, KeyType, Timestamp};
 use keyward_state::{
-    Batch, Command, Envelope, LossCause, MemStore, MergedKeys, RegionVersion, RestorePlan,
-    RestoreSource, RotationKind, SourceSecret, State, Store, Table, apply, closed_key_policy,
-    preview_restore, restore,
+    Batch, Command, EntityChange, Envelope, LossCause, MemStore, MergedKeys, PrincipalKinds,
+    RegionVersion, RestorePlan, RestoreSource, RotationKind, SourceSecret, State, Store, Table,
+    apply, closed_key_policy, preview_restore, restore,
 };
 
 use super::{key, material, region_of, root, token};
@@ -232,4 +232,41 @@ fn a_multi_region_key_gets_its_own_place_in_the_feed() {
     restored.merge(220, &[old.source()], 0);
     assert_eq!(restored.describe(first), (KeyState::Enabled, 3, 210));
     assert!(version(&restored) > version(&old));
+}
+
+#[test]
+fn a_principal_is_disabled_if_a_siblings_later_change_overwrites_its_restriction() {
+    const USER: &str = "arn:aws:iam::111122223333:user/a";
+    let policy = || "arn:aws:iam::aws:policy/KeywardKeyUser".to_owned();
+    let change = |region: &mut Region, second, change| {
+        let id = region.state.entity(&[1; 16], USER).expect("the user").id.clone();
+        region.run(second, Command::ChangeEntity { arn: USER.to_owned(), id, change });
+    };
+    let is_disabled = |mut backup: Region, source: Region| {
+        backup.merge(200, &[source.source()], 0);
+        backup.state.principal(&USER.parse().expect("an ARN")).expect("the user").is_disabled()
+    };
+    for version in [RegionVersion::KEY_STORES, RegionVersion::NEWEST] {
+        let with_user = || {
+            let (state, store) = region_of(version);
+            let (mut region, arn) = (Region { state, store }, USER.parse().expect("an ARN"));
+            let kinds = PrincipalKinds { user: true, ..PrincipalKinds::default() };
+            region.run(10, Command::CreatePrincipal { arn, kinds, certificate: None });
+            region
+        };
+        let restricted = || {
+            let mut region = with_user();
+            change(&mut region, 20, EntityChange::Detach(policy()));
+            region
+        };
+        let restored = |mut region: Region, later| {
+            region.merge(100, &[], 0);
+            change(&mut region, 110, later);
+            region
+        };
+        let unaware = || restored(with_user(), EntityChange::Untag(Vec::new()));
+        assert!(is_disabled(unaware(), restricted()) && is_disabled(restricted(), unaware()));
+        let aware = || restored(restricted(), EntityChange::Attach(policy()));
+        assert!(!is_disabled(aware(), restricted()) && !is_disabled(restricted(), aware()));
+    }
 }
