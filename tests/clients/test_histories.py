@@ -162,3 +162,27 @@ def test_a_change_after_a_restore_does_not_hide_a_lost_revocation(two):
     assert not there.visiting(user).works(f"key encrypt {key}")
     assert there.conflicts() == {(user.arn, "reverted"), (user.arn, "disabled")}
     wait_until(lambda: not here.visiting(user).works(f"key encrypt {key}"))
+
+
+def test_a_promoted_survivor_restarts_alone_until_the_lost_region_returns(two):
+    lost, survivor = two
+    key = lost.multi_region_key(survivor)
+
+    def restart():
+        survivor.freeze()
+        survivor.start_again()
+
+    lost.regions.fault("down", lost.region)
+    survivor(f"region promote --lost {lost.region} --force")
+    for _ in range(2):
+        restart()
+        wait_until(lambda: survivor.works(f"key encrypt {key}"))
+
+    lost.regions.fault("heal")
+    survivor.wait_for_links()
+    witness = lost.principal("witness")
+    wait_until(lambda: survivor.visiting(witness).works(f"key encrypt {key}"))
+    lost.regions.fault("down", lost.region)
+    restart()
+    wait_until(lambda: survivor("region status")["Links"][0]["Failing"])
+    assert "region admit" in survivor.fails(f"key encrypt {key}", status=None)

@@ -318,7 +318,7 @@ impl<L: LocalRegion> Puller<L> {
             first
         };
         let mut applied_page = Ok(());
-        if page.end != applied || after.is_some() || version != peer.version {
+        if page.end != applied || after.is_some() || version != peer.version || peer.is_lost {
             if !self.wait_for_delay(received, &page).await {
                 return Ok(());
             }

@@ -57,6 +57,7 @@ async fn a_forwarded_change_is_never_sent_twice() {
         public_key: Vec::new(),
         endpoints: ["down", "loses responses", "healthy"].map(str::to_owned).to_vec(),
         approved: Timestamp(0),
+        is_lost: false,
         trust: None,
         cursor: Cursor::default(),
     });

@@ -226,12 +226,9 @@ impl<E: Env> RegionLinks<E> {
     /// Runs until this node knows that it may use multi-Region keys.
     pub(crate) async fn run_admission(self: Arc<Self>) {
         while !self.host.node.is_stopped() && !self.admitted.load(Ordering::Relaxed) {
-            let state = self.host.node.state();
             // Without a lease, this node may not know yet that its Region has links.
-            let has_no_links = self.host.node.admit_now().is_ok()
-                && state.region.is_some()
-                && state.peer_regions().next().is_none();
-            if has_no_links || (self.host.node.leads() && self.links.has_caught_up()) {
+            let is_alone = self.host.node.admit_now().is_ok_and(|state| self.is_alone(&state));
+            if is_alone || (self.host.node.leads() && self.links.has_caught_up()) {
                 self.admitted.store(true, Ordering::Relaxed);
                 return;
             }
@@ -253,6 +250,16 @@ impl<E: Env> RegionLinks<E> {
             }
             self.host.env().sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns whether no other Region is left to confirm this one's disks. One that an operator
+    /// has declared lost is still asked once: the disks may be from before its return.
+    fn is_alone(&self, state: &State) -> bool {
+        state.region.is_some()
+            && state.peer_regions().all(|peer| {
+                let link = self.links.get(&peer.region);
+                peer.is_lost && link.failing.is_some() && link.last_contact.is_none()
+            })
     }
 
     /// Returns whether this node may use multi-Region keys.

@@ -341,6 +341,9 @@ pub struct PeerRegion {
     /// `None` leaves an existing link as narrow as it is.
     #[serde(with = "crate::codec::Since::<5>")]
     pub trust: Option<crate::LinkTrust>,
+    /// Whether an operator has promoted this Region in its place, and it has not responded since.
+    #[serde(with = "crate::codec::Since::<10>")]
+    pub is_lost: bool,
 }
 
 /// A position in a Region's feed.

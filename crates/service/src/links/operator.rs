@@ -112,6 +112,7 @@ impl<E: Env> RegionLinks<E> {
             cursor: Cursor::default(),
             version: RegionVersion::OLDEST,
             trust,
+            is_lost: false,
         };
         self.host.change(call.deadline, Command::AddRegion { peer }).await?;
         Ok((attested.region, attested.region_id))
@@ -279,7 +280,8 @@ impl<E: Env> RegionLinks<E> {
                 keys.len()
             )));
         }
-        for chunk in keys.chunks(PROMOTIONS_PER_COMMAND) {
+        // Even without a key, one command records that the Region is lost.
+        for chunk in keys.chunks(PROMOTIONS_PER_COMMAND).chain(keys.is_empty().then_some(&[][..])) {
             let command = Command::Promote { lost: lost.clone(), keys: chunk.to_vec() };
             self.host.change(deadline, command).await?;
         }

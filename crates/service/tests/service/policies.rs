@@ -148,6 +148,7 @@ fn peer_of_version(version: RegionVersion) -> PeerRegion {
         public_key: vec![4; 65],
         endpoints: vec!["127.0.0.1:1".to_owned()],
         approved: Timestamp(0),
+        is_lost: false,
         cursor: Cursor::default(),
         version,
         trust: None,

@@ -65,7 +65,7 @@ impl Tx<'_> {
         access_keys: &[AccessKeyUpdate],
         entities: &[Entity],
     ) -> Outcome {
-        let peer = PeerRegion::clone(self.linked_region(from)?);
+        let peer = PeerRegion { is_lost: false, ..PeerRegion::clone(self.linked_region(from)?) };
         let ids: BTreeSet<KeyId> = keys.iter().map(|update| update.view.key).collect();
         if ids.len() < keys.len() {
             // The checks below judge each update without the others.

@@ -276,6 +276,7 @@ impl Tx<'_> {
     /// Makes replica keys in this Region the primary keys, in place of those in a lost Region.
     pub(super) fn promote(&mut self, lost: &Region, keys: &[KeyId]) -> Outcome {
         let own_region = self.own_region()?;
+        self.mark_lost(lost);
         for id in keys {
             let Some(key) = self.state.key(id).cloned() else { continue };
             let Ok((mut row, mut replication)) = self.replication(&key) else { continue };

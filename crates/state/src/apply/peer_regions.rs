@@ -85,6 +85,15 @@ impl Tx<'_> {
         DONE
     }
 
+    /// Remembers that an operator has declared a Region lost, until its feed is merged again.
+    pub(super) fn mark_lost(&mut self, region: &Region) {
+        if self.state.version() >= RegionVersion::HISTORIES
+            && let Some(peer) = self.state.peer_region(region)
+        {
+            self.put_peer_region(PeerRegion { is_lost: true, ..PeerRegion::clone(peer) });
+        }
+    }
+
     /// Stores a link that an operator has added or changed.
     fn put_link(&mut self, peer: PeerRegion) {
         let known = self.state.peer_region(&peer.region);

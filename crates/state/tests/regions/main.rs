@@ -116,6 +116,7 @@ impl TestRegion {
                 public_key: vec![4; 65],
                 endpoints: vec!["127.0.0.1:1".to_owned()],
                 approved: Timestamp(0),
+                is_lost: false,
                 trust: None,
                 cursor: Cursor::default(),
             },
