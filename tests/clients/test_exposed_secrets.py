@@ -13,6 +13,7 @@ import time
 import boto3
 import pytest
 from botocore.exceptions import ClientError
+from parity import reference
 from production import Region
 from support import OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, reserve_ports, wait_until
 from test_access_commands import FAILED, IAM, USAGE, Person, column, find
@@ -328,6 +329,21 @@ def test_any_leader_continues_after_a_kill_and_ends_the_sessions(binary, tmp_pat
         key = earlier.create_key()["KeyMetadata"]["KeyId"]
         ciphertext = earlier.encrypt(KeyId=key, Plaintext=b"secret")["CiphertextBlob"]
         authority = operator("cluster ca")
+        external = earlier.create_key(Origin="EXTERNAL")["KeyMetadata"]["KeyId"]
+
+        def prepare_import():
+            algorithm = "RSAES_OAEP_SHA_256"
+            wrapping = new_session().get_parameters_for_import(
+                KeyId=external, WrappingAlgorithm=algorithm, WrappingKeySpec="RSA_2048"
+            )
+            return {
+                "KeyId": external,
+                "ImportToken": wrapping["ImportToken"],
+                "EncryptedKeyMaterial": reference.wrap(wrapping["PublicKey"], algorithm, bytes(32)),
+                "ExpirationModel": "KEY_MATERIAL_DOES_NOT_EXPIRE",
+            }
+
+        exposed_import = prepare_import()
 
         absent = region.nodes[2]
         absent.stop()
@@ -362,6 +378,9 @@ def test_any_leader_continues_after_a_kill_and_ends_the_sessions(binary, tmp_pat
         with pytest.raises(ClientError, match="UnrecognizedClientException"):
             earlier.decrypt(CiphertextBlob=ciphertext)
         assert new_session().decrypt(CiphertextBlob=ciphertext)["Plaintext"] == b"secret"
+        with pytest.raises(ClientError, match="ExpiredImportTokenException"):
+            new_session().import_key_material(**exposed_import)
+        new_session().import_key_material(**prepare_import())
 
         # The nodes that a recovery leaves behind know the new secrets, and nothing waits for them.
         authority = operator("cluster ca")

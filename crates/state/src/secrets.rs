@@ -232,6 +232,13 @@ impl State {
         self.secret_replacement.as_ref().filter(|row| row.completed.is_none())
     }
 
+    /// Returns whether a secret is sealed under a domain key that an operator has declared exposed.
+    #[must_use]
+    pub fn is_exposed(&self, secret: &SealedToken) -> bool {
+        let is_known = secret.domain_key_id().is_some_and(|id| self.domain_keys.contains_key(&id));
+        is_known && self.secret_replacement.as_ref().is_some_and(|row| !row.protects(self, secret))
+    }
+
     /// Returns whether a replacement has removed the recovery key with this public part.
     #[must_use]
     pub fn is_exposed_recovery_key(&self, public_key: &[u8]) -> bool {

@@ -109,6 +109,14 @@ impl<E: Env> Keys<E> {
         request: &ImportKeyMaterialRequest,
     ) -> Result<(KeyMaterialId, SealedToken), KmsError> {
         let token = SealedToken::from_bytes(request.import_token.clone());
+        if ctx.state.is_exposed(&token) {
+            return Err(KmsError::new(
+                ErrorCode::ExpiredImportTokenException,
+                "the import token is from before the replacement of the Region's secrets, so its \
+                 wrapping key may be exposed: call GetParametersForImport again, once `keyward \
+                 secrets status` no longer waits for the domain key",
+            ));
+        }
         if let Some(id) = token.domain_key_id().filter(|id| ctx.state.domain_keys.contains_key(id))
         {
             self.host.open_domain_key(ctx.state, id).await?;
