@@ -1,5 +1,6 @@
 """A restore keeps the keys that still exist, and names the others (docs/operate/backups.md)."""
 
+import gzip
 import hashlib
 import json
 import os
@@ -7,6 +8,7 @@ import re
 import shutil
 import subprocess
 import types
+import zlib
 
 import pytest
 from backup_support import mock_s3
@@ -145,6 +147,21 @@ def test_the_plan_names_the_losses_that_the_store_reveals(site, lost):
     whole = site.nobody(f"{command} --store store --merge later.snapshot --refuse-losses")
     assert whole["RevocationsLost"] == [] and whole["AuditChecked"].startswith("1 trail")
     assert files(site.data) == before
+
+
+def test_the_plan_notices_a_record_that_was_changed_to_hide_a_revocation(site, lost, tmp_path):
+    def forge(line):
+        start, _, rest = re.split(rb'(?<="crc32":")(\w{8})"', line[0].replace(b"DisableKey", b"EnableKey"))
+        return b'%s%08x"%s' % (start, zlib.crc32(rest), rest)
+
+    store = shutil.copytree(site.data / "store", tmp_path / "store")
+    for file in store.rglob("*.jsonl.gz"):
+        file.write_bytes(gzip.compress(re.sub(rb'(?m)^.*"DisableKey".*', forge, gzip.decompress(file.read_bytes()))))
+    command = f"{RESTORE} --dry-run {site.machine('misled')} --store {store}"
+    plan = site.nobody(command)
+    assert plan["AuditChecked"].startswith("incomplete")
+    assert any("does not match its chain hash" in warning for warning in plan["Warnings"])
+    assert "may hide" in site.nobody.fails(f"{command} --merge later.snapshot --refuse-losses", status=FAILED)
 
 
 @pytest.mark.parametrize(

@@ -101,6 +101,17 @@ impl Verification {
         self.advance(files, dir, &|| 0, &|| true).map(|()| self)
     }
 
+    /// Checks the end of a trail, from the segment that has the record `from`. Blocks on the disk.
+    pub fn of_end(
+        files: &dyn Files,
+        dir: &Path,
+        from: u64,
+        heads: Vec<ChainHead>,
+    ) -> Result<Self, ReadError> {
+        let first = list(files, dir)?.into_iter().rfind(|first| *first <= from).unwrap_or(from);
+        Self { next_segment: first, ..Self::new(&CommittedHeads { first, heads }) }.run(files, dir)
+    }
+
     /// Checks one segment, and further ones while `goes_on` returns true. `removed_before` returns
     /// how far the running node has applied its retention by now.
     pub(crate) fn advance(

@@ -57,7 +57,7 @@ pub struct RestoreArgs {
     /// Check all inputs and show the plan, but change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Fail if the plan lists lost keys or key material, or a newer snapshot
+    /// Fail if the plan lists lost keys or key material, a newer snapshot, or a damaged audit trail
     #[arg(long)]
     refuse_losses: bool,
     /// Restore a copy for tests, which serves only on loopback, has credentials of its own, and
@@ -102,6 +102,11 @@ pub async fn restore(
             Some(name) => RestoreError::NewerSnapshot(name).into(),
             None => RestoreError::LosesKeys.into(),
         });
+    }
+    if args.refuse_losses && !plan.audit.damaged.is_empty() {
+        let why = plan.audit.damaged.into_values().collect::<Vec<_>>().join("; ");
+        return Err(Failure::new(format!("an audit trail may hide lost keys: {why}"))
+            .next("use an intact copy of the trail, or restore without --refuse-losses"));
     }
     if !args.dry_run {
         report.print_result(&install::install(args, &plan, offline_hsm).await?);

@@ -1,11 +1,14 @@
 //! Finds in audit trails the changes that neither the backup nor a source has. The records are only
-//! reported: their chains are not checked here, and nothing is changed because of them.
+//! reported, and nothing is changed because of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use keyward_audit::{Filter, Order, RealFiles, event_time, node_of};
+use keyward_audit::{
+    ChainHash, ChainHead, Filter, Order, RealFiles, Verification, event_time, node_of,
+};
 use keyward_model::{KeyId, NodeId};
 use keyward_state::State;
 use serde_json::Value;
@@ -48,6 +51,8 @@ const RESTRICTIONS: [&str; 22] = [
 pub struct Trail {
     directory: PathBuf,
     known_until_ms: i64,
+    /// What its node has committed, according to the backup and the sources.
+    heads: Vec<ChainHead>,
 }
 
 /// What the trails show.
@@ -57,7 +62,7 @@ pub struct AuditLosses {
     pub trails: usize,
     /// The time of the newest record.
     pub newest_ms: Option<i64>,
-    /// The trails that could not be read to their end, with the first error of each.
+    /// The trails that are damaged or were changed, with the first problem of each.
     pub damaged: BTreeMap<PathBuf, String>,
     /// Keys that were created, and that the restored Region does not know.
     pub keys: BTreeSet<KeyId>,
@@ -70,7 +75,11 @@ pub struct AuditLosses {
 
 /// Returns the trails in the source directories, and the copies in `stored`. `backup_ms` is when
 /// the snapshot was taken.
-pub fn trails(backup_ms: i64, sources: &Sources, stored: &[PathBuf]) -> Vec<Trail> {
+pub fn trails(
+    (backup, backup_ms): (&State, i64),
+    sources: &Sources,
+    stored: &[PathBuf],
+) -> Vec<Trail> {
     let ends = sources.states().zip(&sources.origins).map(|(state, origin)| match origin {
         Origin::Snapshot { taken_ms } => (state, *taken_ms),
         Origin::Directory(_) => (state, state.time.0 - state.clock_offset_ms),
@@ -83,7 +92,10 @@ pub fn trails(backup_ms: i64, sources: &Sources, stored: &[PathBuf]) -> Vec<Trai
     };
     let trail = |directory: PathBuf, margin_ms: i64| {
         let node = node_of(&RealFiles, &directory).ok().flatten();
-        Trail { known_until_ms: known_until(node) + margin_ms, directory }
+        let states = std::iter::once(backup).chain(sources.states());
+        let heads = states.filter_map(|it| it.audit_chains.get(&node?)).flat_map(|it| &it.heads);
+        let heads = heads.map(|it| ChainHead { sequence: it.sequence, hash: ChainHash(it.hash) });
+        Trail { known_until_ms: known_until(node) + margin_ms, directory, heads: heads.collect() }
     };
     let own = sources.origins.iter().filter_map(|origin| match origin {
         Origin::Directory(data) => Some(data.join("audit")).filter(|audit| audit.is_dir()),
@@ -117,17 +129,17 @@ impl AuditLosses {
             Ok(entries) => entries,
             Err(error) => return self.note_damage(trail, &error),
         };
-        let mut has_records = false;
+        let mut sequences: Option<RangeInclusive<u64>> = None;
         for entry in entries {
-            let line = match entry {
-                Ok(entry) => entry.line,
+            let (line, sequence) = match entry {
+                Ok(entry) => (entry.line, entry.sequence),
                 Err(error) => {
                     self.note_damage(trail, &error);
                     continue;
                 }
             };
+            sequences = Some(sequence..=sequences.map_or(sequence, |read| *read.end()));
             let Some(time) = time_of(&line) else { continue };
-            has_records = true;
             self.newest_ms = self.newest_ms.max(Some(time));
             if time < trail.known_until_ms - 2 * CALL_MS_MAX {
                 break;
@@ -140,7 +152,23 @@ impl AuditLosses {
                 self.add(&record, time, time > trail.known_until_ms, restored);
             }
         }
-        self.trails += usize::from(has_records);
+        if let Some(sequences) = sequences {
+            self.trails += 1;
+            self.verify(trail, &sequences);
+        }
+    }
+
+    /// Checks the chain of the records that were read. A copy may end before the last head.
+    fn verify(&mut self, trail: &Trail, read: &RangeInclusive<u64>) {
+        let heads = trail.heads.iter().filter(|head| read.contains(&head.sequence)).copied();
+        match Verification::of_end(&RealFiles, &trail.directory, *read.start(), heads.collect()) {
+            Ok(verified) => {
+                if let Some(finding) = verified.findings.first() {
+                    self.damaged.entry(trail.directory.clone()).or_insert(finding.to_string());
+                }
+            }
+            Err(error) => self.note_damage(trail, &error),
+        }
     }
 
     fn note_damage(&mut self, trail: &Trail, error: &keyward_audit::ReadError) {

@@ -100,7 +100,7 @@ impl Plan {
             changes.operator = (first.operator.as_ref())
                 .map(|it| (it.arn.clone(), (it.issued.serial.clone(), it.issued.not_after)));
             let (result, ended) = preview_restore(state, &changes).map_err(Failure::from_error)?;
-            let trails = audit_losses::trails(header.taken_ms, &sources, &stored_trails);
+            let trails = audit_losses::trails((state, header.taken_ms), &sources, &stored_trails);
             let audit = AuditLosses::find(&trails, &result);
             Ok(Self {
                 header,

@@ -110,6 +110,9 @@ impl Report<'_> {
     fn audit_check(&self) -> String {
         let audit = &self.plan.audit;
         match audit.newest_ms.map(format_time) {
+            _ if !audit.damaged.is_empty() => {
+                "incomplete: a trail is damaged or was changed; see the warnings".to_owned()
+            }
             Some(newest) if audit.trails == 1 => format!("1 trail, which ends at {newest}"),
             Some(newest) => format!("{} trails, of which the last ends at {newest}", audit.trails),
             None => "not checked: neither --store nor --merge has audit records".to_owned(),
