@@ -124,6 +124,17 @@ def test_a_source_that_does_not_open_is_named_with_the_fix(site, lost):
     assert "--roots-of" in restored["Warnings"][-1]
 
 
+@pytest.mark.parametrize("file", ["keyward.toml", "data/roots.toml"])
+def test_the_root_of_a_mounted_disk_is_taken_from_that_disk(site, lost, tmp_path, file):
+    own = tmp_path / "node"
+    found = shutil.copytree(site.data / "first", tmp_path / "media" / own.relative_to("/"))
+    (found / file).write_text((found / file).read_text().replace(str(site.data / "first"), str(own)))
+    site.nobody(f"{RESTORE} --config {own}/keyward.toml --data {own}/data --address 127.0.0.1:1")
+    (own / "data").rename(own / "before")
+    merged = site.nobody(f"{RESTORE} --config {own}/keyward.toml --merge {found}/data --roots-of {found}/{file}")
+    assert (sorted(merged["KeysMerged"]), merged["KeysLost"]) == (lost.new_keys, [])
+
+
 def test_the_plan_names_the_losses_that_the_store_reveals(site, lost):
     before = files(site.data)
     command = f"{RESTORE} --dry-run {site.machine('planned')}"

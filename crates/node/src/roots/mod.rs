@@ -283,7 +283,7 @@ pub fn open_offline(
     let mut roots = OfflineRoots::default();
     let mut other_sections = Vec::new();
     for path in others {
-        other_sections.extend(read_root_sections(path)?);
+        other_sections.extend(read_root_sections(path)?.into_iter().map(|it| it.on_disk_of(path)));
     }
     let allow_unlocked = config.hsm.allow_unlocked;
     for (spec, is_own) in

@@ -138,12 +138,34 @@ impl RootSpec {
         self.options().new_file()
     }
 
+    fn own_file(&self) -> Option<&Path> {
+        match self {
+            Self::Shamir(options) => Some(&options.path),
+            _ => self.new_file(),
+        }
+    }
+
+    /// Finds this root's files if `named_in` is on another machine's disk, which is mounted here.
+    /// The same paths on this machine are those of its own root.
+    pub(super) fn on_disk_of(mut self, named_in: &Path) -> Self {
+        let below = |mount: &Path, path: &Path| {
+            Some(mount.join(path.strip_prefix("/").ok()?)).filter(|moved| moved.is_file())
+        };
+        let named_in = real_path(named_in);
+        let has_root = |mount: &&Path| self.own_file().and_then(|it| below(mount, it)).is_some();
+        if let Some(mount) = named_in.ancestors().find(has_root) {
+            for path in self.paths() {
+                if let Some(moved) = below(mount, path) {
+                    *path = moved;
+                }
+            }
+        }
+        self
+    }
+
     /// Returns this root's own file if `other` names it too, under any name.
     pub(super) fn file_used_by(&self, other: &Self) -> Option<&Path> {
-        let own = match self {
-            Self::Shamir(options) => options.path.as_path(),
-            _ => self.new_file()?,
-        };
+        let own = self.own_file()?;
         let (real, mut other) = (real_path(own), other.clone());
         let is_used = other.paths().into_iter().any(|path| real_path(path) == real);
         is_used.then_some(own)
