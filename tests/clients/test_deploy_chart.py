@@ -309,9 +309,12 @@ def test_the_repairs_of_the_page_run_twice_and_lose_nothing_with_a_wrong_key(rel
     release.upgrade("bootstrap.found=false")
     app, blobs = release.access_key(), []
 
-    def back_up_new_key(job):
+    def use_new_key():
         key = release.kms(app, NODES[0], "create_key")["KeyMetadata"]["KeyId"]
         blobs.append(release.kms(app, NODES[0], "encrypt", KeyId=key, Plaintext=b"kept")["CiphertextBlob"])
+
+    def back_up_new_key(job):
+        use_new_key()
         release.back_up(job)
 
     def assert_served(name):
@@ -340,8 +343,11 @@ def test_the_repairs_of_the_page_run_twice_and_lose_nothing_with_a_wrong_key(rel
     release.wait(NODES[2])
     assert_served(NODES[2])
 
-    for attempt in ["first", "second"]:
+    for attempt, sources in [("first", "keyward-0"), ("second", "'keyward-1 keyward-0/.'")]:
         back_up_new_key(attempt)
+        # Only the old volumes have this key, and only their roots open it.
+        release.keyward("cluster", "rotate-domain-key")
+        use_new_key()
         kubelet.stop(*kubelet.running)
         volumes, data = claims(), contents()
         if attempt == "first":
@@ -351,7 +357,7 @@ def test_the_repairs_of_the_page_run_twice_and_lose_nothing_with_a_wrong_key(rel
             assert "recovery key" in release.failure
             assert (claims(), contents(), namespace.secret("recovery")) == (volumes, data, None)
             (files / "right.key").rename(files / "recovery.key")
-        assert release.paste("Restore") == 0
+        assert release.paste("Restore", ("merge=keyward-0", f"merge={sources}")) == 0, release.failure
         assert claims() == volumes and contents().items() > data.items() and not namespace.secret("recovery")
         release.start(*NODES)
         release.wait(NODES[0])

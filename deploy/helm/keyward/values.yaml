@@ -90,6 +90,7 @@ restore:
   caFile: ""            # the Secret's key with the Region's CA file, if the recovery key is not pinned
   snapshot: ""          # a name from `keyward backup list`; default: the newest
   directory: ""         # a new directory of that volume, so that its data stays; default: storage.directory
+  merge: ""             # pods whose old data is merged, separated by spaces: POD, or POD/DIRECTORY
 
 resources:
   requests: {cpu: 500m, memory: 512Mi}

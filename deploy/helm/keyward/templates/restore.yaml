@@ -1,5 +1,8 @@
 {{- $restore := .Values.restore }}
 {{- $name := include "keyward.name" . }}
+{{- $sources := splitList " " ($restore.merge | default "") | compact | uniq }}
+{{- $first := print $name "-0" }}
+{{- $others := dict }}
 {{- if $restore.keySecret }}
 {{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print "data-" $name "-0")) }}
 # The volume of the first pod, unless that has one. The StatefulSet finds it by its name.
@@ -47,6 +50,11 @@ spec:
             - /tmp/snapshot
             # No operator's key may stay on a node's volume. The operators of the snapshot keep theirs.
             - --operator-out=/run/discarded
+            - {{ print "--store=" (.Values.backup.s3.url | default (print "/mnt/store/" .Values.region)) | quote }}
+            {{- range $number, $_ := $sources }}
+            - --merge=/mnt/{{ $number }}/var/lib/keyward/data
+            - --roots-of=/mnt/{{ $number }}/var/lib/keyward/data/roots.toml
+            {{- end }}
             {{- range $restore.keyFiles }}
             - {{ print "--recovery-key=/etc/keyward/recovery/" . | quote }}
             {{- end }}
@@ -55,10 +63,23 @@ spec:
             {{- end }}
           env:
             - {name: POD_NAME, value: {{ $name }}-0}
+            {{- include "keyward.storeVariables" . | nindent 12 }}
             {{- include "keyward.settings" . | trim | nindent 12 }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             {{- include "keyward.dataMount" ($restore.directory | default .Values.storage.directory | default "") | nindent 12 }}
+            {{- range $number, $source := $sources }}
+            {{- $parts := split "/" $source }}
+            {{- $directory := $parts._1 | default $.Values.storage.directory | default "." }}
+            {{- $volume := eq $parts._0 $first | ternary "data" (print "data-" $parts._0) }}
+            {{- if ne $volume "data" }}{{ $_ := set $others $volume true }}{{ end }}
+            - {name: {{ $volume }}, mountPath: /mnt/{{ $number }}/var/lib/keyward, readOnly: true{{ if ne $directory "." }}, subPath: {{ quote $directory }}{{ end }}}
+            {{- end }}
+            {{- if not .Values.backup.s3.url }}
+            - {name: store, mountPath: /mnt/store, readOnly: true}
+            {{- else if .Values.backup.s3.caSecret }}
+            {{- include "keyward.mount" "store-ca" | nindent 12 }}
+            {{- end }}
             - {name: work, mountPath: /tmp}
             - {name: discarded, mountPath: /run/discarded}
             {{- include "keyward.mount" "recovery" | nindent 12 }}
@@ -66,6 +87,10 @@ spec:
       volumes:
         - name: data
           persistentVolumeClaim: {claimName: data-{{ $name }}-0}
+        {{- range $claim, $_ := $others }}
+        - name: {{ $claim }}
+          persistentVolumeClaim: {claimName: {{ $claim }}}
+        {{- end }}
         - {name: discarded, emptyDir: {medium: Memory}}
         {{- include "keyward.secretVolume" (concat (list "recovery" $restore.keySecret) $restore.keyFiles (list $restore.caFile) | compact) | nindent 8 }}
         {{- include "keyward.storeVolumes" . | nindent 8 }}
