@@ -25,6 +25,9 @@ const NODE_ADDRESSES_MAX: usize = 1000;
 /// At the limit on rejected calls, this many still get a response each second, so that the caller
 /// learns the reason.
 const REJECTED_CALLS_PER_SECOND: usize = 10;
+/// How many calls that were in flight at the limit count against the following seconds. A client is
+/// then still served again within a minute.
+const REJECTED_CALLS_OWED_MAX: usize = 500;
 
 /// Something that each identity can use a limited amount of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -286,9 +289,21 @@ impl IdentityLimits {
 
     /// Counts a call that was rejected because of its caller.
     pub fn record_rejection(&self, now: Duration) {
+        self.count_rejection(now, 0);
+    }
+
+    /// Like [`Self::record_rejection`], for a call that was admitted below the limit, and so has its
+    /// audit record even if other calls have reached the limit since.
+    pub fn record_admitted_rejection(&self, now: Duration) {
+        self.count_rejection(now, REJECTED_CALLS_OWED_MAX);
+    }
+
+    fn count_rejection(&self, now: Duration, owed_max: usize) {
         let mut rejections = self.rejections.lock();
-        rejections.count = (rejections.update(now) + 1).min(self.max.rejected_calls_per_client);
-        let is_blocked = rejections.count == self.max.rejected_calls_per_client;
+        if rejections.update(now) < self.max.rejected_calls_per_client + owed_max {
+            rejections.count += 1;
+        }
+        let is_blocked = rejections.count >= self.max.rejected_calls_per_client;
         self.is_blocked.store(is_blocked, Ordering::Relaxed);
     }
 
@@ -299,7 +314,7 @@ impl IdentityLimits {
 
     fn is_blocked_at(&self, now: Duration) -> bool {
         let mut rejections = self.rejections.lock();
-        let is_blocked = rejections.update(now) == self.max.rejected_calls_per_client;
+        let is_blocked = rejections.update(now) >= self.max.rejected_calls_per_client;
         self.is_blocked.store(is_blocked, Ordering::Relaxed);
         is_blocked
     }
@@ -462,6 +477,16 @@ mod tests {
         assert!(!reject(REJECTED_CALLS_PER_SECOND - 1, later), "some more each second");
         assert!(reject(1, later));
         assert!(!limits.open("b".to_owned()).expect("a connection").limits().is_blocked());
+    }
+
+    #[test]
+    fn calls_in_flight_at_the_limit_count_against_the_following_seconds() {
+        for (in_flight, seconds) in [(100, 10), (100_000, 50)] {
+            let client = ConnectionLimits::default().of_address(ipv4(1));
+            (0..REJECTED_CALLS_MAX + in_flight).for_each(|_| client.record_admitted_rejection(NOW));
+            assert!(client.is_blocked_at(NOW + Duration::from_secs(seconds)));
+            assert!(!client.is_blocked_at(NOW + Duration::from_secs(seconds + 1)));
+        }
     }
 
     #[test]

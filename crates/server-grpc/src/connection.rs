@@ -149,7 +149,7 @@ impl ConnectionContext {
         if !is_rejection {
             return;
         }
-        self.limits.record_rejection(RealEnv.boot_now());
+        self.limits.record_admitted_rejection(RealEnv.boot_now());
         if self.rejected.fetch_add(1, Ordering::Relaxed) + 1 == REJECTED_CALLS_PER_CONNECTION_MAX {
             self.finish.notify_one();
         }

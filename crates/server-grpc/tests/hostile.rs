@@ -335,23 +335,19 @@ async fn rejected_calls_do_not_fill_the_audit_trail() {
 
     // The disabled principal opens new connections, again and again.
     let mut completed = 0;
-    for _ in 0..100 {
+    for _ in 0..30 {
         let client = KeyServiceClient::new(server.channel(&server.user));
         let encrypt = || {
             let (mut client, request) = (client.clone(), encrypt(&key, 200_000));
             async move { client.encrypt(request).await.expect_err("it is disabled").code() }
         };
-        let codes = future::join_all((0..10).map(|_| encrypt())).await;
+        let codes = future::join_all((0..100).map(|_| encrypt())).await;
         completed += codes.iter().filter(|code| **code == Code::Unauthenticated).count();
     }
     let seconds = usize::try_from((RealEnv.boot_now() - began).as_secs()).unwrap();
     let after = server.audit_records().await;
     let records = after.0 - flooded.0;
-    // The calls of one connection can all be admitted before the first of them is rejected.
-    assert!(
-        records < 300 + (10 + 10) * seconds,
-        "{records} records, {completed} responses, {seconds} s"
-    );
+    assert!(records < 300 + 10 * seconds, "{records} records, {completed} responses, {seconds} s");
     let bytes = (after.1 - flooded.1) / records.max(1);
     assert!(bytes < 3000, "{bytes} bytes for each record");
     assert!(before.0 < after.0);
