@@ -250,6 +250,14 @@ bugs! {
     RotationUndone "rotation-undone"
     /// A Region keeps the rows and grants that their home Region has lost.
     LostRowsKept "lost-rows-kept"
+    /// A restored copy excludes a node of the original for good, if that node has no leader.
+    CopyExcludesOriginal "copy-excludes-original"
+    /// A restore takes no key material from a later source.
+    LaterMaterialIgnored "later-material-ignored"
+    /// A restored copy confirms key material in place of the real Region.
+    CopyConfirmsMaterial "copy-confirms-material"
+    /// A change of an IAM entity after a return replaces a lost restriction unnoticed.
+    LostRestrictionOverwritten "lost-restriction-overwritten"
 
     // Founding.
     /// A founder needs only a majority of its peers.

@@ -135,6 +135,8 @@ pub struct Cluster {
     region: Region,
     /// The network to other Regions, if there are any.
     inter_region: Option<Arc<InterRegionNetwork>>,
+    /// The place of the first machine in that network. Other Regions know only those from zero.
+    first_address: usize,
     timers: Timers,
     rates_ppm: Vec<i64>,
     snapshots: SnapshotConfig,
@@ -232,6 +234,7 @@ impl Cluster {
             seed,
             region,
             inter_region,
+            first_address: 0,
             timers: plan.timers,
             rates_ppm: plan.clocks.iter().map(|(clock, _)| clock.rate_ppm()).collect(),
             snapshots: plan.snapshots,
@@ -408,9 +411,10 @@ impl Cluster {
         self.note_running(index);
         let kms = Kms::new(Arc::clone(&node), hsm, root_store, audit, true);
         if let Some(inter_region) = &self.inter_region {
-            let transport = inter_region.transport(&self.region, index, process);
+            let address = self.first_address + index;
+            let transport = inter_region.transport(&self.region, address, process);
             kms.links.set_region_transport(edge.link_transport(transport));
-            inter_region.register(&self.region, index, process, (&kms, &edge));
+            inter_region.register(&self.region, address, process, (&kms, &edge));
         }
         kms.issuers.set_client(Arc::new(crate::web_identity_callers::SimulatedIssuers));
         kms.key_stores.set_connector(self.key_stores.connector(index));
@@ -442,7 +446,7 @@ impl Cluster {
         drop(machines);
         self.network.unregister(id);
         if let Some(inter_region) = &self.inter_region {
-            inter_region.unregister(&self.region, index);
+            inter_region.unregister(&self.region, self.first_address + index);
         }
         self.world.kill(process);
         drop(running);

@@ -113,6 +113,9 @@ impl<E: Env> Node<E> {
             }
             let given_up_by = *self.given_up_by.lock();
             if let Some(from) = given_up_by {
+                if on(Bug::CopyExcludesOriginal) {
+                    return self.exclude(Exclusion::Rejected("it was given up".to_owned())).await;
+                }
                 let voters = self.leases.voters().into_iter().flatten().collect();
                 let verdicts = self.request_disk_verdicts(&voters).await;
                 if self.has_leader() || verdicts.values().any(DiskVerdict::continues_region) {

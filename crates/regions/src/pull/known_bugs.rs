@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::Timestamp;
-use keyward_state::{ForeignPrincipal, KeyView, Lineage, State};
+use keyward_state::{Entity, ForeignPrincipal, KeyView, Lineage, State};
 
 /// Returns the view as this Region sends it. With certain known bugs switched on, parts are
 /// missing.
@@ -23,6 +23,15 @@ pub(super) fn sabotage_sent_view(mut view: KeyView) -> KeyView {
 pub(super) fn sabotage_sent_principal(mut sent: ForeignPrincipal) -> ForeignPrincipal {
     if on(Bug::DisabledPrincipalNotReported) {
         sent.principal.disable_counts.clear();
+    }
+    sent
+}
+
+/// Returns the entity as this Region sends it. With a certain known bug switched on, a part is
+/// missing.
+pub(super) fn sabotage_sent_entity(mut sent: Entity) -> Entity {
+    if on(Bug::LostRestrictionOverwritten) {
+        sent.changes.clear();
     }
     sent
 }

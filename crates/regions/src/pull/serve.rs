@@ -7,7 +7,7 @@ use keyward_env::sabotage::{Bug, on};
 use keyward_model::Region;
 use keyward_state::{Cursor, FeedEntry, State};
 
-use super::known_bugs::{sabotage_sent_principal, sabotage_sent_view};
+use super::known_bugs::{sabotage_sent_entity, sabotage_sent_principal, sabotage_sent_view};
 use super::{LONG_POLL_TIMEOUT, LocalRegion, PAGE_CHANGES_MAX};
 use crate::link::is_followed;
 use crate::messages::{FeedPage, PullRequest, RegionResponse, encode};
@@ -74,7 +74,7 @@ fn feed_page(state: &State, reader: &Region, request: &PullRequest, now_ms: i64)
             }
             FeedEntry::Entity(entity) => {
                 bytes += encode(entity).len();
-                page.entities.push((*entity).clone());
+                page.entities.push(sabotage_sent_entity((*entity).clone()));
             }
             FeedEntry::Authority(authority) => {
                 bytes += authority.certificate.len();

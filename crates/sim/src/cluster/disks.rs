@@ -8,7 +8,8 @@ use keyward_model::NodeId;
 use keyward_raft::StartError;
 use keyward_state::{DiskCounter, MemStore, Store, StoreFaults, Table, codec};
 
-use super::{AuditDisk, Cluster, CrashKind, MachineRole};
+use super::{AuditDisk, Cluster, CrashKind, INITIAL_NODES, MachineRole};
+use crate::plan::Plan;
 use crate::runtime::HARNESS;
 
 /// The number of copies that are kept of each machine's data directories.
@@ -163,6 +164,24 @@ impl Cluster {
             machine.audit = AuditDisk::default();
         }
         (machine.id, machine.log, machine.state) = (node, log, state);
+    }
+
+    /// Returns a further machine for a copy of this Region, with the roots of the first one. It
+    /// reaches this Region's nodes and the other Regions, even while this Region's links are cut.
+    #[must_use]
+    pub fn machine_for_copy(&self, seed: u64) -> Option<Arc<Self>> {
+        let (region, inter_region) = (self.region.clone(), self.inter_region.clone());
+        let new = Self::of_region(seed, &Plan::calm(seed, 1), &self.world, region, inter_region);
+        let mut copy = Self {
+            network: Arc::clone(&self.network),
+            wall_clocks: Arc::clone(&self.wall_clocks),
+            first_address: INITIAL_NODES,
+            timers: self.timers,
+            ..Arc::into_inner(new)?
+        };
+        let ((record, devices), machine) = (self.record_store(0), &mut copy.machines.get_mut()[0]);
+        (machine.record_store, machine.root_devices) = (record.copied(), devices);
+        Some(Arc::new(copy))
     }
 
     /// Wipes the machine and assigns it to a new node.

@@ -58,7 +58,7 @@ pub(super) struct Source {
 }
 
 /// Calls an action of IAM or STS before any fault. Returns the id of the new session, if any.
-async fn act(
+pub(super) async fn act(
     cluster: &Cluster,
     caller: Arc<Caller>,
     name: &str,

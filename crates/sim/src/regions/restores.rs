@@ -15,7 +15,7 @@ use keyward_model::KeyId;
 
 use super::callers::MultiRegionChange;
 use super::{Regions, RegionsPlan, faults};
-use crate::cluster::operator;
+use crate::cluster::{Cluster, operator};
 use crate::faults::{FaultKind, FaultSchedule};
 use crate::invariants::regions_agree;
 use crate::rng::{RngStream, SimRng};
@@ -26,7 +26,7 @@ use returns::{Image, Return};
 
 const REGIONS: usize = 3;
 /// The steps of a run.
-const STEPS: u32 = 90;
+const STEPS: u32 = 110;
 /// The most keys, and the most principals, that a run creates. With few, steps meet more often.
 const KEYS_MAX: usize = 6;
 const VISITORS_MAX: usize = 5;
@@ -41,6 +41,8 @@ struct Operator {
     rng: SimRng,
     oracle: Oracle,
     images: [Vec<Image>; REGIONS],
+    /// The restored copies that run beside their Regions. No caller uses them.
+    copies: [Option<Arc<Cluster>>; REGIONS],
     /// Whether all machines were off for longer than a waiting period. Certificates last for one.
     had_outage: bool,
     /// For each Region that last started from an image without being told: the image's history.
@@ -58,6 +60,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         rng: SimRng::new(seed, RngStream::Scene),
         oracle: Oracle::default(),
         images: Default::default(),
+        copies: Default::default(),
         had_outage: false,
         untold: [None; REGIONS],
     };
@@ -65,6 +68,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         if let Err(why) = operator.work(seed).await {
             operator.regions.add_violation(why);
         }
+        operator.stop_copies();
     });
     regions.outcome(seed)
 }
@@ -84,6 +88,7 @@ impl Operator {
                 self.look_around().await?;
             }
         }
+        self.stop_copies();
         faults::heal(&self.regions);
         self.settle().await?;
         self.let_deletions_come_due().await;
@@ -96,7 +101,7 @@ impl Operator {
 
     /// Takes a random step, and describes it.
     async fn step(&mut self, number: u32) -> Result<String, String> {
-        let (regions, draw) = (Arc::clone(&self.regions), self.rng.below(100));
+        let (regions, draw) = (Arc::clone(&self.regions), self.rng.below(130));
         let at = self.rng.index(REGIONS);
         let other = (at + 1 + self.rng.index(REGIONS - 1)) % REGIONS;
         let (here, there) = (regions.name(at), regions.name(other));
@@ -156,6 +161,19 @@ impl Operator {
                 self.outage().await?;
                 "all machines are off for longer than a waiting period".to_owned()
             }
+            100..=105 => {
+                self.start_copy(at, number).await?;
+                format!("a restored copy starts beside {here}")
+            }
+            106..=108 => {
+                self.restart(at).await?;
+                format!("{here} restarts")
+            }
+            109..=117 => {
+                let done = self.rotate_with_replicas(primary, key).await?;
+                format!("{owner} rotates {key}, and waits for its replicas: {done}")
+            }
+            118..=129 => self.change_permissions(at).await,
             _ => {
                 regions.inter_region.network.heal();
                 sleep(self.rng.between_ms(100, 7000)).await;

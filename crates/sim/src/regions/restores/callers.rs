@@ -1,20 +1,26 @@
 //! The calls that the operator makes for key owners and users, and what their results must be.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyward_api::{
     CreateKeyRequest, DecryptRequest, DescribeKeyRequest, EncryptRequest, GenerateRandomRequest,
     KeyMetadata, PutKeyPolicyRequest, ReplicateKeyRequest, Request, Response,
     RotateKeyOnDemandRequest,
 };
-use keyward_model::{KeyId, KeyState};
+use keyward_model::{ErrorCode, KeyId, KeyState};
 use keyward_service::Caller;
 
 use super::{Operator, REGIONS, TIMEOUT};
 use crate::cluster::{access_caller, operator};
 use crate::regions::callers::MultiRegionChange;
+use crate::regions::derived_access::act;
 use crate::regions::{MultiRegionSample, Regions};
 use crate::simulation::described_key;
+use crate::sleep;
+
+const DENY_ALL: &str =
+    r#"{"Version":"2012-10-17","Statement":{"Effect":"Deny","Action":"kms:*","Resource":"*"}}"#;
 
 /// A user of every Region, whom the policy of every key denies.
 fn outsider() -> Arc<Caller> {
@@ -53,12 +59,27 @@ impl Regions {
         matches!(&result, Some(Ok(Response::Decrypt(it))) if it.plaintext == sample.plaintext)
     }
 
-    async fn admits(&self, at: usize, number: usize) -> bool {
+    async fn visit(&self, at: usize, number: usize) -> Option<Result<(), ErrorCode>> {
         let request = GenerateRandomRequest { number_of_bytes: Some(8), custom_key_store_id: None };
-        matches!(
-            self.call_region_as(&visitor(number), at, request.into(), TIMEOUT).await,
-            Some(Ok(_))
-        )
+        let result = self.call_region_as(&visitor(number), at, request.into(), TIMEOUT).await?;
+        Some(result.map(drop).map_err(|error| error.code))
+    }
+
+    /// Encrypts with a key, and returns the id of the material too.
+    async fn sample(&self, at: usize, key: KeyId) -> Option<(String, MultiRegionSample)> {
+        let plaintext = key.bytes().to_vec();
+        let request = EncryptRequest {
+            key_id: key.to_string(),
+            plaintext: plaintext.clone(),
+            ..Default::default()
+        };
+        let Response::Encrypt(response) = &self.succeeds(at, request).await? else { return None };
+        let blob = response.ciphertext_blob.clone();
+        let parsed = keyward_hsm::ParsedCiphertext::parse(&blob).expect("a ciphertext");
+        Some((
+            parsed.material_id().to_string(),
+            MultiRegionSample { key, region: at, blob, plaintext },
+        ))
     }
 
     /// Returns how often a visitor was disabled and enabled, by history. Only explains a failure.
@@ -125,6 +146,33 @@ impl Operator {
         is_done
     }
 
+    /// Rotates a key. If new material then encrypts, each replica that worked before must have it.
+    pub(super) async fn rotate_with_replicas(&self, at: usize, key: KeyId) -> Result<bool, String> {
+        let regions = &self.regions;
+        let shared = regions.describe(at, key).await.and_then(|it| it.multi_region_configuration);
+        let listed: Vec<_> = shared.into_iter().flat_map(|it| it.replica_keys).collect();
+        let mut replicas = Vec::new();
+        for other in 0..REGIONS {
+            if listed.iter().any(|replica| replica.region == regions.name(other).as_str()) {
+                replicas.extend(regions.sample(other, key).await.map(|_| other));
+            }
+        }
+        let request = RotateKeyOnDemandRequest { key_id: key.to_string(), ..Default::default() };
+        if regions.succeeds(at, request).await.is_none() {
+            return Ok(false);
+        }
+        sleep(Duration::from_millis(400)).await;
+        let Some((material, sample)) = regions.sample(at, key).await else { return Ok(false) };
+        let is_new = self.oracle.samples.iter().all(|(known, _)| *known != material);
+        for other in replicas {
+            if is_new && !regions.opens(&regions.caller, other, &sample).await {
+                let name = regions.name(other);
+                return Err(format!("A MATERIAL ENCRYPTS TOO EARLY: {name} lacks it for {key}"));
+            }
+        }
+        Ok(is_new)
+    }
+
     /// Schedules the deletion of a key, or cancels it and enables the key.
     pub(super) async fn change_deletion(&mut self, at: usize, key: KeyId) -> String {
         if self.regions.change(at, &MultiRegionChange::CancelDeletion(key)).await {
@@ -171,14 +219,34 @@ impl Operator {
         let is_done = changed.await.is_ok();
         if !disabled {
             let of_images = self.images.iter_mut().flatten().map(|image| &mut image.seen);
-            of_images
-                .chain(&mut self.oracle.seen)
-                .for_each(|seen| _ = seen.disabled.remove(&number));
+            for seen in of_images.chain(&mut self.oracle.seen) {
+                seen.disabled.remove(&number);
+                seen.denied.remove(&number);
+            }
+            self.oracle.barred.remove(&number);
         } else if is_done {
             self.oracle.seen[at].disabled.insert(number);
             self.regions.model.lock().counters.principals_disabled += 1;
         }
         format!("{} sets visitor {number} to disabled={disabled}: {is_done}", self.regions.name(at))
+    }
+
+    /// Gives a visitor a tag, or a policy that denies everything.
+    pub(super) async fn change_permissions(&mut self, at: usize) -> String {
+        if self.oracle.visitors.len() < 3 {
+            return self.create_visitor(at).await;
+        }
+        // The others keep their permissions, so that their calls show whether they are disabled.
+        let number = 1 + self.rng.index(2);
+        let (home, name) = (self.oracle.visitors[number], format!("visitor-{number}"));
+        let (action, [first, second]) = if self.oracle.barred.insert(number) {
+            ("PutUserPolicy", [("PolicyName", "barred"), ("PolicyDocument", DENY_ALL)])
+        } else {
+            ("TagUser", [("Tags.member.1.Key", "team"), ("Tags.member.1.Value", "a")])
+        };
+        let parameters = [("UserName", name.as_str()), first, second];
+        let done = act(&self.regions.clusters[home], operator(), action, &parameters).await;
+        format!("{} calls {action} for visitor {number}: {done:?}", self.regions.name(home))
     }
 
     /// Uses every key and every visitor in every Region.
@@ -188,38 +256,39 @@ impl Operator {
                 self.use_key(at, key).await?;
             }
             for number in 0..self.oracle.visitors.len() {
-                if self.regions.admits(at, number).await {
-                    self.oracle.seen[at].admitted.insert(number);
-                    if self.oracle.seen[at].disabled.contains(&number) {
-                        let name = self.regions.name(at);
-                        return Err(format!(
-                            "A DISABLED CALLER IS ADMITTED: visitor {number} in {name}"
-                        ));
-                    }
-                }
+                self.send_visitor(at, number).await?;
             }
         }
         Ok(())
     }
 
+    async fn send_visitor(&mut self, at: usize, number: usize) -> Result<(), String> {
+        let (name, seen) = (self.regions.name(at), &mut self.oracle.seen[at]);
+        match self.regions.visit(at, number).await {
+            Some(Ok(())) if seen.disabled.contains(&number) => {
+                return Err(format!("A DISABLED CALLER IS ADMITTED: visitor {number} in {name}"));
+            }
+            Some(Ok(())) if seen.denied.contains(&number) => {
+                return Err(format!("A DENIED CALLER IS ADMITTED: visitor {number} in {name}"));
+            }
+            Some(Ok(())) => drop(seen.admitted.insert(number)),
+            Some(Err(ErrorCode::AccessDeniedException)) => {
+                seen.denied.extend(self.oracle.barred.get(&number));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     async fn use_key(&mut self, at: usize, key: KeyId) -> Result<(), String> {
-        let (regions, plaintext) = (Arc::clone(&self.regions), key.bytes().to_vec());
-        let request = EncryptRequest {
-            key_id: key.to_string(),
-            plaintext: plaintext.clone(),
-            ..Default::default()
-        };
-        let response = regions.succeeds(at, request).await;
-        let Some(Response::Encrypt(response)) = &response else { return Ok(()) };
-        let (name, blob) = (regions.name(at), response.ciphertext_blob.clone());
-        let parsed = keyward_hsm::ParsedCiphertext::parse(&blob).map_err(|why| why.to_string())?;
-        let material = parsed.material_id().to_string();
+        let regions = Arc::clone(&self.regions);
+        let Some((material, sample)) = regions.sample(at, key).await else { return Ok(()) };
+        let name = regions.name(at);
         if !self.oracle.seen[at].encrypts_with(key, &material) {
             return Err(format!(
                 "A ROTATION IS UNDONE: {key} in {name} encrypts with {material} again"
             ));
         }
-        let sample = MultiRegionSample { key, region: at, blob, plaintext };
         if regions.opens(&outsider(), at, &sample).await {
             return Err(format!("A DENIED CALLER DECRYPTS: with {key} in {name}"));
         }
@@ -236,9 +305,13 @@ impl Operator {
         for number in 0..self.oracle.visitors.len() {
             let mut admits = Vec::new();
             for at in 0..REGIONS {
-                admits.push(self.regions.admits(at, number).await);
+                admits.push(self.regions.visit(at, number).await == Some(Ok(())));
             }
-            let is_revoked = self.oracle.seen.iter().any(|seen| seen.disabled.contains(&number));
+            let is_revoked = self
+                .oracle
+                .seen
+                .iter()
+                .any(|seen| seen.disabled.contains(&number) || seen.denied.contains(&number));
             if admits.contains(&true) && (is_revoked || admits.contains(&false)) {
                 let counts: Vec<_> =
                     (0..REGIONS).map(|at| self.regions.disable_counts(at, number)).collect();

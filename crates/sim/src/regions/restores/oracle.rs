@@ -18,6 +18,8 @@ pub(super) struct Seen {
     /// The visitors that it has admitted, and those whose disabling it has acknowledged.
     pub admitted: BTreeSet<usize>,
     pub disabled: BTreeSet<usize>,
+    /// The barred visitors that it has denied.
+    pub denied: BTreeSet<usize>,
 }
 
 impl Seen {
@@ -33,6 +35,7 @@ impl Seen {
         self.samples.extend(source.samples);
         self.retired.extend(source.retired);
         self.disabled.extend(&source.disabled & &self.admitted);
+        self.denied.extend(&source.denied & &self.admitted);
         self.current.clear();
     }
 }
@@ -45,6 +48,8 @@ pub(super) struct Oracle {
     pub samples: Vec<(String, MultiRegionSample)>,
     /// The home Region of each principal that calls in all Regions.
     pub visitors: Vec<usize>,
+    /// The visitors who got a policy that denies everything, and whom nobody has enabled since.
+    pub barred: BTreeSet<usize>,
     /// Keys whose owner last asked for their deletion.
     pub unwanted: BTreeSet<KeyId>,
     /// Keys that were unwanted when a waiting period passed, and so were deleted on purpose.

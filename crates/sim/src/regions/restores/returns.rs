@@ -1,10 +1,15 @@
-//! The ways in which a Region returns to older state, and the outage of all machines.
+//! The ways in which a Region returns to older state, copies beside it, and the outage of all
+//! machines.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_env::sabotage::{Bug, on};
 use keyward_model::{NodeId, Timestamp};
-use keyward_raft::{force_single_member, initialize_restored, state_position, summarize_stores};
+use keyward_raft::{
+    force_single_member, initialize_restored, resume, state_position, summarize_stores,
+};
 use keyward_state::{Batch, MemStore, RestorePlan, RestoreSource, State, Store, restore};
 
 use super::oracle::Seen;
@@ -65,7 +70,7 @@ fn restore_into(
         lost: state_position(store)?.members,
         roots: cluster.recorded_roots(0).into_iter().map(|(root, _)| root).collect(),
         copies: copies.collect(),
-        ..RestorePlan::from_sources(&state, &sources, &[], &|_| true)
+        ..RestorePlan::from_sources(&state, &sources, &[], &|_| !on(Bug::LaterMaterialIgnored))
     };
     let (mut batch, log) = (Batch::default(), MemStore::default());
     restore(&mut state, &mut batch, &plan).map_err(io::Error::other)?;
@@ -122,10 +127,45 @@ impl Operator {
         self.start(at).await
     }
 
+    /// Restores a new or an earlier image on another machine, as if to test a backup.
+    pub(super) async fn start_copy(&mut self, at: usize, step: u32) -> Result<(), String> {
+        self.stop_copy(at);
+        if self.images[at].is_empty() || self.rng.permille(700) {
+            self.take_image(at).await;
+        }
+        let (cluster, images) = (&self.regions.clusters[at], &self.images[at]);
+        let (_, _, state) = images[images.len() - 1].disks.clone().into_stores();
+        let (mut history, node) = ([0; 16], 1000 + NodeId::from(step));
+        self.rng.fill(&mut history);
+        let log = restore_into(cluster, &state, None, (history, node))
+            .map_err(|why| format!("A RETURN FAILS (a copy): {why}"))?;
+        let copy = cluster.machine_for_copy(self.rng.next_u64()).ok_or("no machine")?;
+        copy.install(0, node, log, state);
+        copy.boot(0);
+        self.copies[at] = Some(copy);
+        Ok(())
+    }
+
+    fn stop_copy(&mut self, at: usize) {
+        if let Some(copy) = self.copies[at].take() {
+            copy.shut_down();
+        }
+    }
+
+    pub(super) fn stop_copies(&mut self) {
+        (0..REGIONS).for_each(|at| self.stop_copy(at));
+    }
+
+    pub(super) async fn restart(&mut self, at: usize) -> Result<(), String> {
+        self.regions.clusters[at].kill(0, CrashKind::Kill);
+        self.start(at).await
+    }
+
     /// Switches all machines off for longer than a waiting period. Afterwards, the operator asks the
     /// owners of the keys that are overdue.
     pub(super) async fn outage(&mut self) -> Result<(), String> {
         self.had_outage = true;
+        self.stop_copies();
         self.oracle.note_waiting_period();
         self.regions.model.lock().counters.dates_reached += 1;
         for cluster in &self.regions.clusters {
@@ -142,7 +182,7 @@ impl Operator {
 
     /// Starts a Region. Sometimes the operator then vouches for its disks, without knowing.
     async fn start(&mut self, at: usize) -> Result<(), String> {
-        let cluster = &self.regions.clusters[at];
+        let cluster = Arc::clone(&self.regions.clusters[at]);
         cluster.boot(0);
         let end = self.regions.world.now() + SERVES_WITHIN;
         let serves = || {
@@ -151,6 +191,15 @@ impl Operator {
             })
         };
         while !serves() {
+            // It has heard of its copy before it had a leader. The operator keeps the original.
+            if self.copies[at].is_some() && cluster.rejection(0).is_some() {
+                self.stop_copy(at);
+                sleep(WRITTEN_WITHIN).await;
+                cluster.kill(0, CrashKind::Kill);
+                resume(&cluster.log_store(0))
+                    .map_err(|why| format!("A COPY DESTROYS ITS ORIGINAL: {why}"))?;
+                cluster.boot(0);
+            }
             if self.regions.world.now() > end {
                 return Err(format!("A REGION DOES NOT START: {}", cluster.describe()));
             }
