@@ -59,7 +59,7 @@ def build_commands(files: list[pathlib.Path]) -> list[list[str]]:
             kind, option = "tests", f"--test={first.removesuffix('.rs')}"
         else:
             kind = option = "--lib" if (ROOT / "crates" / crate / "src/lib.rs").exists() else "--bins"
-        groups[kind] |= {f"--package=keyward-{crate}", option}
+        groups[kind] |= {"--package=keyward" if crate == "keyward" else f"--package=keyward-{crate}", option}
     # With a target, Cargo does not pass RUSTFLAGS to build scripts and macros.
     options = ["--locked", "--no-run", "--profile=fuzz", "--target=host-tuple", f"--target-dir={WORK}"]
     return [["cargo", "test", *options, *sorted(selection)] for _, selection in sorted(groups.items())]

@@ -1,14 +1,17 @@
 //! Fuzzes the readers of a trail's files and of its records.
 
+use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::chain::BodyHash;
+use crate::compress::{Stream, compress};
+use crate::files::Files;
 use crate::fuzz::{Replay, fuzz_with};
 use crate::testing::FaultyFiles;
 use crate::{
     ChainHash, ChainHead, CommittedHeads, Filter, Order, RecordedToken, Verification,
-    cloudtrail_events, compatible_events, event_time, read, recovery, ring, segment,
+    cloudtrail_events, compatible_events, event_time, read, recovery, ring, segment, sync_mark,
 };
 
 /// What follows the chain hash in a record.
@@ -106,5 +109,42 @@ fn fuzz_audit_records() {
             assert!(token.is_none_or(|token| token.provider.ends_with(token.issuer)));
         }
         !events.is_empty()
+    });
+}
+
+fn content(disk: &FaultyFiles, path: &Path) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    Stream { file: disk.open(path, false).unwrap(), offset: 0 }.read_to_end(&mut bytes).unwrap();
+    bytes
+}
+
+#[test]
+fn fuzz_compressed_audit_segments() {
+    let (disk, dir, (line, head)) = (FaultyFiles::new(), Path::new("/audit"), records().remove(0));
+    let header = segment::header(1, 1, ChainHash::default());
+    disk.put(&segment::path(dir, 1), &[&header[..], &line].concat());
+    compress(&disk, dir, 1, || false).unwrap();
+    let path = segment::compressed_path(dir, 1);
+    let committed = CommittedHeads { first: 1, heads: vec![head] };
+    fuzz_with(Replay { mutations: 50, edits: 100 }, &[content(&disk, &path)], |bytes| {
+        disk.put(&path, bytes);
+        let first = read(Arc::new(disk.clone()), dir, Filter::default()).unwrap().flatten().next();
+        let is_intact = Verification::new(&committed).run(&disk, dir).unwrap().findings.is_empty();
+        assert!(!is_intact || first.unwrap().line.as_bytes() == line.trim_ascii_end());
+        is_intact
+    });
+}
+
+#[test]
+fn fuzz_audit_sync_marks() {
+    let (disk, dir, head) = (FaultyFiles::new(), Path::new("/audit"), records()[0].1);
+    let path = sync_mark::path(dir);
+    disk.put(&path, &[]);
+    sync_mark::SyncMark::create(&disk, dir, 1, head).unwrap();
+    let both = content(&disk, &path);
+    fuzz_with(Replay::SHORT, &[&both[..64], &both[..]], |bytes| {
+        disk.put(&path, bytes);
+        assert_eq!(sync_mark::read(&disk, dir, u64::MAX / 3), None);
+        sync_mark::read(&disk, dir, 1) == Some(head)
     });
 }

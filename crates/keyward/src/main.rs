@@ -10,6 +10,11 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod cli;
+#[cfg(test)]
+#[path = "../../../tests/support/fuzz.rs"]
+mod fuzz;
+#[cfg(test)]
+mod fuzz_tests;
 mod manual;
 #[cfg(test)]
 #[path = "../../../tests/surface/command_line.rs"]

@@ -33,7 +33,7 @@ const DECRYPT: u32 = 1 << 17;
 const STAYS_HERE: u32 = FIXED_TPM | FIXED_PARENT | NO_DA;
 
 /// Returns the name of an object with this public area.
-fn name_of(public: &[u8]) -> Vec<u8> {
+pub(crate) fn name_of(public: &[u8]) -> Vec<u8> {
     [&SHA_256[..], &sha256(&[public])].concat()
 }
 

@@ -218,7 +218,8 @@ mod tests {
     }
 
     /// Returns what a TPM sends while a secret is sealed to PCR 0, up to the first HMAC that counts.
-    fn responses_to_sealing() -> Vec<u8> {
+    /// Unsealing needs the same without the first response. Also returns the storage key's name.
+    fn responses_to_sealing() -> ([Vec<u8>; 5], Vec<u8>) {
         use crate::wire::sized;
         let response = |parts: &[&[u8]]| {
             let size = (HEADER_BYTES + parts.concat().len()) as u32;
@@ -236,21 +237,24 @@ mod tests {
         let template =
             [0x23, 0x0b, 3, 0x472, 0, 6, 0x80, 0x43, 0x10, 3, 0x10].map(u16::to_be_bytes);
         let public = sized(&[template.as_flattened(), &x, &y].concat());
-        [
+        let responses = [
             response(&[&[0; 4], &[0, 0, 0, 1, 0, 0x0b, 3, 1, 0, 0], &[0, 0, 0, 1], &nonce]),
             response(&[&handle, &nonce]),
             response(&[&handle, &in_session(&public)]),
             response(&[&handle, &nonce]),
             response(&[&in_session(&[sized(b"private"), sized(b"public")].concat())]),
-        ]
-        .concat()
+        ];
+        (responses, crate::commands::name_of(&public[2..]))
     }
 
     #[test]
     fn fuzz_tpm_responses() {
         let handles =
             vec![0x80, 1, 0, 0, 0, 23, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0x80, 0, 0, 0];
-        let samples = [responses_to_sealing(), handles.repeat(2)];
+        let (responses, storage_key) = responses_to_sealing();
+        let samples = [responses.concat(), responses[1..].concat(), handles.repeat(2)];
+        let sealed =
+            crate::Sealed { storage_key, public: vec![1], private: vec![2], pcrs: vec![0] };
         crate::fuzz::fuzz_with(crate::fuzz::Replay::SHORT, &samples, |bytes| {
             let link = || Link {
                 stream: Some(Box::new(Script(io::Cursor::new(bytes.to_vec())))),
@@ -260,6 +264,7 @@ mod tests {
             };
             drop(link().flush_leftovers());
             // No script knows the session's key.
+            assert!(crate::commands::unseal(&mut link(), b"", &sealed).is_err());
             let error = crate::commands::seal(&mut link(), b"", b"secret", &[0]).unwrap_err();
             assert!(!error.to_string().is_empty());
             matches!(error, TpmError::Altered)

@@ -14,13 +14,16 @@ pub(crate) fn user_of(from: SocketAddr, to: SocketAddr) -> Option<u32> {
         .into_iter()
         .filter_map(|table| File::open(table).ok())
         .flat_map(|table| BufReader::new(table).lines().map_while(Result::ok))
-        .find_map(|line| {
-            let columns: Vec<&str> = line.split_whitespace().collect();
-            let [_, local, remote, state, _, _, _, user, ..] = columns[..] else { return None };
-            // The table gives a closed socket to root.
-            let is_established = state == "01";
-            (is_established && is(local, from)? && is(remote, to)?).then(|| user.parse().ok())?
-        })
+        .find_map(|line| user_in(&line, from, to))
+}
+
+/// Returns the user in a line of a table, if the line describes that connection.
+fn user_in(line: &str, from: SocketAddr, to: SocketAddr) -> Option<u32> {
+    let columns: Vec<&str> = line.split_whitespace().collect();
+    let [_, local, remote, state, _, _, _, user, ..] = columns[..] else { return None };
+    // The table gives a closed socket to root.
+    let is_established = state == "01";
+    (is_established && is(local, from)? && is(remote, to)?).then(|| user.parse().ok())?
 }
 
 /// Compares an address with one of the table, which has words in the machine's byte order.
@@ -49,6 +52,18 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
+
+    #[test]
+    fn fuzz_socket_tables() {
+        let [from, to] = [1, 2].map(|port| SocketAddr::from(([0; 4], port)));
+        let line = |ip: &str| format!("0: {ip}:0001 {ip}:0002 01 0:0 0:0 0 1000 0");
+        crate::fuzz::fuzz(&[line("00000000"), line(&"0".repeat(32))], |bytes| {
+            let line = String::from_utf8_lossy(bytes);
+            let is_found = user_in(&line, from, to).is_some();
+            assert!(!is_found || user_in(&line, to, from).is_none());
+            is_found
+        });
+    }
 
     #[test]
     fn a_connection_belongs_to_the_user_who_has_opened_it() {

@@ -140,3 +140,23 @@ impl<E: Env> Keys<E> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_uses_in_audit_records() {
+        let id = "1234abcd-12ab-44cd-96ef-1234567890ab";
+        let record = format!(
+            r#"{{"eventTime":"2026-01-02T03:04:05Z","eventName":"Encrypt","requestID":"{id}","eventID":"{id}","resources":[{{"ARN":"key/{id}"}}]}}"#
+        );
+        let state = State::default();
+        crate::fuzz::fuzz(&[format!("{record}\n{record}"), record], |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            let uses = unreported_uses(&state, text.lines().map(str::to_owned));
+            assert!(uses.values().all(|used| used.operation.usage().is_some()));
+            !uses.is_empty()
+        });
+    }
+}

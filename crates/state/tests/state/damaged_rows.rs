@@ -1,6 +1,8 @@
 //! Fuzzes the stored forms of rows and commands.
 
-use keyward_state::{Batch, Envelope, MemStore, State, Store, Table, codec};
+use std::str::FromStr;
+
+use keyward_state::{Batch, ChangeToken, Envelope, MemStore, State, Store, Table, codec};
 
 use crate::fuzz::{Replay, fuzz_with};
 use crate::fuzz_records::golden_records;
@@ -28,5 +30,19 @@ fn fuzz_stored_rows_and_commands() {
         batch.put(*table, key.to_vec(), record.to_vec());
         store.write(batch, false).unwrap();
         State::load(&store).is_ok()
+    });
+}
+
+#[test]
+fn fuzz_change_tokens_and_root_ids() {
+    fn round_trips<T: FromStr + ToString + PartialEq>(text: &str) -> bool {
+        let Ok(value) = text.parse::<T>() else { return false };
+        assert!(value.to_string().parse::<T>().is_ok_and(|again| again == value));
+        true
+    }
+    let digits = "0123456789abcdef".repeat(2);
+    crate::fuzz::fuzz(&[format!("eu-west-1/{digits}/7"), format!("file:{digits}")], |bytes| {
+        let text = String::from_utf8_lossy(bytes);
+        round_trips::<ChangeToken>(&text) || round_trips::<keyward_sealed::RootId>(&text)
     });
 }

@@ -278,3 +278,22 @@ fn page(visit: &Visit, may: &Permissions, problem: Option<&Problem>) -> Page {
         )
         .body(body)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_console_tags_and_aliases() {
+        crate::fuzz::fuzz(&["team = a\r\n\nstage=b=c", "alias/orders", "aws/s3"], |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            if let Ok(alias) = parse_alias(&text) {
+                assert!(alias.starts_with("alias/") && !alias.starts_with("alias/aws/"));
+            }
+            let Ok(tags) = parse_tags(&text) else { return false };
+            let lines = tags.iter().map(|tag| format!("{}={}", tag.tag_key, tag.tag_value));
+            assert_eq!(parse_tags(&lines.collect::<Vec<_>>().join("\n")).ok(), Some(tags));
+            true
+        });
+    }
+}
