@@ -228,7 +228,8 @@ class Handler(BaseHTTPRequestHandler):
         elif mode in ("error", "garbage"):
             self.answer(500 if mode == "error" else 200, "text/html", b"<html>internal page</html>")
         elif mode == "gzip":
-            body = gzip.compress(issuer.jwks().encode() + b" " * (64 << 20))
+            # Compressing all 64 MiB here could outlast the node's timeout.
+            body = gzip.compress(issuer.jwks().encode()) + gzip.compress(b" " * (1 << 18)) * 256
             self.begin(200, {"Content-Encoding": "gzip", "Content-Length": str(len(body))})
             self.wfile.write(body)
         elif document == DISCOVERY:

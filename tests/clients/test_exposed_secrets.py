@@ -396,14 +396,25 @@ def test_any_leader_continues_after_a_kill_and_ends_the_sessions(binary, tmp_pat
         assert operator("cluster ca") != authority
 
 
-def test_new_bundles_repair_the_link_of_a_region_restored_from_before_three_removals(site, linked):
+@pytest.mark.parametrize("knows_former_cas", [True, False])
+def test_new_bundles_repair_the_link_of_a_region_restored_from_before_three_removals(site, linked, knows_former_cas):
     eu, us = linked
+    us.stop()
     for number in range(3):
         replace_authority(site, eu, f"removed-{number}")
-        give_bundle(eu, us)
-    eu.stop()
+    (site.data / "latest").write_text(eu.run("region peer-bundle").stdout)
+    if not knows_former_cas:
+        eu.stop()
+    us = start(site, "us")
+    us.admin = us.person("us-admin")
+    us("region add latest")
+    # Only a pull tells it the former CAs. Without them, it rejects the restored Region in the handshake.
+    if knows_former_cas:
+        wait_until(lambda: link(us)["HeardMilliseconds"] is not None)
+        eu.stop()
     eu = restore(site, "restored")
-    wait_until(lambda: "not approved" in (link(eu)["Failing"] or ""))
+    rejection = "not approved" if knows_former_cas else "connection"
+    wait_until(lambda: rejection in (link(eu)["Failing"] or ""))
     give_bundle(eu, us)
     give_bundle(us, eu)
     wait_until(lambda: not link(eu)["Failing"])

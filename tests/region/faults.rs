@@ -296,8 +296,11 @@ async fn a_new_node_receives_a_snapshot_if_the_log_was_purged() {
     for creator in creators {
         keys.extend(creator.await.expect("the task completes"));
     }
+    // A follower that is still catching up has no lease, and the commands do not wait for one.
+    region.wait_serving(3).await;
     region.run_ok(&["cluster", "remove", "3", "--timeout", "20"]);
     region.stop_removed(3);
+    region.wait_serving(2).await;
     let new_node = region.join();
     region.wait_serving(3).await;
     let client = region.client(&[new_node]);
