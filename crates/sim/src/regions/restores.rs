@@ -141,11 +141,7 @@ impl Operator {
                 format!("{here} returns to its image {image}: {how:?}")
             }
             77..=83 => {
-                regions.model.lock().counters.region_links_cut += 1;
-                for other in (0..REGIONS).filter(|other| *other != at) {
-                    regions.inter_region.cut(at, other);
-                    regions.inter_region.cut(other, at);
-                }
+                self.isolate(at);
                 format!("the links of {here} are cut")
             }
             84..=86 => {
@@ -163,15 +159,25 @@ impl Operator {
             }
             100..=105 => {
                 self.start_copy(at, number).await?;
-                format!("a restored copy starts beside {here}")
+                // People often restore a Region because they cannot reach it.
+                let is_cut = self.rng.permille(500);
+                if is_cut {
+                    self.isolate(at);
+                }
+                sleep(self.rng.between_ms(0, 3000)).await;
+                format!("a restored copy starts beside {here}, whose links are cut: {is_cut}")
             }
             106..=108 => {
                 self.restart(at).await?;
                 format!("{here} restarts")
             }
             109..=117 => {
-                let done = self.rotate_with_replicas(primary, key).await?;
-                format!("{owner} rotates {key}, and waits for its replicas: {done}")
+                let mut done = Vec::new();
+                for key in self.oracle.keys.iter().filter(|key| key.is_multi_region()) {
+                    let primary = self.home_of(*key).unwrap_or(at);
+                    done.push(self.rotate_with_replicas(primary, *key).await?);
+                }
+                format!("all multi-Region keys are rotated, and wait for their replicas: {done:?}")
             }
             118..=129 => self.change_permissions(at).await,
             _ => {
@@ -180,6 +186,14 @@ impl Operator {
                 "all links are restored".to_owned()
             }
         })
+    }
+
+    fn isolate(&self, at: usize) {
+        self.regions.model.lock().counters.region_links_cut += 1;
+        for other in (0..REGIONS).filter(|other| *other != at) {
+            self.regions.inter_region.cut(at, other);
+            self.regions.inter_region.cut(other, at);
+        }
     }
 
     /// Returns the Region that has the primary of a key, or the key itself.

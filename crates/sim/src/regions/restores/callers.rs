@@ -158,7 +158,7 @@ impl Operator {
             }
         }
         let request = RotateKeyOnDemandRequest { key_id: key.to_string(), ..Default::default() };
-        if regions.succeeds(at, request).await.is_none() {
+        if replicas.is_empty() || regions.succeeds(at, request).await.is_none() {
             return Ok(false);
         }
         sleep(Duration::from_millis(400)).await;

@@ -3,6 +3,7 @@
 
 use keyward_model::Timestamp;
 
+use crate::multi_region::Cursor;
 use crate::rows::Key;
 use crate::state::State;
 
@@ -25,7 +26,10 @@ pub(super) struct KeyVersion<'a> {
 fn continues(later: &State, earlier: &State) -> bool {
     let parent = later.history_start.as_ref().and_then(|start| start.parent);
     let mut ends = parent.into_iter().chain([(later.history_id(), later.time)]);
-    ends.any(|(history, time)| history == earlier.history_id() && time >= earlier.time)
+    let (history, index, run) = (earlier.history_id(), earlier.feed_head(), earlier.feed_run());
+    // A Region that has started from old disks keeps its history until it notices.
+    ends.any(|(id, time)| id == history && time >= earlier.time)
+        && !later.has_lost_changes_before(&Cursor { history, index, run, made: earlier.time })
 }
 
 /// Returns whether `state` certainly has a change that `other` has from that time.
@@ -67,7 +71,11 @@ impl<'a> Timeline<'a> {
 impl KeyVersion<'_> {
     /// Returns whether this version has replaced `other`.
     pub fn supersedes(&self, other: &Self) -> bool {
-        self.at > other.at && continues(self.state, other.state)
+        // No change removes material that has encrypted. A later key without it is from old disks.
+        let current = other.key.materials.get(other.key.current as usize);
+        self.at > other.at
+            && current.is_none_or(|current| self.key.material(&current.id).is_some())
+            && continues(self.state, other.state)
     }
 }
 

@@ -270,3 +270,12 @@ fn a_principal_is_disabled_if_a_siblings_later_change_overwrites_its_restriction
         assert!(!is_disabled(aware(), restricted()) && !is_disabled(restricted(), aware()));
     }
 }
+
+#[test]
+fn a_source_that_has_run_on_old_disks_undoes_no_rotation() {
+    let (mut backup, mut old_disks) = (Region::new(), Region::new());
+    backup.rotate(10, key(2));
+    old_disks.run(50, tag(3, "later"));
+    backup.merge(100, &[old_disks.source()], 0);
+    assert_eq!(backup.describe(key(2)), (KeyState::Enabled, 2, 10));
+}
