@@ -423,6 +423,18 @@ def test_new_bundles_repair_the_link_of_a_region_restored_from_before_three_remo
     wait_until(lambda: decrypts(us, ours) and decrypts(eu, theirs))
 
 
+def test_a_merge_does_not_undo_a_replacement(site):
+    eu = found(site, "eu", REGION)
+    back_up(eu)
+    exposed = eu("cluster ca")
+    eu.fails("secrets replace --yes", status=FAILED)
+    eu.stop()
+    eu = restore(site, "new", f"{site.machine('new')} --merge eu/data --roots-of eu/keyward.toml")
+    assert status(eu)["State"] == "incomplete"
+    wait_until(lambda: steps(eu) == ["RecoveryKey", "Snapshot"])
+    assert eu("cluster ca") != exposed
+
+
 def test_a_restore_onto_a_former_address_logs_no_wrong_address(site):
     eu = found(site, "eu", REGION)
     back_up(eu)

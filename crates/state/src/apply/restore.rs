@@ -147,6 +147,8 @@ impl Tx<'_> {
         if let Some(authority) = &plan.rehearsal {
             self.isolate(authority)?;
             cause = HistoryCause::Rehearsal;
+        } else {
+            ended.has_exposed_secrets = self.replace_restored_secrets(plan)?;
         }
         if let Some(operator) = &plan.operator {
             self.replace_operators(operator, plan.began, &mut ended)?;

@@ -59,6 +59,9 @@ pub struct EndedAccess {
     pub lost_access_keys: BTreeSet<String>,
     /// Not taken over: whether the two-person rule, or what links grant, changed later.
     pub changed_guards: bool,
+    /// Whether a replacement of the backup's secrets began later. It begins again, if the backup's
+    /// Region version allows that.
+    pub has_exposed_secrets: bool,
 }
 
 /// Takes over the counts that disable a row in `later`. They keep their history, so a Region that

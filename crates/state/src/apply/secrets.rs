@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use keyward_model::{ErrorCode, KmsError};
 
+use super::restore::RestorePlan;
 use super::{DONE, Tx};
 use crate::codec;
 use crate::command::Outcome;
 use crate::secrets::{NewSecrets, ReplacementProgress, SecretReplacement, SecretsCommand};
 use crate::state::META_SECRET_REPLACEMENT;
 use crate::store::Table;
+use crate::version::RegionVersion;
 
 /// The most sessions that one command ends, so that a command stays short.
 const SESSIONS_ENDED_AT_ONCE: usize = 1024;
@@ -76,6 +78,31 @@ impl Tx<'_> {
             completed: None,
         });
         DONE
+    }
+
+    /// Begins a replacement at the restore's time, if one of its sources has begun one that the backup
+    /// lacks. An operator has then declared the backup's secrets exposed. Returns whether that is so.
+    pub(super) fn replace_restored_secrets(
+        &mut self,
+        plan: &RestorePlan,
+    ) -> Result<bool, KmsError> {
+        let own = self.state.secret_replacement.clone();
+        let rows = plan.later.iter().filter_map(|state| state.secret_replacement.as_ref());
+        let lost = rows.filter(|row| own.as_ref().is_none_or(|own| own.began < row.began));
+        let Some(lost) = lost.max_by_key(|row| row.began) else { return Ok(false) };
+        if self.state.version() >= RegionVersion::HISTORIES {
+            let mut last = SecretReplacement::clone(lost);
+            if let Some(own) = &own {
+                last.number = last.number.max(own.number);
+                let only_own = own.exposed_recovery_keys.iter();
+                let only_own = only_own.filter(|key| !lost.exposed_recovery_keys.contains(key));
+                last.exposed_recovery_keys.extend(only_own.cloned());
+            }
+            let (number, now) = (last.number + 1, plan.began.max(lost.began));
+            self.put_secret_replacement(last);
+            Tx { state: self.state, batch: self.batch, now }.begin_replacement(number)?;
+        }
+        Ok(true)
     }
 
     /// Progress that comes twice, or out of its order, changes nothing.

@@ -22,7 +22,7 @@ const CALL_MS_MAX: i64 = 60_000;
 const NEW_MATERIAL: [&str; 3] = ["RotateKey", "RotateKeyOnDemand", "ImportKeyMaterial"];
 
 /// The events of KMS and of operators that can take access away.
-const RESTRICTIONS: [&str; 22] = [
+const RESTRICTIONS: [&str; 23] = [
     "DeleteAccessKey",
     "DeleteAlias",
     "DeleteImportedKeyMaterial",
@@ -35,6 +35,7 @@ const RESTRICTIONS: [&str; 22] = [
     "RemoveHsm",
     "RemoveNode",
     "RemoveRecoveryKey",
+    "ReplaceSecrets",
     "RetireGrant",
     "RevokeCertificate",
     "RevokeGrant",

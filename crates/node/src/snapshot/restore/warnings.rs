@@ -96,9 +96,16 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
              one before you enable it, and rotate those that are also in KeyMaterialsLost.",
         ),
         (
+            ended.has_exposed_secrets,
+            "THE SECRETS OF THIS BACKUP ARE EXPOSED: `keyward secrets replace` ran after it. From \
+             Region version 10 on, the Region begins to replace them at its start. Run `keyward \
+             secrets replace`, and complete the steps that it lists.",
+        ),
+        (
             has_replaced_authority,
             "The Region's certificate authority was replaced after the backup, and the former one is \
-             back. If it may be in the wrong hands, run `keyward secrets replace`.",
+             back. Give linked Regions a new peer bundle. If it may be in the wrong hands, run \
+             `keyward secrets replace`.",
         ),
         (
             ended.changed_guards,
