@@ -160,6 +160,15 @@ def test_the_plan_names_the_losses_that_the_store_reveals(site, lost):
     assert files(site.data) == before
 
 
+def test_keys_that_the_store_shows_as_disabled_or_rotated_come_back_disabled(site, lost):
+    restored = site.nobody(f"{RESTORE} --store store {site.machine('informed')}")
+    assert sorted(restored["KeysKeptDisabled"]) == sorted([lost.disabled, lost.rotated])
+    with site.running("informed") as operator:
+        admin = operator.person("admin")
+        states = [admin(f"key describe {key}")["KeyState"] for key in [lost.disabled, lost.rotated, lost.tagged]]
+    assert states == ["Disabled", "Disabled", "Enabled"]
+
+
 def test_the_plan_notices_a_record_that_was_changed_to_hide_a_revocation(site, lost, tmp_path):
     def forge(line):
         start, _, rest = re.split(rb'(?<="crc32":")(\w{8})"', line[0].replace(b"DisableKey", b"EnableKey"))

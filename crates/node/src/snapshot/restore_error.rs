@@ -120,8 +120,8 @@ impl RestoreError {
                  omit --refuse-losses"
             }
             Self::LosesKeys => {
-                "--dry-run lists them, and says what would save them. To restore without them, omit \
-                 --refuse-losses"
+                "the plan, which --dry-run shows, lists them and says what would save them. To restore \
+                 without them, omit --refuse-losses"
             }
             Self::NotEmpty { .. } => {
                 "if that node is lost, move the directory away (mv DIR DIR.lost), and pass it, so \
@@ -140,7 +140,11 @@ impl RestoreError {
             Self::NotDeleted(_) => {
                 "omit that --resurrect; without it, the command lists the deleted keys"
             }
-            Self::Snapshot(_) | Self::Source { .. } | Self::MultiRegion(_) | Self::Io { .. } => {
+            Self::Source { .. } => {
+                "keep that source as it is, because it may be the only copy of some keys. Correct \
+                 --merge, or pass another node's data directory"
+            }
+            Self::Snapshot(_) | Self::MultiRegion(_) | Self::Io { .. } => {
                 return None;
             }
         })

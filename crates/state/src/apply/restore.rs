@@ -66,6 +66,8 @@ pub struct RestorePlan {
     pub tokens: BTreeMap<(KeyId, KeyMaterialId), SealedToken>,
     /// Their custom key stores that the backup lacks. Each credential is known to open.
     pub key_stores: BTreeMap<CustomKeyStoreId, Arc<KeyStore>>,
+    /// Keys that come back disabled, because audit records show that their state is outdated.
+    pub disabled: BTreeSet<KeyId>,
     /// A new operator, with the serial number and the expiry of its certificate.
     pub operator: Option<(PrincipalArn, (Vec<u8>, Timestamp))>,
     /// Makes the Region a rehearsal, with this authority.
@@ -143,6 +145,14 @@ impl Tx<'_> {
         }
         self.disconnect_restored_stores(&mut ended);
         self.cancel_restored_deletions(&mut ended)?;
+        for id in &plan.disabled {
+            if let Some(key) = self.state.key(id)
+                && matches!(key.state, KeyState::Enabled | KeyState::Updating)
+            {
+                self.put_key(Key { state: KeyState::Disabled, ..Key::clone(key) });
+                ended.merged.closed_keys.insert(*id);
+            }
+        }
         let mut cause = HistoryCause::Restore;
         if let Some(authority) = &plan.rehearsal {
             self.isolate(authority)?;

@@ -1,5 +1,5 @@
-//! Finds in audit trails the changes that neither the backup nor a source has. The records are only
-//! reported, and nothing is changed because of them.
+//! Finds in audit trails the changes that neither the backup nor a source has. Whoever can write
+//! to the store can forge records, so they at most disable a key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -20,6 +20,7 @@ use super::sources::{Origin, Sources};
 const CALL_MS_MAX: i64 = 60_000;
 
 const NEW_MATERIAL: [&str; 3] = ["RotateKey", "RotateKeyOnDemand", "ImportKeyMaterial"];
+const OUT_OF_USE: [&str; 3] = ["DeleteKey", "DisableKey", "ScheduleKeyDeletion"];
 
 /// The events of KMS and of operators that can take access away.
 const RESTRICTIONS: [&str; 23] = [
@@ -72,6 +73,8 @@ pub struct AuditLosses {
     /// Changes that may have taken access away, by event and subject, with the time of the last one.
     pub restrictions: BTreeMap<(String, String), i64>,
     deleted: BTreeSet<KeyId>,
+    /// The time of the last change of each key's state, and whether it took the key out of use.
+    switched: BTreeMap<KeyId, (i64, bool)>,
 }
 
 /// Returns the trails in the source directories, and the copies in `stored`. `backup_ms` is when
@@ -122,6 +125,17 @@ impl AuditLosses {
         // These were deleted on purpose.
         losses.keys = &losses.keys - &losses.deleted;
         losses
+    }
+
+    /// Returns the keys that were last seen out of use, or that would encrypt with material which was
+    /// rotated away. A multi-Region key gets its material back from a replica.
+    pub fn keys_to_disable(&self, restored: &State) -> BTreeSet<KeyId> {
+        let has_replica = |key: &KeyId| {
+            let shared = restored.multi_region(key).and_then(|row| row.replication.as_ref());
+            shared.is_some_and(|shared| shared.related.len() > 1)
+        };
+        let off = self.switched.iter().filter(|(_, (_, is_off))| *is_off).map(|(key, _)| key);
+        off.chain(self.materials.keys().filter(|key| !has_replica(key))).copied().collect()
     }
 
     fn read(&mut self, trail: &Trail, restored: &State) {
@@ -193,6 +207,14 @@ impl AuditLosses {
                 *last = time.max(*last);
             }
             _ => {}
+        }
+        let is_off = OUT_OF_USE.contains(&name);
+        if let Some(key) = key
+            && is_late
+            && (is_off || name == "EnableKey")
+        {
+            let last = self.switched.entry(key).or_default();
+            *last = (time, is_off).max(*last);
         }
         // A new IAM entity restricts nobody, but a new version of a policy can.
         let is_iam_change = record["eventSource"] == "iam.amazonaws.com"

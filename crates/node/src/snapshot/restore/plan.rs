@@ -99,9 +99,14 @@ impl Plan {
             changes.rehearsal = first.rehearsal.clone();
             changes.operator = (first.operator.as_ref())
                 .map(|it| (it.arn.clone(), (it.issued.serial.clone(), it.issued.not_after)));
-            let (result, ended) = preview_restore(state, &changes).map_err(Failure::from_error)?;
+            let (mut result, mut ended) =
+                preview_restore(state, &changes).map_err(Failure::from_error)?;
             let trails = audit_losses::trails((state, header.taken_ms), &sources, &stored_trails);
             let audit = AuditLosses::find(&trails, &result);
+            changes.disabled = audit.keys_to_disable(&result);
+            if !changes.disabled.is_empty() {
+                (result, ended) = preview_restore(state, &changes).map_err(Failure::from_error)?;
+            }
             Ok(Self {
                 header,
                 config,

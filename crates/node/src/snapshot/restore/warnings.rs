@@ -29,7 +29,8 @@ pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         let why = match cause {
             LossCause::Unopened => {
                 "none of the available roots opens them. Also pass the roots of that source's node: \
-                 --roots-of FILE, with its configuration or its roots.toml"
+                 --roots-of FILE, with its configuration or its roots.toml. If you have moved the \
+                 root's files, correct their paths in a copy of FILE"
             }
             LossCause::LaterVersion => {
                 "they need a later Region version than the snapshot has. Finalize the upgrade of the \
@@ -50,7 +51,8 @@ pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         warnings.push(
             "KEYS ARE LOST: the audit records show keys or material that no source has. They are \
              listed in KeysLost and KeyMaterialsLost, and what they encrypted cannot be decrypted. \
-             If you find a later snapshot or the data directory of a node, pass it as --merge."
+             If you find a later snapshot or the data directory of a node, pass it as --merge. \
+             Multi-Region keys return from their replicas, if they have any."
                 .to_owned(),
         );
     }
@@ -92,7 +94,7 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         (
             !ended.merged.closed_keys.is_empty(),
             "The keys in KeysKeptDisabled are disabled, because two histories disagree about their \
-             state, policy or tags, or because their newest material or policy is lost. Check each \
+             state, policy or tags, or because their newest material, state or policy is lost. Check each \
              one before you enable it, and rotate those that are also in KeyMaterialsLost.",
         ),
         (
