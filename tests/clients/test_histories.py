@@ -48,7 +48,8 @@ def test_a_key_that_returns_from_another_region_is_closed_until_it_gets_a_policy
         here(f"key reopen {key} -", stdin=strict)
         assert here.run("key decrypt", stdin=ciphertext).stdout == "secret"
         assert "AccessDenied" in denied.fails("key decrypt", stdin=ciphertext)
-        assert here("region history --check")["Cause"] == "restore"
+        wait_until(lambda: here.works("region history --check"))
+        assert here("region history")["Cause"] == "restore"
 
 
 def test_a_revocation_on_an_old_disk_image_reaches_the_other_region(two):
@@ -142,8 +143,10 @@ def test_grants_that_their_region_has_lost_end_and_lost_revocations_win(two):
     wait_until(lambda: encrypts(bystander) == [True, True])
     wait_until(lambda: encrypts(revoked) == [False, False])
 
+    assert "the last conflict has" in there.fails("region dismiss-conflicts 99", status=None)
     there(f"region dismiss-conflicts {there('region history')['LastConflict']}")
-    assert there("region history --check")["Conflicts"] == []
+    assert there("region history")["Conflicts"] == []
+    wait_until(lambda: there.works("region history --check"))
     here(f"principal enable {revoked.arn}")
     wait_until(lambda: encrypts(revoked) == [True, True])
 
@@ -157,6 +160,7 @@ def test_a_change_after_a_restore_does_not_hide_a_lost_revocation(two):
     here.regions.fault("cut", REGION, OTHER_REGION)
     here.restore("backup.snapshot")
     here(f"policy attach KeywardKeyAdministrator {user.user}")
+    assert f"changes of {OTHER_REGION} have not arrived" in here.fails("region history --check", status=1)
     here.regions.fault("heal")
     here.wait_for_links()
     assert not there.visiting(user).works(f"key encrypt {key}")

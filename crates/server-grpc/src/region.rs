@@ -56,6 +56,7 @@ fn history_message(report: HistoryReport) -> v1::DescribeHistoryResponse {
         conflicts: conflicts.collect(),
         conflict_count: report.conflicts.count,
         dismissed_count: report.conflicts.dismissed,
+        unchecked_regions: report.unchecked.iter().map(ToString::to_string).collect(),
     }
 }
 

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keyward_env::Env;
-use keyward_model::{ErrorCode, KeyId, KmsError, key_arn};
-use keyward_state::{Command, Conflicts, Destruction, HistoryId, HistoryStart, RegionVersion};
+use keyward_model::{ErrorCode, KeyId, KmsError, Region, key_arn};
+use keyward_state::{
+    Command, Conflicts, Destruction, HistoryId, HistoryStart, PeerRegion, RegionVersion,
+};
 
 use crate::access::call::OperatorCall;
 use crate::errors::not_initialized;
@@ -13,6 +15,8 @@ use crate::kms::Kms;
 
 /// The most entries of each list in a [`HistoryReport`], and the most keys in one confirmation.
 pub const LISTED_MAX: usize = 1000;
+/// A busy link always has changes under way. Up to this lag, it counts as current.
+const BEHIND_MS_MAX: u64 = 1000;
 
 /// The Region's history, and what waits for a decision.
 #[derive(Debug)]
@@ -27,6 +31,8 @@ pub struct HistoryReport {
     pub closed: Vec<String>,
     pub closed_count: u64,
     pub conflicts: Arc<Conflicts>,
+    /// The linked Regions whose changes may still add to this report.
+    pub unchecked: Vec<Region>,
 }
 
 impl<E: Env> Kms<E> {
@@ -34,6 +40,18 @@ impl<E: Env> Kms<E> {
     pub async fn describe_history(&self, call: OperatorCall) -> Result<HistoryReport, KmsError> {
         let (state, now) = (call.state, self.host.node.region_now());
         let region = state.region.as_ref().ok_or_else(not_initialized)?.region.clone();
+        let links = self.links.link_reports(call.deadline).await?;
+        let is_checked = |peer: &PeerRegion| {
+            let link = links.iter().find(|link| link.region == peer.region);
+            !state.must_compare_with(peer)
+                && link.is_some_and(|link| {
+                    link.last_contact_ms.is_some()
+                        && link.failing.is_none()
+                        && link.behind_ms.is_none_or(|ms| ms <= BEHIND_MS_MAX)
+                })
+        };
+        let unchecked = state.peer_regions().filter(|peer| !peer.is_lost && !is_checked(peer));
+        let unchecked = unchecked.map(|peer| peer.region.clone()).collect();
         let report = move || {
             let arn = |id: KeyId| Some(key_arn(&region, state.key(&id)?.account, id));
             let overdue = state.destructions_due(now).filter_map(|due| Some((arn(due.key)?, due)));
@@ -46,6 +64,7 @@ impl<E: Env> Kms<E> {
                 closed: closed.iter().copied().filter_map(arn).take(LISTED_MAX).collect(),
                 closed_count: closed.len() as u64,
                 conflicts: Arc::clone(&state.conflicts),
+                unchecked,
             }
         };
         Ok(self.host.env().blocking(report).await)
@@ -89,6 +108,12 @@ impl<E: Env> Kms<E> {
     /// Dismisses the first `count` conflicts that the Region ever had.
     pub async fn dismiss_conflicts(&self, call: OperatorCall, count: u64) -> Result<(), KmsError> {
         call.state.version().require(RegionVersion::HISTORIES, "the list of conflicts")?;
+        let last = call.state.conflicts.count;
+        if count > last {
+            return Err(KmsError::validation(format!(
+                "the last conflict has the number {last}, not {count}: see `keyward region history`"
+            )));
+        }
         self.host.change(call.deadline, Command::DismissConflicts { count }).await.map(drop)
     }
 }

@@ -28,6 +28,13 @@ pub async fn show(client: &Client, format: Format, check: bool) -> Result<(), Fa
         ))
         .next("see docs/operate/histories.md"));
     }
+    if check && !history.unchecked_regions.is_empty() {
+        return Err(Failure::new(format!(
+            "the lists may be incomplete, because the changes of {} have not arrived",
+            history.unchecked_regions.join(", ")
+        ))
+        .next("wait for the link, or repair it: keyward region status"));
+    }
     Ok(())
 }
 
@@ -49,6 +56,7 @@ fn print(format: Format, history: &v1::DescribeHistoryResponse, open_conflicts: 
         ("ClosedKeyCount", json!(history.closed_count)),
         ("ConflictCount", json!(open_conflicts)),
         ("LastConflict", json!(history.conflict_count)),
+        ("UncheckedRegions", json!(history.unchecked_regions)),
     ];
     if format == Format::Json {
         fields.extend([
