@@ -46,6 +46,7 @@ def test_a_key_that_returns_from_another_region_is_closed_until_it_gets_a_policy
         assert "1 closed keys" in here.fails("region history --check", status=1)
 
         here(f"key reopen {key} -", stdin=strict)
+        assert "is not closed" in here.fails(f"key reopen {key} -", stdin=policy(ROOT_ONLY), status=1)
         assert here.run("key decrypt", stdin=ciphertext).stdout == "secret"
         assert "AccessDenied" in denied.fails("key decrypt", stdin=ciphertext)
         wait_until(lambda: here.works("region history --check"))

@@ -401,7 +401,10 @@ def replication(k: Shell, regions: Regions) -> None:
     k("region admit")
     k("region history")
     k("region dismiss-conflicts 0")
-    k.write("reopened.json", json.dumps(k(f"key policy show {key}")))
+    reopened = k(f"key policy show {key}")
+    k.write("reopened.json", json.dumps(reopened))
+    k.write("closed.json", json.dumps(reopened | {"Id": "keyward-closed-1"}))
+    k(f"key policy put {key} closed.json")
     k(f"key reopen {key} reopened.json")
     # Only now, because the bundle has the nodes' own addresses, past the proxies that cut the link.
     k(f"region add bundle --accounts {ACCOUNT} --keys all")

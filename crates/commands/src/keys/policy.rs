@@ -9,8 +9,12 @@ use keyward_console::output::{Format, print_done, print_line};
 use keyward_input::{Input, Kind};
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_proto::v1;
+use serde_json::Value;
 
 use super::input::if_too_long;
+
+/// The `Id` of the policy that closes a key. Keys are stored with it, so it never changes.
+const CLOSED_POLICY_ID: &str = "keyward-closed-1";
 
 /// The arguments of `keyward key policy`.
 #[derive(Args)]
@@ -91,17 +95,26 @@ impl KeyPolicyCommand {
     }
 }
 
-/// Replaces the policy of a key, and enables it. It can be repeated if it stops in between.
+/// Replaces the policy of a closed key, and enables it.
 pub(super) async fn reopen(
     client: &Client,
     format: Format,
     key_id: String,
     file: &Path,
 ) -> Result<(), Failure> {
+    let policy = read_policy(file)?;
+    let request = v1::GetKeyPolicyRequest { key_id: key_id.clone(), policy_name: None };
+    let current = serde_json::from_str::<Value>(&query!(client, get_key_policy, request).policy);
+    if !current.is_ok_and(|current| current["Id"] == CLOSED_POLICY_ID) {
+        return Err(Failure::new(format!("{key_id} is not closed, and nothing was changed")).next(
+            "`keyward region history` lists the closed keys. Change others with `keyward key policy \
+             put` and `keyward key enable`",
+        ));
+    }
     let request = v1::PutKeyPolicyRequest {
         key_id: key_id.clone(),
         policy_name: None,
-        policy: read_policy(file)?,
+        policy,
         bypass_policy_lockout_safety_check: false,
     };
     change!(client, put_key_policy, request);
