@@ -56,7 +56,7 @@ def found(site, name, region):
 
 def give_bundle(source, target):
     (source.regions.data / "bundle").write_text(source.run("region peer-bundle").stdout)
-    target("region add bundle")
+    return target.run("region add bundle").stderr
 
 
 def back_up(operator):
@@ -415,8 +415,8 @@ def test_new_bundles_repair_the_link_of_a_region_restored_from_before_three_remo
     eu = restore(site, "restored")
     rejection = "not approved" if knows_former_cas else "connection"
     wait_until(lambda: rejection in (link(eu)["Failing"] or ""))
-    give_bundle(eu, us)
-    give_bundle(us, eu)
+    assert ("had replaced the CA" in give_bundle(eu, us)) == knows_former_cas
+    assert not give_bundle(us, eu)
     wait_until(lambda: not link(eu)["Failing"])
     wait_until(lambda: eu("region status")["Admitted"])
     ours, theirs = share_key(eu, OTHER_REGION), share_key(us, REGION)

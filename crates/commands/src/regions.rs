@@ -233,9 +233,14 @@ pub async fn add(
         let request = v1::AddNarrowRegionRequest { peer_bundle, trust };
         return Ok(change!(client, add_narrow_region, request));
     }
-    let v1::AddRegionResponse { region, region_id } =
+    let v1::AddRegionResponse { region, region_id, has_former_authority } =
         change!(client, add_region, v1::AddRegionRequest { peer_bundle });
-    Ok(v1::AddNarrowRegionResponse { region, region_id, access_keys_to_replace: None })
+    Ok(v1::AddNarrowRegionResponse {
+        region,
+        region_id,
+        has_former_authority,
+        access_keys_to_replace: None,
+    })
 }
 
 /// Returns this Region and its links.
@@ -290,6 +295,13 @@ pub async fn region(
             let authority_fingerprint = fingerprint(&bundle);
             let trust = trust.into_message();
             let added = add(client, bundle, trust.clone()).await?;
+            if added.has_former_authority {
+                errln!(
+                    "warning: {} had replaced the CA in this bundle, so its key may be in the wrong \
+                     hands. Unless that Region was just restored, add its current bundle at once.",
+                    added.region
+                );
+            }
             let exposed = added.access_keys_to_replace.as_ref();
             if format == Format::Json {
                 let mut fields = vec![

@@ -25,11 +25,14 @@ impl RegionServiceHandler {
         call: OperatorCall,
         bundle: v1::PeerBundle,
         trust: Option<LinkTrust>,
-    ) -> Result<(keyward_model::Region, [u8; 16]), KmsError> {
+    ) -> Result<(keyward_model::Region, v1::AddRegionResponse), KmsError> {
         let links = &self.0.kms.links;
-        links
+        let has_former_authority = links.is_former_authority(&call, &bundle.ca_certificate);
+        let (name, id) = links
             .add_region(call, bundle.ca_certificate, &bundle.attestation, bundle.endpoints, trust)
-            .await
+            .await?;
+        let (region, region_id) = (name.to_string(), hex::encode(id));
+        Ok((name, v1::AddRegionResponse { region, region_id, has_former_authority }))
     }
 }
 
@@ -163,10 +166,7 @@ impl RegionService for RegionServiceHandler {
         let bundle = r.peer_bundle.clone().unwrap_or_default();
         self.0
             .serve(&request, bundle_parameters(&bundle), |call| async move {
-                self.add(call, bundle, None).await.map(|(region, id)| v1::AddRegionResponse {
-                    region: region.to_string(),
-                    region_id: hex::encode(id),
-                })
+                self.add(call, bundle, None).await.map(|(_, added)| added)
             })
             .await
     }
@@ -182,11 +182,12 @@ impl RegionService for RegionServiceHandler {
         self.0
             .serve(&request, parameters, |call| async move {
                 let trust = parse_link_trust(&trust.accounts, &trust.keys)?;
-                let (region, id) = self.add(call.clone(), bundle, Some(trust)).await?;
+                let (region, added) = self.add(call.clone(), bundle, Some(trust)).await?;
                 let exposed = self.0.kms.links.exposed_after_change(&call, &region).await?;
                 Ok(v1::AddNarrowRegionResponse {
-                    region: region.to_string(),
-                    region_id: hex::encode(id),
+                    region: added.region,
+                    region_id: added.region_id,
+                    has_former_authority: added.has_former_authority,
                     access_keys_to_replace: Some(exposed_message(&exposed)),
                 })
             })

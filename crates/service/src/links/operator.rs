@@ -118,6 +118,14 @@ impl<E: Env> RegionLinks<E> {
         Ok((attested.region, attested.region_id))
     }
 
+    /// Returns whether a linked Region had replaced this authority (DER) before the call.
+    #[must_use]
+    pub fn is_former_authority(&self, call: &OperatorCall, certificate: &[u8]) -> bool {
+        let peers = call.state.peer_regions().filter(|peer| peer.ca_certificate != certificate);
+        let lists = peers.filter_map(|peer| call.state.former_authorities.get(&peer.region_id));
+        lists.flatten().any(|former| former.certificate == certificate)
+    }
+
     /// Removes the link with a Region that is permanently lost.
     pub async fn forget_region(&self, call: OperatorCall, region: &str) -> Result<(), KmsError> {
         let region = region_name(region)?;
