@@ -58,7 +58,10 @@ impl Tx<'_> {
         }
         let materials = (key.current_material().id, key.pending_material().map(|it| it.id));
         let theirs = (shared.rotation, (shared.current, shared.pending), &shared.offer);
-        if theirs != (key.rotation, materials, &own.offer) {
+        let mut requested = shared.related.iter().filter(|(_, related)| related.initial.is_some());
+        let has_outdated_request = requested
+            .any(|(region, _)| own.related.get(region).is_none_or(|it| it.initial.is_none()));
+        if has_outdated_request || theirs != (key.rotation, materials, &own.offer) {
             own.version.sequence += 1;
         }
     }

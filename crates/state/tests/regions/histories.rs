@@ -191,3 +191,19 @@ fn changes_that_a_region_has_only_missed_are_no_conflict() {
     test.begin_history(0);
     assert!(test.conflict_kinds().is_empty());
 }
+
+#[test]
+fn a_primary_that_returns_from_a_new_replica_tells_the_others_that_the_replica_exists() {
+    let mut test = finalized();
+    let (state, store) = (test.regions[0].state.clone(), test.regions[0].store.copied());
+    test.regions[0].create(1).expect("created");
+    test.regions[0].replicate(1, 1).expect("replicated");
+    test.settle();
+    test.regions[0].replicate(1, 2).expect("replicated");
+    while test.pull(1, 0, 9) || test.pull(2, 0, 9) {}
+    (test.regions[0].state, test.regions[0].store) = (state, store);
+    while test.pull(0, 2, 9) {}
+    test.begin_history(0);
+    let shared = test.regions[1].state.view_of(&key(1)).and_then(|view| view.shared);
+    assert!(shared.expect("a key").related.values().all(|related| related.initial.is_none()));
+}
