@@ -1,12 +1,16 @@
 //! Merges views of a multi-Region key whose versions alone do not say which one is right, because
 //! a promotion or a return to older state has lost changes.
 
+use std::collections::BTreeMap;
+
 use keyward_model::{KeyMaterialId, Region};
 
 use super::Tx;
 use super::merge::received_material;
 use crate::history::ConflictKind;
-use crate::multi_region::{KeyUpdate, KeyView, ReplicationState, SharedProperties};
+use crate::multi_region::{
+    KeyUpdate, KeyView, MultiRegionKey, RelatedKey, ReplicationState, SharedProperties,
+};
 use crate::rows::{Key, Material, Rotation};
 use crate::version::RegionVersion;
 
@@ -43,6 +47,25 @@ impl Tx<'_> {
             None => return chosen,
         }
         (current, pending)
+    }
+
+    /// Keeps the replicas that a primary has `known`, when it takes a higher version from a lost
+    /// history of its own. Otherwise they would never get a change or a material again.
+    pub(super) fn keep_replicas(
+        &self,
+        row: &MultiRegionKey,
+        own: &mut ReplicationState,
+        mut known: BTreeMap<Region, RelatedKey>,
+    ) {
+        known.retain(|region, replica| {
+            !own.related.contains_key(region)
+                && replica.generation > row.deleted_generation(region)
+                && self.state.peer_region(region).is_some()
+        });
+        if self.state.version() >= RegionVersion::HISTORIES && !known.is_empty() {
+            own.related.extend(known);
+            own.version.sequence += 1;
+        }
     }
 
     /// Begins the next version of a primary key if a replica has other properties under the present

@@ -363,7 +363,11 @@ impl Tx<'_> {
             replication.version = shared.version.clone();
             replication.lineage = shared.lineage.clone();
             replication.last_generation = replication.last_generation.max(shared.last_generation);
-            replication.related = received_related(shared, &own_region);
+            let known =
+                std::mem::replace(&mut replication.related, received_related(shared, &own_region));
+            if shared.version.epoch.region == own_region {
+                self.keep_replicas(row, &mut replication, known);
+            }
             // This Region knows that its own replica exists, even if the other Region does not know
             // yet. Two primary Regions may have requested this replica, each with a generation of
             // its own. The replica takes the higher generation.

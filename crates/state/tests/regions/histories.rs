@@ -207,3 +207,20 @@ fn a_primary_that_returns_from_a_new_replica_tells_the_others_that_the_replica_e
     let shared = test.regions[1].state.view_of(&key(1)).and_then(|view| view.shared);
     assert!(shared.expect("a key").related.values().all(|related| related.initial.is_none()));
 }
+
+#[test]
+fn a_higher_version_from_a_lost_history_drops_no_replica() {
+    let mut test = finalized();
+    test.regions[0].create(1).expect("created");
+    test.regions[0].replicate(1, 1).expect("replicated");
+    test.settle();
+    test.lose(0, |test| {
+        for period_days in 90..99 {
+            test.regions[0].run(Command::EnableRotation { key: key(1), period_days }).expect("set");
+        }
+    });
+    test.regions[0].replicate(1, 2).expect("replicated");
+    while test.pull(0, 1, 9) {}
+    test.begin_history(0);
+    assert_eq!(test.regions[2].key(1).expect("a replica").rotation.period_days, 98);
+}
