@@ -18,7 +18,7 @@ from stubs import access_messages, access_services, channels
 from support import ACCOUNT, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Regions, wait_until
 
 OPEN_TO_BACKUP = {
-    *["SaveSnapshot", "RecordBackup", "GetAuditHeads", "QueryAuditTrail", "VerifyAuditTrail"],
+    *["SaveSnapshot", "RecordBackup", "CheckLastBackup", "GetAuditHeads", "QueryAuditTrail", "VerifyAuditTrail"],
     *["RenewCertificate", "GetCaCertificate"],
 }
 

@@ -330,6 +330,9 @@ def test_the_two_person_rule_guards_offers_and_not_revocations_and_shows_no_cred
 
 def test_a_restore_disconnects_and_destroys_only_keys_that_are_known_to_be_deleted(binary, dev, kms, token):
     cluster = register(dev, token, label="restored")
+    dev("recovery-key create recovery.key")
+    dev("recovery-key set recovery.key.pub")
+    dev("snapshot save without-store.snapshot")
     store = create_store(kms, "restored", cluster)
     assert connect(kms, store)["ConnectionState"] == "CONNECTED"
     kept, spared, deleted = (create_key(kms, store) for _ in range(3))
@@ -337,8 +340,6 @@ def test_a_restore_disconnects_and_destroys_only_keys_that_are_known_to_be_delet
     blobs = [dev(f"key encrypt {key}", stdin="secret")["CiphertextBlob"] for key in [kept, spared]]
     kms.schedule_key_deletion(KeyId=spared, PendingWindowInDays=7)
     dev("cluster rotate-domain-key")
-    dev("recovery-key create recovery.key")
-    dev("recovery-key set recovery.key.pub")
     dev("snapshot save early.snapshot")
 
     merged = create_key(kms, store)
@@ -354,6 +355,8 @@ def test_a_restore_disconnects_and_destroys_only_keys_that_are_known_to_be_delet
         site = Site(binary, dev.regions.data, ports.getsockname()[1] + 1)
         assert site.nobody("snapshot verify early.snapshot --recovery-key recovery.key")["KeysThatNeedTheirStore"] == 4
         options = f"--recovery-key recovery.key --tombstones late.snapshot {site.machine('restored')}"
+        plan = site.nobody(f"snapshot restore without-store.snapshot --allow-running-region --dry-run {options}")
+        assert store in plan["KeyStoresDisconnected"] and (len(plan["KeysMerged"]), plan["KeysLost"]) == (4, [])
         restored = site.nobody(f"snapshot restore early.snapshot --allow-running-region {options}")
         assert store in restored["KeyStoresDisconnected"]
         assert restored["KeyDeletionsCancelled"] == [spared.split("/")[1]]

@@ -3,7 +3,7 @@
 import os
 
 import pytest
-from backup_support import shifted_clock
+from backup_support import Job, shifted_clock
 from history_support import Site
 from support import OTHER_REGION, REGION, Regions, wait_until
 from test_restored_deletions import delete, is_gone
@@ -46,6 +46,36 @@ def test_a_deletion_from_an_old_disk_image_waits_for_a_person_or_for_seven_days(
 def site(binary):
     with Regions(binary, names=[REGION]) as regions:
         yield Site(regions, REGION)
+
+
+def test_a_backup_job_reveals_old_disks_and_keeps_the_snapshot_from_before(site, tmp_path):
+    job, key = Job(site.regions, tmp_path), site("key create")["KeyId"]
+    site(f"key schedule-deletion {key} --days 7")
+    job("run")
+    site.regions.restart()
+    job("run")
+    assert site("region history")["Cause"] is None
+    image, kept = site.take_image(), []
+    for _ in range(2):
+        site(f"key cancel-deletion {key}")
+        kept.append(os.path.basename(job("run")["Snapshot"]))
+        site.return_to(image)
+        assert "older than its last backup" in job.fails("run")
+        assert site("region history")["Cause"] == "old-disks"
+    job("run", "--keep-snapshots", 1)
+    assert job.snapshots()[:-1] == kept
+    delete(site, site.regions)
+    assert overdue(site) == {key}
+
+
+def test_retention_keeps_the_last_snapshot_before_a_restore(site, tmp_path):
+    job = Job(site.regions, tmp_path)
+    restored, later = (job("run")["Snapshot"] for _ in range(2))
+    site.restore(restored)
+    for is_first in [True, False]:
+        assert (later in str(job("run", "--keep-snapshots", 1)["Warnings"])) == is_first
+        assert job.snapshots()[:-1] == [os.path.basename(later)]
+    assert site("region history")["Cause"] == "restore"
 
 
 def test_dates_that_passed_while_the_region_was_off_wait(site, tmp_path, monkeypatch):

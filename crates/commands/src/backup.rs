@@ -8,6 +8,7 @@
 
 pub(crate) mod contents;
 pub(crate) mod layout;
+mod record;
 mod rehearse;
 mod retention;
 mod run;

@@ -110,10 +110,25 @@ impl SnapshotService for SnapshotServiceHandler {
             has_audit: r.has_audit,
         };
         let record = |call| async move {
-            self.operator.kms.cluster.record_backup(call, stored).await?;
-            Ok(v1::RecordBackupResponse {})
+            let stored = self.operator.kms.cluster.record_backup(call, stored).await?;
+            Ok(v1::RecordBackupResponse { stored_ms: stored.0 })
         };
         self.operator.serve(&request, vec![("location", r.location.clone())], record).await
+    }
+
+    async fn check_last_backup(
+        &self,
+        request: Request<v1::CheckLastBackupRequest>,
+    ) -> Result<Response<v1::CheckLastBackupResponse>, Status> {
+        let stored = keyward_model::Timestamp(request.get_ref().stored_ms);
+        let check = |call| async move {
+            let since = self.operator.kms.cluster.check_last_backup(call, stored).await?;
+            Ok(v1::CheckLastBackupResponse {
+                has_returned: since != keyward_service::SinceBackup::Continued,
+                began_history: since == keyward_service::SinceBackup::BeganHistory,
+            })
+        };
+        self.operator.serve(&request, vec![("storedMs", stored.0.to_string())], check).await
     }
 
     async fn get_last_backup(

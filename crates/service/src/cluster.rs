@@ -40,6 +40,8 @@ pub struct Cluster<E: Env> {
     /// For how many rounds of housekeeping a change of the voters has been in progress.
     voters_change_rounds: AtomicU32,
     taking_snapshot: Arc<AtomicBool>,
+    /// When this node started, by its own clock.
+    started: keyward_model::Timestamp,
 }
 
 impl<E: Env> Cluster<E> {
@@ -57,6 +59,7 @@ impl<E: Env> Cluster<E> {
             root_needs: root_needs::RootNeeds::default(),
             voters_change_rounds: AtomicU32::new(0),
             taking_snapshot: Arc::default(),
+            started: keyward_model::Timestamp(host.env().wall_now_ms()),
         })
     }
 

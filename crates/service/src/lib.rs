@@ -63,7 +63,7 @@ pub use certificates::node_certificate::NodeCredentials;
 pub use certificates::outside::AuthorityInfo;
 pub use cluster::founding::{ClaimedCertificate, Founding};
 pub use cluster::joining::{InvitationBundle, JoinedNode};
-pub use cluster::last_backup::StoredBackup;
+pub use cluster::last_backup::{SinceBackup, StoredBackup};
 pub use cluster::root_needs::{NEEDS_HEADER, parse_needs};
 pub use cluster::roots::{RootStore, StoredRoot};
 pub use cluster::snapshot::{SnapshotJob, snapshot_error};

@@ -40,6 +40,20 @@ pub struct Manifest {
     pub authorities: BTreeSet<String>,
     /// By the name of the trail.
     pub trails: BTreeMap<String, TrailRecord>,
+    /// The last snapshot that the Region has recorded.
+    #[serde(default)]
+    pub recorded: Option<RecordedSnapshot>,
+    /// The last snapshot before each return to older state. Only a person deletes these objects.
+    #[serde(default)]
+    pub kept: BTreeSet<String>,
+}
+
+/// A snapshot, and when the Region recorded that it is stored.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct RecordedSnapshot {
+    pub name: String,
+    pub stored_ms: i64,
 }
 
 /// What the copy of a trail must have.
@@ -60,6 +74,8 @@ impl Manifest {
             region_id: header.region_id.clone(),
             authorities: BTreeSet::new(),
             trails: BTreeMap::new(),
+            recorded: None,
+            kept: BTreeSet::new(),
         }
     }
 

@@ -51,7 +51,9 @@ impl Retention {
                 store.url(&later.object.name)
             ));
         }
-        others.retain(|other| other.taken_ms < taken_ms);
+        others.retain(|other| {
+            other.taken_ms < taken_ms && !manifest.kept.contains(&other.object.name)
+        });
         let kept = self.keep_snapshots.map_or(0, |count| count as usize - 1);
         others.truncate(others.len().saturating_sub(kept));
         let since =

@@ -4,17 +4,15 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use keyward_client::{Client, Retry};
 use keyward_console::output::{self, errln, print_fields};
 use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_object_store::{Existing, S3Options, Store};
-use keyward_proto::v1;
 use keyward_snapshot::Header;
-use keyward_state::RegionVersion;
 use serde_json::json;
 
 use super::layout::{self, Manifest, StoredSnapshot};
+use super::record::record;
 use super::retention::Retention;
 use super::{format_time, open, snapshots, trails};
 use crate::certificates::{current_authority, keep_credentials_valid};
@@ -57,10 +55,10 @@ pub struct Report {
 }
 
 #[derive(Clone)]
-struct Stored {
-    name: String,
-    header: Header,
-    bytes: u64,
+pub struct Stored {
+    pub name: String,
+    pub header: Header,
+    pub bytes: u64,
 }
 
 impl Report {
@@ -174,7 +172,8 @@ async fn run_once(connect: &ConnectArgs, args: &RunArgs) -> Result<(), Failure> 
     let members = copy.await;
     let members = report.note("the audit trails were not copied", members);
     if let Some(stored) = &stored {
-        record(&client, &store, stored, &mut report).await;
+        let recorded = record((&client, &store), stored, &mut manifest, &mut report).await;
+        report.note("this backup was not recorded", recorded);
     }
     report.is_renewed = report.note("the credentials were not renewed", renewal) == Some(true);
     if let (Some(stored), Some(members), true) = (&stored, &members, report.problems.is_empty()) {
@@ -213,30 +212,4 @@ async fn check_region(
         "give each Region its own directory or prefix. If this Region was founded again after \
              a loss, restore the lost one from this store instead",
     ))
-}
-
-/// Tells the Region that the snapshot is stored.
-async fn record(client: &Client, store: &Store, stored: &Stored, report: &mut Report) {
-    let Stored { name, header, bytes } = stored;
-    if !header.has_recovery_key() {
-        report.warnings.push(
-            "the Region has no recovery key, so this snapshot is useless once the nodes' roots are \
-             lost: see `keyward recovery-key --help`"
-                .to_owned(),
-        );
-    }
-    if RegionVersion::new(header.schema) < RegionVersion::RECOVERY_KEYS {
-        let warning = "the Region's metrics do not show this backup until its upgrade is finalized";
-        return report.warnings.push(warning.to_owned());
-    }
-    let request = v1::RecordBackupRequest {
-        taken_ms: header.taken_ms,
-        location: store.url(name),
-        bytes: *bytes,
-        has_recovery_key: header.has_recovery_key(),
-        has_audit: report.problems.is_empty(),
-    };
-    let call =
-        client.snapshot(Retry::Safe, request, |mut c, r| async move { c.record_backup(r).await });
-    report.note("the Region does not know of this backup", call.await.map_err(Failure::from));
 }
