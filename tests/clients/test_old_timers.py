@@ -64,6 +64,7 @@ def test_a_backup_job_reveals_old_disks_and_keeps_the_snapshot_from_before(site,
         assert site("region history")["Cause"] == "old-disks"
     job("run", "--keep-snapshots", 1)
     assert job.snapshots()[:-1] == kept
+    assert site.conflicts() == {(REGION, "old-disks")} and not site.works("region history --check")
     delete(site, site.regions)
     assert overdue(site) == {key}
 

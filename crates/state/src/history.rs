@@ -103,6 +103,9 @@ pub enum ConflictKind {
     /// Two histories of a key's primary Region have different rotation settings for it, or each has
     /// rotated it. One has won, and all material is kept.
     Overwritten,
+    /// This Region has started from old disks. Unlike a restore, that had no plan which named the
+    /// losses. The subject is the Region.
+    OldDisks,
 }
 
 impl Conflicts {
@@ -122,6 +125,7 @@ impl ConflictKind {
             Self::Reverted => "reverted",
             Self::Disabled => "disabled",
             Self::Overwritten => "overwritten",
+            Self::OldDisks => "old-disks",
         }
     }
 }

@@ -87,8 +87,9 @@ fn print(format: Format, history: &v1::DescribeHistoryResponse, open_conflicts: 
         &closed,
     );
     let text = format!(
-        "These Regions have lost changes that this one had received. Repeat those that you still want in their Region, and\n\
-         enable the disabled principals there. Then: keyward region dismiss-conflicts {}",
+        "These Regions have lost changes. Repeat those that you still want in their Region, and enable the disabled\n\
+         principals there. After old-disks, merge the last backup from before: see docs/operate/histories.md.\n\
+         Then: keyward region dismiss-conflicts {}",
         history.conflict_count
     );
     section(&text, &CONFLICTS, &conflicts);

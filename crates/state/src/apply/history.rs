@@ -36,6 +36,9 @@ impl Tx<'_> {
         }
         if self.state.version() >= RegionVersion::HISTORIES {
             self.record_history_start(cause, self.now);
+            if let (HistoryCause::OldDisks, Ok(own)) = (cause, self.own_region()) {
+                self.report_conflicts(&own, vec![(own.to_string(), ConflictKind::OldDisks)]);
+            }
         }
     }
 

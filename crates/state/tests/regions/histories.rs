@@ -28,6 +28,10 @@ impl MultiRegionTest {
 
     fn begin_history(&mut self, at: usize) {
         self.regions[at].run(Command::BeginHistory { history: [77; 16] }).expect("begun");
+        let conflicts = self.regions[at].state.conflicts.clone();
+        assert_eq!(conflicts.listed.last().map(|it| it.kind), Some(ConflictKind::OldDisks));
+        let count = conflicts.count;
+        self.regions[at].run(Command::DismissConflicts { count }).expect("dismissed");
         self.settle();
     }
 }
