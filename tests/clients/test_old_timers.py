@@ -68,6 +68,14 @@ def test_a_backup_job_reveals_old_disks_and_keeps_the_snapshot_from_before(site,
     delete(site, site.regions)
     assert overdue(site) == {key}
 
+    # Each start from the image has forked the audit trail, which is no tampering.
+    site("snapshot save merge.snapshot")
+    site.lose_data()
+    sources = " ".join(f"--merge {directory}" for directory in site.node.glob("lost-*"))
+    options = f"--config {site.node}/keyward.toml --store {job.store} --refuse-losses"
+    site(f"snapshot restore merge.snapshot {options} {sources}")
+    site.start_again()
+
 
 def test_retention_keeps_the_last_snapshot_before_a_restore(site, tmp_path):
     job = Job(site.regions, tmp_path)

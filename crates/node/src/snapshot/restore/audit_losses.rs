@@ -94,20 +94,28 @@ pub fn trails(
         let has_node = |state: &State| node.is_some_and(|it| state.roots_of(it).next().is_some());
         ends.iter().filter(|(state, _)| has_node(state)).map(|end| end.1).fold(backup_ms, i64::max)
     };
-    let trail = |directory: PathBuf, margin_ms: i64| {
-        let node = node_of(&RealFiles, &directory).ok().flatten();
-        let states = std::iter::once(backup).chain(sources.states());
-        let heads = states.filter_map(|it| it.audit_chains.get(&node?)).flat_map(|it| &it.heads);
+    let node_in = |directory: &PathBuf| node_of(&RealFiles, directory).ok().flatten();
+    let trail = |directory: PathBuf, margin_ms: i64, witnesses: &[&State]| {
+        let node = node_in(&directory);
+        let chains = witnesses.iter().filter_map(|state| state.audit_chains.get(&node?));
+        let heads = chains.flat_map(|chain| &chain.heads);
         let heads = heads.map(|it| ChainHead { sequence: it.sequence, hash: ChainHash(it.hash) });
         Trail { known_until_ms: known_until(node) + margin_ms, directory, heads: heads.collect() }
     };
-    let own = sources.origins.iter().filter_map(|origin| match origin {
-        Origin::Directory(data) => Some(data.join("audit")).filter(|audit| audit.is_dir()),
-        Origin::Snapshot { .. } => None,
+    let own = sources.states().zip(&sources.origins).filter_map(|(state, origin)| {
+        let Origin::Directory(data) = origin else { return None };
+        let directory = data.join("audit");
+        // A node records its last change after it has stored it.
+        directory.is_dir().then(|| trail(directory, CALL_MS_MAX, &[state]))
     });
-    // A node records its last change after it has stored it.
-    let own = own.map(|directory| trail(directory, CALL_MS_MAX));
-    own.chain(stored.iter().map(|directory| trail(directory.clone(), 0))).collect()
+    let states: Vec<&State> = std::iter::once(backup).chain(sources.states()).collect();
+    let nodes: Vec<_> = stored.iter().map(node_in).collect();
+    let copies = stored.iter().zip(&nodes).map(|(directory, node)| {
+        // After a start from old disks, a node has several chains, and a head may belong to any.
+        let is_only_chain = nodes.iter().filter(|other| *other == node).count() == 1;
+        trail(directory.clone(), 0, if is_only_chain { &states } else { &[] })
+    });
+    own.chain(copies).collect()
 }
 
 fn time_of(line: &str) -> Option<i64> {
