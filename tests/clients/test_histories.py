@@ -191,3 +191,19 @@ def test_a_promoted_survivor_restarts_alone_until_the_lost_region_returns(two):
     restart()
     wait_until(lambda: survivor("region status")["Links"][0]["Failing"])
     assert "region admit" in survivor.fails(f"key encrypt {key}", status=None)
+
+
+def test_a_user_whose_deletion_is_lost_stays_disabled_until_it_is_enabled_everywhere(two):
+    here, there = two
+    key, user = here.multi_region_key(there), here.principal("deleted")
+    here("snapshot save backup.snapshot")
+    here(f"policy detach KeywardKeyUser {user.user}")
+    here("user delete deleted")
+    here.wait_for_links()
+    here.restore("backup.snapshot")
+    wait_until(lambda: there.conflicts() == {(user.arn, "reverted"), (user.arn, "disabled")})
+    there.wait_for_links()
+    here(f"principal enable {user.arn}")
+    here(f"principal renew {user.arn} --out renewed")
+    assert not here.visiting(user).works(f"key encrypt {key}")
+    wait_until(lambda: all(site.visiting(here.person("renewed")).works(f"key encrypt {key}") for site in two))

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyward_model::{EntityKind, PrincipalArn};
 use serde::{Deserialize, Serialize};
 
-use crate::access::{Entity, HomeId};
+use crate::access::{Entity, HomeId, policies_of_kinds};
 use crate::access_key::AccessKeyView;
 use crate::multi_region::{HistoryId, PeerRegion};
 use crate::rows::{DisableCount, Fingerprint, ForeignPrincipal, OutsideAuthority, Principal};
@@ -65,6 +65,9 @@ impl Principal {
 pub struct Comparison {
     home: HomeId,
     entities: BTreeSet<(u8, String)>,
+    /// Deleted entities, and whether the home Region derives each from the kinds of its principal
+    /// again. Otherwise it has only removed the tombstone.
+    tombstones: BTreeMap<String, bool>,
     principals: BTreeSet<PrincipalArn>,
     access_keys: BTreeSet<String>,
     authorities: BTreeSet<Fingerprint>,
@@ -84,7 +87,7 @@ impl Comparison {
     /// Begins a pass over the feed of the Region `home`.
     #[must_use]
     pub fn new(state: &State, home: HomeId) -> Self {
-        let entities = state.entities.get(&home).into_iter().flat_map(|all| all.rows.values());
+        let entities = || state.entities.get(&home).into_iter().flat_map(|all| all.rows.values());
         let access_keys = state.access_keys.values().filter(|key| {
             key.active && key.replication.as_ref().is_some_and(|of| of.home_id == home)
         });
@@ -92,7 +95,11 @@ impl Comparison {
         let authorities = state.authorities().filter(|one| one.home_id == home && one.is_trusted());
         Self {
             home,
-            entities: entities
+            tombstones: entities()
+                .filter(|one| one.deleted)
+                .map(|one| (one.arn.clone(), false))
+                .collect(),
+            entities: entities()
                 .filter(|one| one.feed_index > 0 && !one.deleted)
                 .map(|one| slot(one))
                 .collect(),
@@ -115,6 +122,7 @@ impl Comparison {
         let (home, mut rows) = (self.home, Vec::new());
         for entity in entities.iter().filter(|one| one.home == home) {
             self.entities.remove(&slot(entity));
+            self.tombstones.remove(&entity.arn);
             let known = state.entity_row(&home, &entity.arn);
             if known.is_some_and(|known| entity.has_lost(known, true)) {
                 rows.push(HomeRow::Entity(entity.arn.clone(), Some(Box::new(entity.clone()))));
@@ -123,6 +131,9 @@ impl Comparison {
         for row in principals.iter().filter(|row| row.home_id == home) {
             let at_home = &row.principal;
             self.principals.remove(&at_home.arn);
+            if let Some(is_derived) = self.tombstones.get_mut(at_home.arn.as_str()) {
+                *is_derived = !policies_of_kinds(at_home.kinds).is_empty();
+            }
             let known = state.foreign_principal(&at_home.arn, &home);
             if known.is_some_and(|known| known.principal.clone().undo_lost_grants(at_home)) {
                 rows.push(HomeRow::Principal(at_home.arn.clone(), Some(Box::new(at_home.clone()))));
@@ -151,7 +162,9 @@ impl Comparison {
     #[must_use]
     pub fn finish(self) -> Vec<HomeRow> {
         let principals = self.principals.into_iter().map(|arn| HomeRow::Principal(arn, None));
+        let returned = self.tombstones.into_iter().filter(|(_, is_derived)| *is_derived);
         principals
+            .chain(returned.map(|(arn, _)| HomeRow::Entity(arn, None)))
             .chain(self.access_keys.into_iter().map(|id| HomeRow::AccessKey(id, None)))
             .chain(self.authorities.into_iter().map(|id| HomeRow::Authority(id, None)))
             .chain(self.entities.into_iter().map(|(_, arn)| HomeRow::Entity(arn, None)))
