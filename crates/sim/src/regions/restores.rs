@@ -136,9 +136,19 @@ impl Operator {
             }
             65..=76 if !self.images[at].is_empty() => {
                 let how = self.rng.pick(&Return::ALL);
-                let image = self.rng.index(self.images[at].len());
+                let (count, is_cut) = (self.images[at].len(), self.rng.permille(400));
+                let image = if self.rng.permille(400) { count - 1 } else { self.rng.index(count) };
+                if is_cut {
+                    self.isolate(at);
+                }
                 self.return_to(at, image, how, number).await?;
-                format!("{here} returns to its image {image}: {how:?}")
+                // Work has piled up meanwhile.
+                let mut work = Vec::new();
+                if is_cut {
+                    work.push(self.change_visitor(at).await);
+                    work.push(self.create_bystanders(at, number).await);
+                }
+                format!("{here} returns to its image {image}: {how:?}, cut off: {is_cut} {work:?}")
             }
             77..=83 => {
                 self.isolate(at);
@@ -180,6 +190,12 @@ impl Operator {
                 format!("all multi-Region keys are rotated, and wait for their replicas: {done:?}")
             }
             118..=129 => self.change_permissions(at).await,
+            98..=99 => {
+                self.stop_copies();
+                regions.inter_region.network.heal();
+                self.settle().await?;
+                "all copies stop, all links are restored, and the Regions agree".to_owned()
+            }
             _ => {
                 regions.inter_region.network.heal();
                 sleep(self.rng.between_ms(100, 7000)).await;

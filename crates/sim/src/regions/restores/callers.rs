@@ -201,6 +201,16 @@ impl Operator {
         format!("{} creates visitor {number}: {created:?}", self.regions.name(at))
     }
 
+    /// Creates some users who never call. `step` makes their names unique.
+    pub(super) async fn create_bystanders(&mut self, at: usize, step: u32) -> String {
+        let mut created = 0;
+        for number in 0..self.rng.below(20) {
+            let user = access_caller(&format!("user/bystander-{step}-{number}"));
+            created += u32::from(self.regions.create_user(at, user).await.is_ok());
+        }
+        format!("{created} users are created")
+    }
+
     /// Disables a visitor in a Region, or enables one at home.
     pub(super) async fn change_visitor(&mut self, at: usize) -> String {
         if self.oracle.visitors.is_empty() {
