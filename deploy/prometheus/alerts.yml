@@ -259,9 +259,9 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.kms_region }} had changes that a restored Region has lost"
+          summary: "{{ $labels.kms_region }} or a linked Region has lost changes"
           description: >-
-            Principals may have been disabled. `keyward region history` lists the conflicts.
+            Keys may be missing, or principals disabled. `keyward region history` lists the conflicts.
           manual: operate/histories.md#conflicts
 
   - name: keyward-disks
