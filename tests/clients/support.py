@@ -21,8 +21,8 @@ REGION, OTHER_REGION = "eu-west-1", "us-east-1"
 TIMEOUT_SECONDS = int(os.environ.get("KEYWARD_TEST_TIMEOUT", 120))
 # For a command that must succeed. A busy node can take longer than the default to generate an RSA key.
 PATIENT = {"KEYWARD_TIMEOUT": "60"}
-# `keyward dev up` needs this many ports for two Regions.
-PORTS = 300
+# `keyward dev up` needs this many ports for three Regions.
+PORTS = 320
 
 
 def run(*command, **options):
@@ -89,6 +89,7 @@ class Regions:
     """The Regions of one `keyward dev up`. A context manager. With `flag="--region"`, the one Region has no faults."""
 
     def __init__(self, binary, *options, names=(REGION, OTHER_REGION), flag="--regions"):
+        assert len(names) <= 3, "more Regions need more PORTS"
         self._flag = flag
         self.binary, self.names, self._options = binary, names, options
         self._clock_offset = datetime.timedelta()
