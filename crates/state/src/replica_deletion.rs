@@ -41,7 +41,8 @@ pub struct ReplicaDeletion {
     /// cannot verify it.
     proof: Option<Proof>,
     /// The last generation that a primary replicated to the Region after a deletion. For a key with
-    /// imported material, the first replica counts too. Zero if there is none.
+    /// imported material, the first replica counts too, and so does any replica that the primary's
+    /// list lacks. Zero if there is none.
     pub replicated: u64,
 }
 

@@ -12,6 +12,7 @@ use crate::multi_region::{
     KeyUpdate, KeyView, MultiRegionKey, RelatedKey, ReplicationState, SharedProperties,
 };
 use crate::rows::{Key, Material, Rotation};
+use crate::state::REGIONS_PER_KEY_MAX;
 use crate::version::RegionVersion;
 
 impl Tx<'_> {
@@ -65,6 +66,26 @@ impl Tx<'_> {
         if self.state.version() >= RegionVersion::HISTORIES && !known.is_empty() {
             own.related.extend(known);
             own.version.sequence += 1;
+        }
+    }
+
+    /// Tells the primary Region of a replica that its list lacks. A lost history may have created it,
+    /// and then neither of the two sends the key's changes to the other.
+    pub(super) fn vouch_for_replica(
+        &self,
+        row: &mut MultiRegionKey,
+        own: &ReplicationState,
+        region: &Region,
+        generation: u64,
+    ) {
+        if self.state.version() >= RegionVersion::HISTORIES
+            && !own.related.contains_key(region)
+            && generation > row.deleted_generation(region)
+            && self.state.peer_region(region).is_some()
+            && row.deletions.len() < REGIONS_PER_KEY_MAX
+        {
+            let record = row.deletions.entry(region.clone()).or_default();
+            record.replicated = record.replicated.max(generation);
         }
     }
 

@@ -367,6 +367,11 @@ impl Tx<'_> {
                 std::mem::replace(&mut replication.related, received_related(shared, &own_region));
             if shared.version.epoch.region == own_region {
                 self.keep_replicas(row, &mut replication, known);
+            } else if shared.version.epoch > epoch {
+                // The former primary is missing only if an operator has made the new one forget it.
+                for (region, replica) in known.iter().filter(|(it, _)| **it != epoch.region) {
+                    self.vouch_for_replica(row, &replication, region, replica.generation);
+                }
             }
             // This Region knows that its own replica exists, even if the other Region does not know
             // yet. Two primary Regions may have requested this replica, each with a generation of
@@ -389,6 +394,8 @@ impl Tx<'_> {
         } else if replication.version.epoch.region == own_region {
             self.outbid_other_history(&before, &mut replication, shared);
             self.merge_replica_view(row, &mut replication, from, &update.view, shared);
+        } else {
+            self.vouch_for_replica(row, &replication, from, shared.generation);
         }
         if replication.former_primary.as_ref() == Some(from)
             && shared.version.epoch >= replication.version.epoch

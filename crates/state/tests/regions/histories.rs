@@ -228,3 +228,22 @@ fn a_higher_version_from_a_lost_history_drops_no_replica() {
     test.begin_history(0);
     assert_eq!(test.regions[2].key(1).expect("a replica").rotation.period_days, 98);
 }
+
+#[test]
+fn a_promoted_region_learns_of_a_replica_that_only_a_lost_history_has_created() {
+    for order in [[1, 2], [2, 1]] {
+        let mut test = finalized();
+        test.regions[0].create(1).expect("created");
+        test.lose(0, |test| drop(test.regions[0].replicate(1, 1).expect("replicated")));
+        test.regions[0].run(Command::BeginHistory { history: [77; 16] }).expect("begun");
+        test.regions[0].replicate(1, 2).expect("replicated");
+        while test.pull(2, 0, 9) {}
+        test.regions[2].promote(0);
+        for from in order {
+            while test.pull(0, from, 9) {}
+        }
+        while test.pull(2, 0, 9) {}
+        let shared = test.regions[2].state.view_of(&key(1)).and_then(|view| view.shared);
+        assert_eq!(shared.expect("a key").related.len(), 3);
+    }
+}
