@@ -1,5 +1,6 @@
 """`keyward backup` with S3: keyward-s3, a store with faults, and SeaweedFS."""
 
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -11,7 +12,8 @@ import boto3
 import botocore.config
 import botocore.exceptions
 import pytest
-from backup_support import Job, mock_s3
+from backup_support import Job
+from mock_s3 import mock_s3
 from programs import program
 from support import OTHER_REGION, accepts_connections, reserve_ports, run, wait_until
 
@@ -45,7 +47,7 @@ def client(job):
     )
 
 
-def check_real_store(job, bucket):
+def check_real_store(regions, job, bucket):
     job.env["KEYWARD_BACKUP_STORE"] = f"s3://{bucket}/a b+c&d/eu/"
     client(job).put_object(Bucket=bucket, Key="a b+c&d/eu/snapshots/notes", Body=b"foreign")
     job("run")
@@ -61,6 +63,18 @@ def check_real_store(job, bucket):
     assert "check the credentials" in job.fails("list", AWS_ACCESS_KEY_ID="AKIAIOSFODNN7EXAMPLE")
     for command in ["run", "list", "verify"]:
         assert "create the bucket" in job.fails(command, KEYWARD_BACKUP_STORE="s3://no-such-bucket")
+    before = keys_in(job)
+    with job.following():
+        regions.keyward("key", "create")
+        wait_until(lambda: keys_in(job) == before + 1)
+    assert job("run", "--keep-snapshots", 1)["DeletedParts"] > 0
+
+
+def keys_in(job, *options):
+    """Returns the number of keys in the newest state of the store."""
+    (job.directory / "newest").unlink(missing_ok=True)
+    job("fetch", "--snapshot", "newest", *options)
+    return json.loads(job.call("snapshot", "inspect", "newest").stdout)["Keys"]
 
 
 def test_keyward_s3_in_another_region(s3_regions, job):
@@ -69,11 +83,11 @@ def test_keyward_s3_in_another_region(s3_regions, job):
     job.env |= {"KEYWARD_BACKUP_S3_ENDPOINT": other["AWS_ENDPOINT_URL_S3"], "KEYWARD_BACKUP_S3_REGION": OTHER_REGION}
     job.env["KEYWARD_BACKUP_S3_CA"] = other["AWS_CA_BUNDLE"]
     client(job).create_bucket(Bucket="scheduled-backups")
-    check_real_store(job, "scheduled-backups")
+    check_real_store(s3_regions, job, "scheduled-backups")
 
 
 @pytest.mark.integration
-def test_seaweedfs(job, tmp_path):
+def test_seaweedfs(s3_regions, job, tmp_path):
     user = {"name": "test", "credentials": [{"accessKey": "test", "secretKey": SECRET}], "actions": ["Admin"]}
     (tmp_path / "s3.json").write_text(json.dumps({"identities": [user]}))
     (tmp_path / "data").mkdir()
@@ -96,10 +110,49 @@ def test_seaweedfs(job, tmp_path):
                     return client(job).put_object(Bucket="bucket", Key="probe", Body=b"x")
 
             wait_until(can_store)
-            check_real_store(job, "bucket")
+            check_real_store(s3_regions, job, "bucket")
         finally:
             weed.kill()
             weed.wait()
+
+
+def test_a_bucket_that_demands_encryption(job, store):
+    header = "x-amz-server-side-encryption"
+    store.demanded = {header: "aws:kms", f"{header}-aws-kms-key-id": "alias/backups"}
+    assert "pass --s3-sse" in job.fails("run")
+    assert "needs --s3-sse aws:kms" in job.fails("run", "--s3-sse-key=alias/backups", status=2)
+    job("run", "--s3-sse=aws:kms", "--s3-sse-key=alias/backups")
+
+
+def test_deleted_and_overwritten_objects_are_read_from_their_versions(s3_regions, job, store):
+    with job.following():
+        count = keys_in(job) + 1
+        s3_regions.keyward("key", "create")
+        wait_until(lambda: keys_in(job) == count)
+    for folder in ["/changes/", "/snapshots/"]:
+        for name in [name for name in store.objects if folder in name]:
+            store.versions[name] += [b"ransom", None]
+        assert "pass --s3-versions" in job.fails("fetch", "--snapshot", "hidden")
+        assert keys_in(job, "--s3-versions") == count
+    job("verify", "--s3-versions")
+    assert "only for commands that read" in job.fails("run", "--s3-versions", status=2)
+
+
+def test_a_job_catches_up_after_throttling(s3_regions, job, store):
+    with job.following():
+        count, store.is_throttling = keys_in(job) + 1, True
+        s3_regions.keyward("key", "create")
+        wait_until(lambda: "SlowDown" in job.log.read_text())
+        assert json.loads(s3_regions.keyward("backup", "status", "--output=json"))["UnstoredMaterials"] == 1
+        store.is_throttling = False
+        wait_until(lambda: keys_in(job) == count)
+
+
+def test_two_runs_at_once_share_a_bucket(job, store):
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        for _ in range(2):
+            assert [report["Problems"] for report in pool.map(job, ["run", "run"])] == [[], []]
+    assert list(job.trails()) == ["node-1"]
 
 
 def test_requests_are_repeated_and_lists_have_pages(job, store):

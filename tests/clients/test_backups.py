@@ -19,7 +19,7 @@ from support import ACCOUNT, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Region
 
 OPEN_TO_BACKUP = {
     *["SaveSnapshot", "RecordBackup", "CheckLastBackup", "GetAuditHeads", "QueryAuditTrail", "VerifyAuditTrail"],
-    *["RenewCertificate", "GetCaCertificate"],
+    *["RenewCertificate", "GetCaCertificate", "ReadChanges", "ConfirmBackup", "RecordRetention", "SignAuditHeads"],
 }
 
 
@@ -250,12 +250,14 @@ def test_verify_compares_with_the_authority_and_the_heads_that_it_is_given(regio
         json.loads((stored.directory / name / "manifest.json").read_text()) for name in ["store", "other"]
     )
     (stored.store / "manifest.json").write_text(json.dumps(manifest | {"Trails": forged["Trails"]}))
-    stored("verify")
-    assert "the chain was rewritten" in stored.fails("verify", "--online")
+    for options in [[], ["--online"]]:
+        assert "the chain was rewritten" in stored.fails("verify", *options)
     # The next run keeps the evidence, and copies the true records beside it.
     assert "the copy begins again" in stored.fails("run")
     stored("run")
-    assert stored.trails()["node-1.2"]["First"] == 1
+    trails = stored.trails()
+    assert (trails["node-1.2"]["First"], trails["node-1.2"]["Unsigned"]) == (1, 0)
+    assert trails["node-1"]["Unsigned"] == trails["node-1"]["Last"]
 
 
 def test_a_directory_that_cannot_be_used_gets_a_clear_error(stored):
@@ -270,7 +272,7 @@ def test_a_directory_that_cannot_be_used_gets_a_clear_error(stored):
     draft.write_text("")
     with (stored.store / ".keyward-lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        assert "another backup writes" in stored.fails("run")
+        assert "another backup writes" in stored.fails("run", KEYWARD_TIMEOUT="10")
     stored("run")
     assert not draft.exists()
 

@@ -11,7 +11,7 @@ import types
 import zlib
 
 import pytest
-from backup_support import mock_s3
+from mock_s3 import mock_s3
 from support import REGION, ROOT, TIMEOUT_SECONDS, reserve_ports
 from test_access_commands import FAILED, IAM, USAGE, column, policy, statement
 from test_recovery_key import Site
@@ -142,7 +142,7 @@ def test_the_plan_names_the_losses_that_the_store_reveals(site, lost):
     assert blind["StoreChecked"].startswith("not checked") and blind["AuditChecked"].startswith("not checked")
     with mock_s3() as s3:
         store = site.data / "store"
-        s3.objects = {str(path.relative_to(store)): path.read_bytes() for path in store.rglob("*") if path.is_file()}
+        s3.versions = {str(path.relative_to(store)): [path.read_bytes()] for path in store.rglob("*") if path.is_file()}
         reader = site.nobody.person("nobody")
         reader.env = {**site.nobody.env, "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
         for location in ["store", f"s3://bucket --s3-endpoint http://127.0.0.1:{s3.server_port}"]:

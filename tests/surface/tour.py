@@ -21,6 +21,7 @@ NOT_RUN = {
     "keyward kubernetes-plugin": "it prints a log",
     "keyward ui": "it does not end; test_console_guards.py reads its address",
     "keyward region confirm-deletions": "it needs an outage of days; test_old_timers.py reads its field",
+    "keyward backup rule enable": "it needs a job that does not end, and prints the same as `lift`",
     "keyward completions": "it prints a script",
     "keyward manual": "it prints no fields",
     "keyward drill vault-of-files": "it is hidden, and only a drill calls it",
@@ -40,6 +41,7 @@ load = [{{ name = "load", region = "{REGION}", key = "key", rate = 5 }}]
 promise = [{{ name = "impossible", load = "load", goodput_min = 1000 }}]
 """
 USER = f"arn:aws:iam::{ACCOUNT}:user"
+COPY = "--config copy/keyward.toml --data copy/data --address 127.0.0.1:1 --listen 127.0.0.1:1"
 
 
 BOOTSTRAP = """
@@ -338,12 +340,16 @@ def records(k: Shell, key: str, config: pathlib.Path) -> None:
         recovery-key set recovery.key.pub
         recovery-key pin recovery.key
         recovery-key show
+        backup status
         snapshot save snapshot
         backup run --to store
+        backup status
+        backup rule lift --reason tour
         backup list --from store
         backup verify --from store
         backup fetch --from store --snapshot fetched.snapshot --audit fetched
         backup rehearse --from store --recovery-key recovery.key
+        backup restore --from store --recovery-key recovery.key --rehearsal {COPY}
         recovery-key remove
         snapshot inspect snapshot
         snapshot verify snapshot --config {config}

@@ -1,17 +1,26 @@
 //! `keyward backup`: copies snapshots and audit trails to a store, and reads them back
 //! (`docs/decisions/0027-scheduled-backups.md`).
 //!
-//! * `layout.rs`: the names of the objects, and the manifest.
-//! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs` and `retention.rs`.
-//! * `contents.rs` lists and fetches, and `verify.rs` verifies. They need no Region.
+//! * `layout.rs` and `parts.rs`: the names of the objects, and the manifest.
+//! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs`, `signed_heads.rs`, `record.rs`
+//!   and `retention.rs`. `follow.rs` stores the changes between two runs.
+//! * `chain.rs` joins a snapshot with its parts. With that, `contents.rs` fetches, `verify.rs` verifies,
+//!   and `restore.rs` restores. They need no Region.
 //! * `rehearse.rs`: restores a snapshot, and uses its keys.
+//! * `rule.rs`: the backup rule, and what is in no backup.
 
+mod chain;
 pub(crate) mod contents;
+mod follow;
 pub(crate) mod layout;
+pub(crate) mod parts;
 mod record;
 mod rehearse;
+mod restore;
 mod retention;
+mod rule;
 mod run;
+mod signed_heads;
 mod snapshots;
 mod trails;
 mod verify;
@@ -33,6 +42,7 @@ pub enum BackupCommand {
     #[command(after_help = "Examples:
   keyward backup run --to /mnt/backups/eu-west-1 --keep-snapshot-days 30
   keyward backup run --to s3://backups/eu-west-1 --s3-endpoint https://s3.example.com --every 1h
+  keyward backup run --to /mnt/backups/eu-west-1 --follow       also each change, until stopped
 
 The exit status is 0 only if everything was stored. If a node is down, the rest is stored, and nothing is deleted.")]
     Run(Box<run::RunArgs>),
@@ -57,6 +67,23 @@ The exit status is 0 only if everything was stored. If a node is down, the rest 
 The command restores a copy in memory, starts it on loopback, uses every key material, and removes the copy.
 The exit status is 0 only if no material failed, and at least one passed if the snapshot has keys.")]
     Rehearse(Box<rehearse::RehearseArgs>),
+    /// Restore a Region from a store: its newest state, or that of a chosen time. This machine becomes
+    /// its first node
+    #[command(after_help = "Examples:
+  keyward backup restore --from /mnt/backups/eu-west-1 --recovery-key recovery.key --address kms-1:7100
+  keyward backup restore --from /mnt/backups/eu-west-1 --recovery-key recovery.key --address kms-1:7100 \\
+      --at 2026-11-25T12:00:00Z --undo KEY --dry-run
+
+Compare `Reached` in the output with when the Region last worked: nothing else shows that a store lacks its end.")]
+    Restore(Box<restore::RestoreFromStore>),
+    /// Show the backup rule, and what is in no backup (operators only)
+    #[command(after_help = "Example:\n  keyward backup status
+
+The exit status is 1 if the rule is on, and new key material cannot be used now.")]
+    Status,
+    /// Decide whether new key material waits until it is in a backup (operators only)
+    #[command(subcommand, after_help = "Example:\n  keyward backup rule enable")]
+    Rule(rule::RuleCommand),
 }
 
 /// The store that a command reads.
@@ -111,7 +138,10 @@ pub async fn backup(connect: &ConnectArgs, command: BackupCommand) -> Result<(),
     }
     let connect = &connect;
     match command {
-        BackupCommand::Run(args) => run::run(connect, &args).await,
+        BackupCommand::Run(args) => Box::pin(run::run(connect, &args)).await,
+        BackupCommand::Restore(args) => Box::pin(restore::restore(connect, *args)).await,
+        BackupCommand::Status => rule::status(connect).await,
+        BackupCommand::Rule(command) => rule::set(connect, command).await,
         BackupCommand::List(store) => contents::list(connect, &store).await,
         BackupCommand::Verify(args) => verify::verify(connect, &args).await,
         BackupCommand::Fetch(args) => contents::fetch(connect, &args).await,

@@ -495,6 +495,7 @@ fn show_replication(format: Format, status: &v1::GetKeyReplicationStatusResponse
 
 fn show_deletion(format: Format, status: v1::GetKeyDeletionStatusResponse) {
     let deleted = status.deleted_date.is_some();
+    let until = status.in_backups_until.map(|at| date(Some(&at)));
     if format == Format::Json {
         let nodes: Vec<Value> = status
             .nodes
@@ -508,6 +509,8 @@ fn show_deletion(format: Format, status: v1::GetKeyDeletionStatusResponse) {
                 ("KeyState", json!(status.key_state)),
                 ("DeletionDate", json!(date(status.deletion_date.as_ref()))),
                 ("DeletedDate", json!(date(status.deleted_date.as_ref()))),
+                ("InBackups", json!(status.in_backups)),
+                ("InBackupsUntil", json!(until)),
                 ("Nodes", json!(nodes)),
             ],
         );
@@ -520,6 +523,13 @@ fn show_deletion(format: Format, status: v1::GetKeyDeletionStatusResponse) {
     if deleted {
         fields.push(("DeletedDate", json!(date(status.deleted_date.as_ref()))));
     }
+    let held = match (status.in_backups, until) {
+        (None, _) => "unknown: no backup job has reported its retention".to_owned(),
+        (Some(false), _) => "no store of a backup job has it any more".to_owned(),
+        (Some(true), Some(until)) => format!("until about {until}"),
+        (Some(true), None) => "yes, and no retention is known to remove it".to_owned(),
+    };
+    fields.extend(status.deletion_date.map(|_| ("InBackups", json!(held))));
     print_fields(format, &fields);
     if !deleted {
         return;
@@ -538,7 +548,9 @@ fn show_deletion(format: Format, status: v1::GetKeyDeletionStatusResponse) {
         })
         .collect();
     print_list(format, "Nodes", &["Node", "Address", "Material"], &rows);
-    outln!("\nBackups taken before the deletion still hold the key.");
+    outln!(
+        "\nBackups taken before the deletion still hold the key. InBackups counts neither copies nor the old versions in a bucket."
+    );
 }
 
 impl KeyCommand {
@@ -724,8 +736,11 @@ pub async fn key(
             let waits_for_regions = key_id.contains("mrk-") && without_regions.is_empty();
             let absent = without_regions.join(", ");
             let request = v1::RotateKeyOnDemandRequest { key_id, without_regions };
-            change!(client, rotate_key_on_demand, request);
-            let mut message = if waits_for_regions {
+            let response = change!(client, rotate_key_on_demand, request);
+            let mut message = if response.awaits_backup == Some(true) {
+                "started: the new material is used once a backup job has stored it (`keyward backup \
+                 status`)"
+            } else if waits_for_regions {
                 "started: the new material is used once every Region has it (`keyward key \
                  replication`)"
             } else {

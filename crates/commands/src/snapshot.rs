@@ -1,7 +1,9 @@
 //! `keyward snapshot`. The node's crate has these commands, but knows no backup store. So this file
 //! reads the store for a restore.
 
-use std::path::Path;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use keyward_console::output::Format;
@@ -11,6 +13,7 @@ use keyward_object_store::{S3Options, Store, file_failure};
 use keyward_snapshot::Header;
 
 use crate::backup::contents::{Contents, fetch_trail};
+use crate::backup::parts;
 
 /// How far a store's clock may be behind that of the node which took the snapshot.
 const STORE_CLOCK_BEHIND_MS: i64 = 3_600_000;
@@ -35,6 +38,8 @@ pub enum SnapshotCommand {
 
 #[derive(Args)]
 pub struct RestoreWithStore {
+    /// The snapshot
+    file: PathBuf,
     #[command(flatten)]
     restore: RestoreArgs,
     /// The store of `keyward backup run`: a directory, or s3://BUCKET/PREFIX. The plan then shows a
@@ -52,27 +57,32 @@ pub async fn snapshot(
 ) -> Result<(), Failure> {
     match command {
         SnapshotCommand::File(command) => keyward_node::snapshot(connect, format, command).await,
-        SnapshotCommand::Restore(args) => Box::pin(restore(connect, format, &args)).await,
+        SnapshotCommand::Restore(args) => Box::pin(restore(connect, format, *args)).await,
     }
 }
 
 async fn restore(
     connect: &ConnectArgs,
     format: Format,
-    args: &RestoreWithStore,
+    mut args: RestoreWithStore,
 ) -> Result<(), Failure> {
+    args.restore.file = args.file;
     let Some(location) = &args.store else {
         return keyward_node::restore(connect, format, &args.restore, None).await;
     };
     let store = crate::backup::open(connect, location, &args.s3)?;
-    let downloads = tempfile::TempDir::with_prefix("keyward-restore-")
-        .map_err(file_failure("create a directory in", &std::env::temp_dir()))?;
+    let downloads = download_directory()?;
     let contents = read_store(&store, &args.restore.header()?, downloads.path()).await?;
     keyward_node::restore(connect, format, &args.restore, Some(&contents)).await
 }
 
+pub(crate) fn download_directory() -> Result<tempfile::TempDir, Failure> {
+    tempfile::TempDir::with_prefix("keyward-restore-")
+        .map_err(file_failure("create a directory in", &std::env::temp_dir()))
+}
+
 /// Lists a store. From S3, also downloads the end of each audit trail.
-async fn read_store(
+pub(crate) async fn read_store(
     store: &Store,
     header: &Header,
     downloads: &Path,
@@ -87,7 +97,18 @@ async fn read_store(
         return Err(Failure::new(format!("{url} has the backups of another Region"))
             .next("pass --store what this Region's `keyward backup run` had as --to"));
     }
-    let newest_snapshot = newest.map(|snapshot| (snapshot.name().to_owned(), snapshot.taken_ms));
+    // Two jobs store a change at different times, and the earlier part is the one that is used.
+    let mut ends = BTreeMap::new();
+    parts::scan(store, |part| {
+        let end = (part.end.number, Reverse(part.taken_ms));
+        if part.is_later_than(header) {
+            let last = ends.entry(part.history().to_owned()).or_insert(end);
+            *last = end.max(*last);
+        }
+    })
+    .await?;
+    let until = |taken_ms| ends.values().map(|(_, Reverse(ms))| *ms).fold(taken_ms, i64::max);
+    let newest_snapshot = newest.map(|it| (it.name().to_owned(), until(it.taken_ms)));
     let mut trails = Vec::new();
     for (name, mut files) in contents.trails {
         let Some(last) = files.keys().next_back().copied() else { continue };

@@ -254,6 +254,8 @@ bugs! {
     CopyExcludesOriginal "copy-excludes-original"
     /// A restore takes no key material from a later source.
     LaterMaterialIgnored "later-material-ignored"
+    /// Key material encrypts before a backup job has stored it.
+    UsedBeforeStored "used-before-stored"
     /// A restored copy confirms key material in place of the real Region.
     CopyConfirmsMaterial "copy-confirms-material"
     /// A change of an IAM entity after a return replaces a lost restriction unnoticed.

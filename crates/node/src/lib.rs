@@ -77,7 +77,7 @@ pub use roots::{AwsKmsOptions, TpmOptions, record_of_roots};
 pub use roots::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirOptions};
 pub use server::{RunMode, check, run, run_for_development};
 pub use setup::{InitArgs, JoinArgs, NodeArgs, init, invite, join};
+pub use snapshot::{LaterBackup, RestoreArgs, StoreContents, restore};
 pub use snapshot::{NodeRootsArgs, SnapshotFileCommand, snapshot, verify_signer};
-pub use snapshot::{RestoreArgs, StoreContents, restore};
 pub use stop::shutdown_signal;
 pub use watch::CLOCK_OFFSET_WARNING_MS;

@@ -15,8 +15,21 @@ const HELP: &[(&str, &str)] = &[
         "When a backup last copied all audit trails, in seconds since the Unix epoch; 0 if never",
     ),
     (
+        "keyward_backup_lag_seconds",
+        "The age of the oldest change that no backup job has confirmed; 0 if there is none",
+    ),
+    ("keyward_backup_rule_enabled", "1 if new key material is used only once it is in a backup"),
+    (
         "keyward_backup_stored_timestamp_seconds",
         "When the last stored backup was taken, in seconds since the Unix epoch; 0 if there is none",
+    ),
+    (
+        "keyward_backup_unstored_materials",
+        "Key materials that the Region has got since the last change in a backup",
+    ),
+    (
+        "keyward_backup_unstored_material_age_seconds",
+        "The age of the oldest key material that is in no backup; 0 if there is none",
     ),
     ("keyward_certificates_expiring", "Certificates that expire soon and were not renewed"),
     ("keyward_clock_offset_seconds", "Offset of a member's clock from the median, on the leader"),

@@ -1,20 +1,26 @@
 //! A store in a directory.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use keyward_console::Failure;
+use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use rustix::fs::{FlockOperation, flock};
 use tempfile::NamedTempFile;
 
-use crate::{Existing, Object, already_exists, file_failure};
+use crate::{Existing, Object, Visit, already_exists, file_failure};
 
 const LOCK: &str = ".keyward-lock";
+const LOCK_POLL: Duration = Duration::from_millis(100);
 /// How the names of unfinished files begin.
 const DRAFT: &str = ".keyward-draft-";
+/// The same for a writer without the lock. Only its age shows that such a file was abandoned.
+const UNLOCKED_DRAFT: &str = ".keyward-adding-";
+const ABANDONED_AFTER: Duration = Duration::from_secs(86_400);
 
 pub(crate) struct Directory {
     root: PathBuf,
@@ -42,7 +48,7 @@ impl Directory {
     }
 
     /// Locks the directory, and removes the drafts that killed writers have left.
-    pub(crate) fn lock(&self) -> Result<File, Failure> {
+    pub(crate) async fn lock(&self, patience: Duration) -> Result<File, Failure> {
         // A missing parent is often a volume that is not mounted.
         let open = || {
             create_directory(&self.root)?;
@@ -52,24 +58,32 @@ impl Directory {
             file_failure("write to", &self.root)(error)
                 .next("check that the volume is mounted, and that this user may write to it")
         })?;
-        match flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+        let end = RealEnv.boot_now() + patience;
+        while let Err(error) = flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+            if error.kind() != ErrorKind::WouldBlock {
+                return Err(file_failure("lock", &self.root)(error.into()));
+            }
+            if RealEnv.boot_now() >= end {
                 let why = format!("another backup writes to {}", self.root.display());
                 return Err(Failure::new(why).next("wait until it has ended"));
             }
-            locked => locked.map_err(file_failure("lock", &self.root))?,
+            RealEnv.sleep(LOCK_POLL).await;
         }
         for entry in fs::read_dir(&self.root).map_err(file_failure("list", &self.root))?.flatten() {
-            if entry.file_name().to_string_lossy().starts_with(DRAFT) {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+            if name.starts_with(DRAFT)
+                || name.starts_with(UNLOCKED_DRAFT) && age() > Some(ABANDONED_AFTER)
+            {
                 fs::remove_file(entry.path()).map_err(file_failure("remove", &entry.path()))?;
             }
         }
         Ok(lock)
     }
 
-    pub(crate) fn list(&self, folder: &str) -> Result<Vec<Object>, Failure> {
+    pub(crate) fn scan(&self, folder: &str, visit: Visit<'_>) -> Result<(), Failure> {
         fs::read_dir(&self.root).map_err(file_failure("list", &self.root))?;
-        let (mut objects, mut folders) = (Vec::new(), vec![folder.to_owned()]);
+        let mut folders = vec![folder.to_owned()];
         while let Some(folder) = folders.pop() {
             let path = self.path(&folder);
             let entries = match fs::read_dir(&path) {
@@ -88,11 +102,11 @@ impl Directory {
                     folders.push(name);
                 } else if file.is_file() {
                     let modified = Timestamp(file.mtime().saturating_mul(1000));
-                    objects.push(Object { name, bytes: file.len(), modified });
+                    visit(Object { name, bytes: file.len(), modified });
                 }
             }
         }
-        Ok(objects)
+        Ok(())
     }
 
     pub(crate) fn read(&self, name: &str, limit: u64) -> Result<Option<Vec<u8>>, Failure> {
@@ -118,7 +132,15 @@ impl Directory {
             .map_err(file_failure("write to", &self.root))
     }
 
-    /// The caller holds the lock.
+    pub(crate) fn add(&self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
+        let failed = || file_failure("write to", &self.root);
+        let mut draft =
+            NamedTempFile::with_prefix_in(UNLOCKED_DRAFT, &self.root).map_err(failed())?;
+        draft.write_all(bytes).map_err(failed())?;
+        self.put(name, draft, Existing::Replace)
+    }
+
+    /// With [`Existing::Keep`], the caller holds the lock.
     pub(crate) fn put(
         &self,
         name: &str,

@@ -6,8 +6,8 @@
 //!
 //! # Files
 //! * `directory.rs` is the store in a directory.
-//! * `s3.rs` has the calls of S3. `s3/options.rs` reads its settings and credentials, and
-//!   `s3/http.rs` signs, sends and repeats requests.
+//! * `s3.rs` has the calls of S3. `s3/options.rs` reads its settings and credentials,
+//!   `s3/listing.rs` lists objects and their versions, and `s3/http.rs` signs, sends and repeats requests.
 
 mod directory;
 #[cfg(test)]
@@ -59,6 +59,8 @@ enum Backend {
 
 type Call<'a, T> = LocalBoxFuture<'a, Result<T, Failure>>;
 
+type Visit<'a> = &'a mut dyn FnMut(Object);
+
 /// Returns the failure of an operation on a local file.
 pub fn file_failure(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Failure + use<> {
     let what = format!("cannot {action} {}", path.display());
@@ -87,11 +89,14 @@ impl Store {
     }
 
     /// Prepares the store for writing. A directory is created, and locked until the result is dropped.
-    pub fn begin_writing(&self) -> Result<Option<File>, Failure> {
-        match &self.0 {
-            Backend::Directory(directory) => directory.lock().map(Some),
-            Backend::Bucket(_) => Ok(None),
-        }
+    /// Waits at most `patience` for another writer.
+    pub fn begin_writing(&self, patience: Duration) -> Call<'_, Option<File>> {
+        Box::pin(async move {
+            match &self.0 {
+                Backend::Directory(directory) => directory.lock(patience).await.map(Some),
+                Backend::Bucket(bucket) => bucket.check_writable().map(|()| None),
+            }
+        })
     }
 
     /// Returns the path or URL of an object, or with an empty name that of the store.
@@ -116,9 +121,29 @@ impl Store {
     /// Returns the objects in a folder and in its subfolders, in any order.
     pub fn list<'a>(&'a self, folder: &'a str) -> Call<'a, Vec<Object>> {
         Box::pin(async move {
+            let mut objects = Vec::new();
+            self.scan(folder, &mut |object| objects.push(object)).await?;
+            Ok(objects)
+        })
+    }
+
+    /// Like [`Self::list`], without holding the objects in memory.
+    pub fn scan<'a>(&'a self, folder: &'a str, visit: Visit<'a>) -> Call<'a, ()> {
+        Box::pin(async move {
             match &self.0 {
-                Backend::Directory(directory) => directory.list(folder),
-                Backend::Bucket(bucket) => bucket.list(folder).await,
+                Backend::Directory(directory) => directory.scan(folder, visit),
+                Backend::Bucket(bucket) => bucket.scan(folder, visit).await,
+            }
+        })
+    }
+
+    /// Visits the objects that [`Self::scan`] omits because a delete marker hides them. Fails if the
+    /// store does not list versions.
+    pub fn scan_hidden<'a>(&'a self, folder: &'a str, visit: Visit<'a>) -> Call<'a, ()> {
+        Box::pin(async move {
+            match &self.0 {
+                Backend::Directory(_) => Ok(()),
+                Backend::Bucket(bucket) => bucket.scan_hidden(folder, visit).await,
             }
         })
     }
@@ -176,6 +201,14 @@ impl Store {
             draft.write_all(bytes).map_err(file_failure("write", draft.path()))?;
             self.put_draft(name, draft, existing).await
         })
+    }
+
+    /// Stores an object whose name no other content can have. This needs no [`Self::begin_writing`].
+    pub fn add<'a>(&'a self, name: &'a str, bytes: &'a [u8]) -> Call<'a, ()> {
+        match &self.0 {
+            Backend::Directory(directory) => Box::pin(async move { directory.add(name, bytes) }),
+            Backend::Bucket(_) => self.put(name, bytes, Existing::Keep),
+        }
     }
 
     /// Deletes an object, if it exists.

@@ -1,29 +1,23 @@
-//! The calls of S3: ListObjectsV2, GetObject, PutObject and DeleteObject, with the bucket in the path.
+//! A bucket of S3, and its calls GetObject, PutObject and DeleteObject.
 
 mod http;
+mod listing;
 pub(crate) mod options;
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::time::Duration;
 
 use ::http::Method;
 use keyward_console::Failure;
-use keyward_model::Timestamp;
-use keyward_sigv4::Query;
-use serde::Deserialize;
 use tempfile::NamedTempFile;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use self::http::{Endpoint, Error, Request, Sink, Upload};
 use self::options::S3Options;
-use crate::{Existing, Object, already_exists, file_failure};
+use crate::{Existing, already_exists, file_failure};
 
 /// The largest object that S3 takes in one request.
 const OBJECT_BYTES_MAX: u64 = 5 << 30;
 const PAGE_BYTES_MAX: u64 = 16 << 20;
-const PAGES_MAX: usize = 10_000;
 const PREFIX_BYTES_MAX: usize = 512;
 
 pub(crate) struct Bucket {
@@ -31,44 +25,12 @@ pub(crate) struct Bucket {
     name: String,
     /// Empty, or ends with `/`.
     prefix: String,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Page {
-    #[serde(default)]
-    contents: Vec<Listed>,
-    is_truncated: bool,
-    next_continuation_token: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Listed {
-    key: String,
-    size: u64,
-    last_modified: String,
-}
-
-impl Page {
-    fn parse(body: &[u8]) -> Result<Self, &'static str> {
-        quick_xml::de::from_reader(body).map_err(|_| "the response is not a list of objects")
-    }
-
-    /// Returns the objects in a folder below `prefix`. Their names begin with the folder.
-    fn objects(&self, prefix: &str, folder: &str) -> Result<Vec<Object>, &'static str> {
-        let start = format!("{prefix}{folder}/");
-        let object = |listed: &Listed| {
-            let modified = OffsetDateTime::parse(&listed.last_modified, &Rfc3339)
-                .map_err(|_| "the list has an invalid LastModified")?;
-            Ok(Object {
-                name: listed.key[prefix.len()..].to_owned(),
-                bytes: listed.size,
-                modified: Timestamp(modified.unix_timestamp() * 1000),
-            })
-        };
-        self.contents.iter().filter(|listed| listed.key.starts_with(&start)).map(object).collect()
-    }
+    /// What the path of each request begins with: `/BUCKET`, or nothing if the host names the bucket.
+    root: String,
+    /// The headers that ask the store to encrypt an object.
+    encryption: Vec<(&'static str, String)>,
+    /// Whether objects are read as they were first written, also behind delete markers.
+    reads_versions: bool,
 }
 
 impl Bucket {
@@ -93,7 +55,14 @@ impl Bucket {
             )));
         }
         let prefix = parts.iter().flat_map(|part| [part, "/"]).collect();
-        Ok(Self { endpoint: options.endpoint(timeout)?, name: name.to_owned(), prefix })
+        Ok(Self {
+            endpoint: options.endpoint(name, timeout)?,
+            name: name.to_owned(),
+            prefix,
+            root: if options.s3_virtual_hosted { String::new() } else { format!("/{name}") },
+            encryption: options.encryption()?,
+            reads_versions: options.s3_versions,
+        })
     }
 
     pub(crate) fn url(&self, name: &str) -> String {
@@ -101,7 +70,7 @@ impl Bucket {
     }
 
     fn request<'a>(&self, method: Method, name: &str) -> Request<'a> {
-        Request::new(method, format!("/{}/{}{name}", self.name, self.prefix))
+        Request::new(method, format!("{}/{}{name}", self.root, self.prefix))
     }
 
     fn failure(&self, action: &str, name: &str, error: &Error) -> Failure {
@@ -109,39 +78,30 @@ impl Bucket {
         Failure::new(format!("cannot {action} {url} at {endpoint}: {error}")).next(error.hint())
     }
 
-    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<Object>, Failure> {
-        let failed = |error: Error| self.failure("list", folder, &error);
-        let invalid = |why: &str| failed(Error::Invalid(why.to_owned()));
-        let prefix = format!("{}{folder}/", self.prefix);
-        let mut query = Query::from([("list-type".into(), "2".into()), ("prefix".into(), prefix)]);
-        let (mut objects, mut tokens) = (Vec::new(), BTreeSet::new());
-        while tokens.len() < PAGES_MAX {
-            let request = Request::new(Method::GET, format!("/{}", self.name));
-            let request = Request { query: query.clone(), ..request };
-            let body = self.endpoint.send(&request, Sink::Memory(PAGE_BYTES_MAX)).await;
-            let page = Page::parse(&body.map_err(failed)?).map_err(invalid)?;
-            objects.extend(page.objects(&self.prefix, folder).map_err(invalid)?);
-            if !page.is_truncated {
-                return Ok(objects);
-            }
-            let token = page.next_continuation_token.filter(|token| tokens.insert(token.clone()));
-            let token =
-                token.ok_or_else(|| invalid("the list is cut off, and has no next page"))?;
-            query.insert("continuation-token".into(), token);
+    pub(crate) fn check_writable(&self) -> Result<(), Failure> {
+        match self.reads_versions {
+            true => Err(Failure::usage("--s3-versions is only for commands that read a store")),
+            false => Ok(()),
         }
-        Err(invalid(&format!("the list has more than {PAGES_MAX} pages")))
+    }
+
+    async fn get(&self, name: &str, sink: Sink<'_>) -> Result<Vec<u8>, Error> {
+        let mut request = self.request(Method::GET, name);
+        if self.reads_versions {
+            request.query.extend(self.version_of(name).await?.map(|id| ("versionId".into(), id)));
+        }
+        self.endpoint.send(&request, sink).await
     }
 
     pub(crate) async fn read(&self, name: &str, limit: u64) -> Result<Option<Vec<u8>>, Failure> {
-        match self.endpoint.send(&self.request(Method::GET, name), Sink::Memory(limit)).await {
+        match self.get(name, Sink::Memory(limit)).await {
             Err(error) if error.is_code("NoSuchKey") => Ok(None),
             read => read.map(Some).map_err(|error| self.failure("read", name, &error)),
         }
     }
 
     pub(crate) async fn download(&self, name: &str, file: &File) -> Result<(), Failure> {
-        let (request, sink) = (self.request(Method::GET, name), Sink::File(file, OBJECT_BYTES_MAX));
-        let read = self.endpoint.send(&request, sink).await;
+        let read = self.get(name, Sink::File(file, OBJECT_BYTES_MAX)).await;
         read.map(drop).map_err(|error| self.failure("read", name, &error))
     }
 
@@ -158,6 +118,7 @@ impl Bucket {
         }
         let mut request = self.request(Method::PUT, name);
         (request.upload, request.if_new) = (Some(&upload), existing == Existing::Keep);
+        request.headers = &self.encryption;
         let mut sent = self.endpoint.send(&request, Sink::Memory(PAGE_BYTES_MAX)).await;
         if request.if_new && sent.as_ref().is_err_and(|error| error.is_status(501)) {
             // The store has no conditional writes.
@@ -193,19 +154,33 @@ impl Bucket {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
 
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        s3: S3Options,
+    }
+
     #[test]
-    fn fuzz_listings_of_object_stores() {
-        let sample = "<?xml version=\"1.0\"?><ListBucketResult><IsTruncated>true</IsTruncated>\
-            <Contents><Key>é/audit/a&amp;b</Key><Size>7</Size>\
-            <LastModified>2026-01-02T03:04:05.000Z</LastModified></Contents>\
-            <NextContinuationToken>t</NextContinuationToken></ListBucketResult>";
-        crate::fuzz::fuzz_with(crate::fuzz::Replay::edits(2000), &[sample], |bytes| {
-            let listed = Page::parse(bytes).and_then(|page| page.objects("é/", "audit"));
-            let Ok(objects) = listed else { return false };
-            assert!(objects.iter().all(|object| object.name.starts_with("audit/")));
-            !objects.is_empty()
-        });
+    fn the_bucket_is_in_the_path_or_in_the_host() {
+        let file = NamedTempFile::new().unwrap();
+        std::fs::write(&file, "[default]\naws_access_key_id=a\naws_secret_access_key=b\n").unwrap();
+        let url = |options: &str| {
+            let line =
+                format!("x --s3-credentials {} --s3-endpoint {options}", file.path().display());
+            let bucket =
+                Bucket::new("safe/eu", &Line::parse_from(line.split(' ')).s3, Duration::ZERO)
+                    .ok()?;
+            Some(format!("{}{}", bucket.endpoint.url, bucket.request(Method::GET, "a").path))
+        };
+        assert_eq!(url("http://localhost:9").unwrap(), "http://localhost:9/safe/eu/a");
+        assert_eq!(
+            url("http://localhost:9 --s3-virtual-hosted").unwrap(),
+            "http://safe.localhost:9/eu/a"
+        );
+        assert_eq!(url("http://127.0.0.1:9 --s3-virtual-hosted"), None);
     }
 }

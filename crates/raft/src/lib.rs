@@ -66,5 +66,6 @@ pub use restore::{
     StatePosition, StoppedStoreVisitor, initialize_restored, read_stopped_stores, state_position,
 };
 pub use rocks::RocksStore;
+pub use state_machine::APPLIED as POSITION_ROW;
 pub use state_machine::VisibleState;
 pub use types::LeaderId;

@@ -327,6 +327,21 @@ impl<E: Env> Node<E> {
         self.visible.load()
     }
 
+    /// Waits until the state meets a condition, for at most `timeout`. Returns whether it does. The
+    /// condition is also tested now and then without a change.
+    pub async fn wait_for(&self, timeout: Duration, condition: impl Fn(&State) -> bool) -> bool {
+        let end = self.env.boot_now() + timeout;
+        loop {
+            // Subscribe before the check, so that no later change is missed.
+            let changed = self.leases.changed().notified();
+            let (holds, left) = (condition(&self.state()), end.saturating_sub(self.env.boot_now()));
+            if holds || left.is_zero() || self.is_stopped() {
+                return holds;
+            }
+            self.env.timeout(left.min(POLL_INTERVAL_MAX), changed).await;
+        }
+    }
+
     pub(crate) fn state_store(&self) -> Arc<dyn Store> {
         Arc::clone(&self.state_store)
     }

@@ -23,7 +23,7 @@ use crate::types::{Applied, LogId, SnapshotData, StoredMembership, TypeConfig};
 use crate::wire;
 
 /// Key of the last applied entry and membership.
-pub(crate) const APPLIED: &[u8] = b"applied";
+pub const APPLIED: &[u8] = b"applied";
 
 /// The most entries in one batch. Without a limit, the first entry would wait for a very large
 /// write.

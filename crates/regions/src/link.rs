@@ -42,6 +42,8 @@ pub struct Link {
     pub last_pull: Option<Duration>,
     /// Up to where the other Region has applied and fenced this Region's feed.
     applied: Cursor,
+    /// Whether the other Region cannot use all of that yet, because it waits for a backup.
+    pub awaits_backup: bool,
     /// The history of the other Region that has reported `applied`.
     applied_by: HistoryId,
     /// When a history of the other Region that this one does not follow pulled first and last.
@@ -66,6 +68,7 @@ impl Link {
     pub(crate) fn note_pull(&mut self, request: &PullRequest, is_followed: bool, now: Duration) {
         if is_followed {
             (self.applied, self.applied_by) = (request.applied, request.history);
+            self.awaits_backup = request.awaits_backup;
             self.last_pull = Some(now);
             return;
         }

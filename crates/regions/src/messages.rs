@@ -74,6 +74,9 @@ pub struct PullRequest {
     /// The history of the requesting Region, which `applied` holds for.
     #[serde(with = "codec::Since::<10>")]
     pub history: HistoryId,
+    /// Whether the material of a rotation, although applied, still waits for its backup there.
+    #[serde(with = "codec::Since::<10>")]
+    pub awaits_backup: bool,
 }
 
 /// The response to a [`RegionRequest`].
@@ -265,8 +268,14 @@ mod tests {
     #[test]
     fn fuzz_region_messages() {
         let applied = Cursor::default();
-        let pull =
-            PullRequest { applied, after: Some(applied), wait_ms: 9, limit: 9, history: [1; 16] };
+        let pull = PullRequest {
+            applied,
+            after: Some(applied),
+            wait_ms: 9,
+            limit: 9,
+            history: [1; 16],
+            awaits_backup: true,
+        };
         let page = FeedPage {
             history: [1; 16],
             ca_certificate: vec![1; 300],

@@ -266,7 +266,8 @@ impl<L: LocalRegion> Puller<L> {
         let wait = if is_idle { LONG_POLL_TIMEOUT } else { Duration::ZERO };
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(0);
         let (applied, history) = (peer.cursor, state.history_id());
-        PullRequest { applied, after, wait_ms, limit: PAGE_CHANGES_MAX, history }
+        let awaits_backup = state.holds_up_rotation_of(&peer.region);
+        PullRequest { applied, after, wait_ms, limit: PAGE_CHANGES_MAX, history, awaits_backup }
     }
 
     /// Requests a page of changes and applies it.

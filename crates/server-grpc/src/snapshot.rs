@@ -1,31 +1,26 @@
-//! `keyward.v1.SnapshotService`. The node writes a snapshot to an unlinked file as fast as the disk
-//! allows, and sends it from there, so that a slow client does not delay the snapshot.
+//! `keyward.v1.SnapshotService`.
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+mod spool;
+
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::{Stream, stream};
+use futures_util::Stream;
 use keyward_authority::fingerprint;
-use keyward_env::{Env, RealEnv};
-use keyward_model::{ErrorCode, KmsError};
+use keyward_model::{KmsError, Timestamp};
 use keyward_proto::v1;
 use keyward_proto::v1::snapshot_service_server::SnapshotService;
-use keyward_service::{SnapshotJob, snapshot_error};
-use tokio::sync::{oneshot, watch};
+use keyward_service::Changes;
+use keyward_state::JournalPosition;
 use tonic::{Request, Response, Status};
 
-use crate::errors::status;
+use self::spool::{create_spool, spool};
 use crate::operator::OperatorServiceHandler;
 
 /// A file in the data directory. Its modification time is when this node last sent a complete
 /// snapshot.
 pub const LAST_BACKUP_FILE: &str = "last-backup";
-/// The most bytes in one message.
-const PIECE_BYTES_MAX: u64 = 256 * 1024;
 
 /// Operator calls about backups.
 pub(crate) struct SnapshotServiceHandler {
@@ -103,7 +98,7 @@ impl SnapshotService for SnapshotServiceHandler {
     ) -> Result<Response<v1::RecordBackupResponse>, Status> {
         let r = request.get_ref();
         let stored = keyward_service::StoredBackup {
-            taken: keyward_model::Timestamp(r.taken_ms),
+            taken: Timestamp(r.taken_ms),
             location: r.location.clone(),
             bytes: r.bytes,
             has_recovery_key: r.has_recovery_key,
@@ -120,9 +115,10 @@ impl SnapshotService for SnapshotServiceHandler {
         &self,
         request: Request<v1::CheckLastBackupRequest>,
     ) -> Result<Response<v1::CheckLastBackupResponse>, Status> {
-        let stored = keyward_model::Timestamp(request.get_ref().stored_ms);
+        let stored = Timestamp(request.get_ref().stored_ms);
+        let part = position("Position", request.get_ref().position).ok();
         let check = |call| async move {
-            let since = self.operator.kms.cluster.check_last_backup(call, stored).await?;
+            let since = self.operator.kms.cluster.check_last_backup(call, stored, part).await?;
             Ok(v1::CheckLastBackupResponse {
                 has_returned: since != keyward_service::SinceBackup::Continued,
                 began_history: since == keyward_service::SinceBackup::BeganHistory,
@@ -150,6 +146,91 @@ impl SnapshotService for SnapshotServiceHandler {
         self.operator.serve(&request, Vec::new(), read).await
     }
 
+    async fn read_changes(
+        &self,
+        request: Request<v1::ReadChangesRequest>,
+    ) -> Result<Response<v1::ReadChangesResponse>, Status> {
+        let (after, kms) = (request.get_ref().after, &self.operator.kms);
+        let read = |call| async move {
+            let (after, is_stopping) = (position("After", after)?, || kms.is_stopping());
+            let (part, needs_snapshot) =
+                match kms.cluster.read_changes(call, after, &is_stopping).await? {
+                    Changes::Part(part) => (part, false),
+                    Changes::Nothing => (Vec::new(), false),
+                    Changes::NeedsSnapshot => (Vec::new(), true),
+                };
+            Ok(v1::ReadChangesResponse { part, needs_snapshot })
+        };
+        self.operator.serve(&request, shown(after), read).await
+    }
+
+    async fn confirm_backup(
+        &self,
+        request: Request<v1::ConfirmBackupRequest>,
+    ) -> Result<Response<v1::ConfirmBackupResponse>, Status> {
+        let stored = request.get_ref().position;
+        let confirm = |call| async move {
+            self.operator.kms.cluster.confirm_backup(call, position("Position", stored)?).await?;
+            Ok(v1::ConfirmBackupResponse {})
+        };
+        self.operator.serve(&request, shown(stored), confirm).await
+    }
+
+    async fn record_retention(
+        &self,
+        request: Request<v1::RecordRetentionRequest>,
+    ) -> Result<Response<v1::RecordRetentionResponse>, Status> {
+        let (r, cluster) = (request.get_ref(), &self.operator.kms.cluster);
+        let record = |call| async move {
+            cluster.record_retention(call, &r.store, (Timestamp(r.oldest_ms), r.kept_ms)).await?;
+            Ok(v1::RecordRetentionResponse {})
+        };
+        self.operator.serve(&request, vec![("store", r.store.clone())], record).await
+    }
+
+    async fn sign_audit_heads(
+        &self,
+        request: Request<v1::SignAuditHeadsRequest>,
+    ) -> Result<Response<v1::SignAuditHeadsResponse>, Status> {
+        let sign = |call| async move {
+            let part = self.operator.kms.cluster.sign_audit_heads(call).await?;
+            Ok(v1::SignAuditHeadsResponse { part })
+        };
+        self.operator.serve(&request, Vec::new(), sign).await
+    }
+
+    async fn set_backup_rule(
+        &self,
+        request: Request<v1::SetBackupRuleRequest>,
+    ) -> Result<Response<v1::SetBackupRuleResponse>, Status> {
+        let (r, cluster) = (request.get_ref(), &self.operator.kms.cluster);
+        let set = |call| async move {
+            cluster.set_backup_rule(call, r.enabled, &r.reason).await?;
+            Ok(v1::SetBackupRuleResponse {})
+        };
+        let parameters = vec![("enabled", r.enabled.to_string()), ("reason", r.reason.clone())];
+        self.operator.serve(&request, parameters, set).await
+    }
+
+    async fn get_backup_status(
+        &self,
+        request: Request<v1::GetBackupStatusRequest>,
+    ) -> Result<Response<v1::GetBackupStatusResponse>, Status> {
+        let read = |call| async move {
+            let (journal, blocked) = self.operator.kms.cluster.backup_status(call).await?;
+            Ok(v1::GetBackupStatusResponse {
+                rule_enabled: journal.is_required,
+                blocked: blocked.map(str::to_owned),
+                unstored_materials: journal.materials.unstored(),
+                unstored_materials_since: journal.materials.unstored_since().map(keyward_api::date),
+                unstored_changes: journal.changes.unstored(),
+                unstored_changes_since: journal.changes.unstored_since().map(keyward_api::date),
+                confirmed: journal.confirmed.map(keyward_api::date),
+            })
+        };
+        self.operator.serve(&request, Vec::new(), read).await
+    }
+
     async fn test_key_materials(
         &self,
         request: Request<v1::TestKeyMaterialsRequest>,
@@ -172,118 +253,11 @@ impl SnapshotService for SnapshotServiceHandler {
     }
 }
 
-async fn create_spool(directory: &Path) -> Result<File, KmsError> {
-    let path = directory.to_owned();
-    RealEnv.blocking(move || unlinked_file(&path)).await.map_err(|error| {
-        KmsError::new(
-            ErrorCode::KMSInternalException,
-            format!(
-                "cannot write a snapshot to this node's data directory: {error}; try another node"
-            ),
-        )
-    })
+fn position(field: &str, given: Option<v1::JournalPosition>) -> Result<JournalPosition, KmsError> {
+    let missing = || KmsError::validation(format!("{field} is missing"));
+    given.map(|it| JournalPosition { number: it.number, mark: it.mark }).ok_or_else(missing)
 }
 
-/// Begins to write a snapshot to a file, and returns a stream that sends the file while it grows.
-fn spool(snapshotting: SnapshotJob<RealEnv>, file: File, directory: &Path) -> SnapshotStream {
-    let file = Arc::new(file);
-    let (length, written) = watch::channel(0);
-    let (done, ended) = oneshot::channel();
-    let spool = SpoolWriter { file: Arc::clone(&file), length };
-    RealEnv.spawn(async move {
-        let result = snapshotting.write(spool).await;
-        drop(done.send(result.map(drop).map_err(|error| snapshot_error(&error))));
-    });
-    let last_backup = directory.join(LAST_BACKUP_FILE);
-    let reader = SpoolReader { file, sent: 0, written, ended: Some(ended), last_backup };
-    Box::pin(stream::unfold(reader, SpoolReader::next))
-}
-
-/// Creates a file and unlinks it. The file system frees its space when it is closed.
-fn unlinked_file(directory: &Path) -> io::Result<File> {
-    let path = directory.join(".snapshot");
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut options = File::options();
-    let file = options.read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    std::fs::remove_file(&path)?;
-    Ok(file)
-}
-
-/// Writes the file, and announces its length after each write.
-struct SpoolWriter {
-    file: Arc<File>,
-    length: watch::Sender<u64>,
-}
-
-impl Write for SpoolWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = (&*self.file).write(bytes)?;
-        self.length.send_modify(|length| *length += written as u64);
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Reads the file and makes messages of it.
-struct SpoolReader {
-    file: Arc<File>,
-    sent: u64,
-    written: watch::Receiver<u64>,
-    /// The result of the writer. None once it was received.
-    ended: Option<oneshot::Receiver<Result<(), KmsError>>>,
-    last_backup: PathBuf,
-}
-
-impl SpoolReader {
-    async fn next(mut self) -> Option<(Result<v1::SaveSnapshotResponse, Status>, Self)> {
-        loop {
-            let length = *self.written.borrow_and_update();
-            if self.sent < length {
-                let piece = self.read_piece((length - self.sent).min(PIECE_BYTES_MAX)).await;
-                return Some((piece.map(|piece| v1::SaveSnapshotResponse { piece }), self));
-            }
-            if self.written.changed().await.is_ok() {
-                continue;
-            }
-            // The writer has ended. It may have written more since the length was read.
-            if self.sent < *self.written.borrow() {
-                continue;
-            }
-            let ended = self.ended.take()?;
-            let stopping =
-                || KmsError::new(ErrorCode::KMSInternalException, "the node is stopping");
-            match ended.await.unwrap_or_else(|_| Err(stopping())) {
-                Ok(()) => {
-                    let path = self.last_backup.clone();
-                    let written = RealEnv.blocking(move || std::fs::write(path, "")).await;
-                    if let Err(error) = written {
-                        tracing::warn!(%error, "failed to record the time of this backup for the metrics");
-                    }
-                    return None;
-                }
-                Err(error) => return Some((Err(status(error)), self)),
-            }
-        }
-    }
-
-    async fn read_piece(&mut self, bytes: u64) -> Result<Vec<u8>, Status> {
-        let (file, offset) = (Arc::clone(&self.file), self.sent);
-        // A piece is 256 KiB at most.
-        let mut piece = vec![0; bytes as usize];
-        let read = RealEnv.blocking(move || file.read_exact_at(&mut piece, offset).map(|()| piece));
-        let piece = read.await.map_err(|error| {
-            status(KmsError::new(
-                ErrorCode::KMSInternalException,
-                format!("failed to read the snapshot back from this node's disk: {error}"),
-            ))
-        })?;
-        self.sent += bytes;
-        Ok(piece)
-    }
+fn shown(given: Option<v1::JournalPosition>) -> Vec<(&'static str, String)> {
+    given.iter().map(|it| ("change", it.number.to_string())).collect()
 }

@@ -1,6 +1,8 @@
 //! Operation of the cluster: its creation, members, domain keys, roots, upgrades, backups and
 //! their rehearsals.
 
+mod backup_rule;
+pub(crate) mod changes;
 pub(crate) mod domain_keys;
 pub(crate) mod founding;
 pub(crate) mod joining;
@@ -10,6 +12,7 @@ mod recovery_key;
 mod rehearsal;
 pub(crate) mod root_needs;
 pub(crate) mod roots;
+mod sealing;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod upgrade;

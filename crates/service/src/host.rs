@@ -1,5 +1,6 @@
 //! What every part of the service builds on: the Raft node, the HSM and the audit trail.
 
+mod backups;
 pub(crate) mod invocation;
 pub(crate) mod leader;
 

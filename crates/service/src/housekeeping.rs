@@ -210,6 +210,7 @@ impl<E: Env> Kms<E> {
             }
             results.push(self.links.create_deletion_secret(&state).await);
             results.push(self.secrets.advance(&state).await);
+            results.push(self.cluster.probe_idle_backup(&state).await);
         }
         for error in results.into_iter().filter_map(Result::err) {
             tracing::debug!(%error, "a step of housekeeping failed; trying again");

@@ -90,6 +90,19 @@ pub enum SnapshotError {
         /// The Region that the header names.
         region: String,
     },
+    /// A part does not belong where it is.
+    #[error("{0}")]
+    Unfit(&'static str),
+    /// A part in the file of a snapshot cannot be used.
+    #[error(
+        "part {number} of the changes in this file cannot be used ({why}): fetch the backup again"
+    )]
+    Part {
+        /// Its place in the file, starting at 1.
+        number: usize,
+        /// What is wrong.
+        why: Box<Self>,
+    },
     /// The rows do not form a valid state of a Region.
     #[error("the snapshot's rows are inconsistent: {0}")]
     Rows(String),

@@ -2,6 +2,7 @@
 
 use keyward_hsm::{RootCopy, RootId, SealedDomainKey, SealedToken};
 use keyward_model::{DomainKeyId, NodeId, Region};
+use keyward_state::JournalPosition;
 use keyward_state::codec::SCHEMA;
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +51,51 @@ pub struct Header {
     /// What opens the snapshot without a root, if the Region has a recovery key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    /// The place in the Region's journal. This and the next fields exist from Region version 10 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub journal: Option<JournalRange>,
+    /// The certificates (DER) of the Region's authority, and then of its former ones. Empty in a part.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub authorities: Vec<String>,
+    /// The last committed head of each member's audit chain.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub audit_heads: Vec<SignedHead>,
+}
+
+/// The changes in a part. A snapshot has the empty range at its position.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalRange {
+    /// The number of the last change before the range.
+    pub after: u64,
+    /// The mark of that change, and of each one in the range.
+    pub marks: Vec<u64>,
+}
+
+impl JournalRange {
+    /// Returns the position after the range.
+    #[must_use]
+    pub fn end(&self) -> Option<JournalPosition> {
+        let (mark, earlier) = self.marks.split_last()?;
+        Some(JournalPosition { number: self.after.checked_add(earlier.len() as u64)?, mark: *mark })
+    }
+
+    /// Returns whether the range passes through a position, and ends later.
+    #[must_use]
+    pub fn continues(&self, from: JournalPosition) -> bool {
+        let at = from.number.checked_sub(self.after).and_then(|at| usize::try_from(at).ok());
+        matches!(at.and_then(|at| self.marks.get(at..)), Some([mark, _, ..]) if *mark == from.mark)
+    }
+}
+
+/// The head of a node's audit chain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignedHead {
+    /// The node.
+    pub node: NodeId,
+    /// The sequence number of the record.
+    pub sequence: u64,
+    /// The record's chain hash.
+    pub hash: String,
 }
 
 /// The position of a node's audit trail.
@@ -124,6 +170,12 @@ impl Header {
             .map(|copy| SealedCopy { root: copy.root.clone(), sealed: hex::encode(&copy.sealed) })
             .collect();
         self.file_key = hex::encode(file_key.as_bytes());
+    }
+
+    /// Returns the position in the journal that the file reaches.
+    #[must_use]
+    pub fn position(&self) -> Option<JournalPosition> {
+        self.journal.as_ref()?.end()
     }
 
     /// Returns whether the snapshot opens with a recovery key.

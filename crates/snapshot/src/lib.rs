@@ -20,6 +20,10 @@
 //! Region's authority issues the certificate for this one file. So the authority's certificate is
 //! enough to verify who made the file, without any root.
 //!
+//! A file can begin with the [`Part`]s that continue its snapshot, oldest first: for each one
+//! `KEYWARD ENCLOSED`, its length (4), and its bytes. [`Reader`] then shows the state after the last part.
+//! The snapshot's header names the authority that must have signed them, so its signature covers all.
+//!
 //! Where to start: [`Writer`], [`Reader`].
 //!
 //! **Invariants:**
@@ -30,6 +34,7 @@
 
 mod error;
 mod header;
+mod part;
 mod reader;
 mod recovery;
 mod rows;
@@ -39,7 +44,8 @@ mod tests;
 mod writer;
 
 pub use error::SnapshotError;
-pub use header::{AuditPosition, Header, NodeRoot, SealedCopy};
+pub use header::{AuditPosition, Header, JournalRange, NodeRoot, SealedCopy, SignedHead};
+pub use part::Part;
 pub use reader::{ReadOutcome, Reader};
 pub use recovery::Recovery;
 pub use rows::{RowControl, VisitRows, is_excluded, table_order};
@@ -48,6 +54,14 @@ pub use writer::{SignFn, WriteSummary, Writer};
 
 /// The first bytes of every snapshot file.
 pub(crate) const MAGIC: &[u8; 16] = b"KEYWARD SNAPSHOT";
+/// The first bytes of every part.
+pub(crate) const PART_MAGIC: &[u8; 16] = b"KEYWARD CHANGES ";
+/// Precedes a part in the file of a snapshot.
+pub(crate) const ENCLOSED_MAGIC: &[u8; 16] = b"KEYWARD ENCLOSED";
+/// Maximum size of a part in bytes. It must fit into one message of gRPC.
+pub const PART_BYTES_MAX: usize = 4_000_000;
+/// Maximum size in bytes of all parts in one file. They are held in memory.
+pub(crate) const ENCLOSED_BYTES_MAX: u64 = 4 << 30;
 /// The format version that this build reads and writes.
 pub const FORMAT: u8 = 1;
 /// Size in bytes of the rows in a full chunk.

@@ -2,14 +2,19 @@
 
 use std::io::{self, Read};
 
-use keyward_hsm::{FileOpener, HsmError};
+use keyward_hsm::{FileOpener, Hsm, HsmError};
+use keyward_state::Table;
 use ring::digest::{Context, SHA256};
 
 use crate::error::SnapshotError;
 use crate::header::Header;
+use crate::part::{Overlay, Part};
 use crate::rows::{RowControl, RowParser, VisitRows};
 use crate::signature::{Trailer, digest_of};
-use crate::{CHUNK_BYTES, FORMAT, HEADER_BYTES_MAX, LAST, MAGIC, TRAILER_PART_BYTES_MAX};
+use crate::{
+    CHUNK_BYTES, ENCLOSED_BYTES_MAX, ENCLOSED_MAGIC, FORMAT, HEADER_BYTES_MAX, LAST, MAGIC,
+    PART_BYTES_MAX, PART_MAGIC, TRAILER_PART_BYTES_MAX,
+};
 
 const TAG_BYTES: usize = 16;
 
@@ -18,6 +23,9 @@ pub struct Reader<R> {
     source: HashingReader<R>,
     header: Header,
     digest: [u8; 32],
+    /// The parts that are not in `overlay` yet.
+    parts: Vec<Part>,
+    overlay: Overlay,
 }
 
 /// The outcome of [`Reader::rows`].
@@ -56,11 +64,35 @@ impl<R: Read> HashingReader<R> {
         Ok(())
     }
 
+    /// Reads the first bytes of a snapshot or a part, with which its hash begins.
+    fn read_magic(&mut self) -> Result<[u8; MAGIC.len()], SnapshotError> {
+        let (mut magic, is_start) = ([0; MAGIC.len()], self.bytes == 0);
+        self.hash = Context::new(&SHA256);
+        match self.fill(&mut magic, "its parts") {
+            Err(SnapshotError::Truncated { .. }) if is_start => Err(SnapshotError::NotASnapshot),
+            read => read.map(|()| magic),
+        }
+    }
+
+    fn read_enclosed(&mut self) -> Result<Part, SnapshotError> {
+        let length = self.read_length("its parts")? as usize;
+        if length > PART_BYTES_MAX || self.bytes > ENCLOSED_BYTES_MAX {
+            return Err(SnapshotError::Unfit("it is too long, or there are over 4 GiB of parts"));
+        }
+        let mut bytes = vec![0; length];
+        self.fill(&mut bytes, "its parts")?;
+        Part::parse(bytes)
+    }
+
     fn read_length(&mut self, within: &'static str) -> Result<u32, SnapshotError> {
         let mut bytes = [0; 4];
         self.fill(&mut bytes, within)?;
         Ok(u32::from_be_bytes(bytes))
     }
+}
+
+fn in_part(index: usize) -> impl FnOnce(SnapshotError) -> SnapshotError {
+    move |why| SnapshotError::Part { number: index + 1, why: Box::new(why) }
 }
 
 /// Position of a chunk in the file.
@@ -71,20 +103,54 @@ struct ChunkPosition {
 }
 
 impl<R: Read> Reader<R> {
-    /// Reads the header.
+    /// Reads the parts, if the file has any, and the header.
     ///
     /// # Errors
     /// [`SnapshotError::NotASnapshot`], `NewerFormat`, `NewerSchema`, `Header`, `Truncated`.
     pub fn open(source: R) -> Result<Self, SnapshotError> {
+        Self::open_with(source, Header::advance)
+    }
+
+    /// Like [`Self::open`], but parts may be missing. The rows then need not fit each other.
+    pub fn open_with_gaps(source: R) -> Result<Self, SnapshotError> {
+        Self::open_with(source, Header::jump)
+    }
+
+    fn open_with(
+        source: R,
+        advance: fn(&mut Header, &Part) -> Result<(), SnapshotError>,
+    ) -> Result<Self, SnapshotError> {
         let mut source = HashingReader { inner: source, hash: Context::new(&SHA256), bytes: 0 };
-        let mut magic = [0; MAGIC.len()];
-        source.fill(&mut magic, "its first bytes").map_err(|error| match error {
-            SnapshotError::Truncated { .. } => SnapshotError::NotASnapshot,
-            other => other,
-        })?;
-        if magic != *MAGIC {
-            return Err(SnapshotError::NotASnapshot);
+        let mut parts = Vec::new();
+        loop {
+            match &source.read_magic()? {
+                MAGIC => break,
+                ENCLOSED_MAGIC => parts.push(source.read_enclosed().map_err(in_part(parts.len()))?),
+                PART_MAGIC => {
+                    return Err(SnapshotError::Unfit(
+                        "the file has only some changes: `keyward backup fetch` joins them with \
+                         their snapshot",
+                    ));
+                }
+                _ => return Err(SnapshotError::NotASnapshot),
+            }
         }
+        let mut reader = Self::read_header(source)?;
+        for (index, part) in parts.iter().enumerate() {
+            advance(&mut reader.header, part).map_err(in_part(index))?;
+        }
+        Ok(Self { parts, ..reader })
+    }
+
+    pub(crate) fn open_part(source: R) -> Result<Self, SnapshotError> {
+        let mut source = HashingReader { inner: source, hash: Context::new(&SHA256), bytes: 0 };
+        match &source.read_magic() {
+            Ok(magic) if magic == PART_MAGIC => Self::read_header(source),
+            _ => Err(SnapshotError::Unfit("it does not begin like a part of a backup")),
+        }
+    }
+
+    fn read_header(mut source: HashingReader<R>) -> Result<Self, SnapshotError> {
         let within = "its header";
         let mut format = [0];
         source.fill(&mut format, within)?;
@@ -104,13 +170,27 @@ impl<R: Read> Reader<R> {
             return Err(SnapshotError::Header { why: "its digest does not match".into() });
         }
         let header = Header::parse(&json)?;
-        Ok(Self { source, header, digest })
+        Ok(Self { source, header, digest, parts: Vec::new(), overlay: Overlay::new() })
     }
 
-    /// Returns the header. It is not verified yet.
+    /// Returns the header, with the times and counts of the last part. It is not verified yet.
     #[must_use]
     pub fn header(&self) -> &Header {
         &self.header
+    }
+
+    /// Returns the headers of the parts, until [`Self::open_parts`].
+    pub fn part_headers(&self) -> impl Iterator<Item = &Header> {
+        self.parts.iter().map(Part::header)
+    }
+
+    /// Decrypts the parts. Their domain keys must be open.
+    pub fn open_parts(&mut self, hsm: &Hsm) -> Result<(), SnapshotError> {
+        for (index, part) in self.parts.iter().enumerate() {
+            part.open_into(hsm, &mut self.overlay).map_err(in_part(index))?;
+        }
+        self.parts = Vec::new();
+        Ok(())
     }
 
     /// Opens the chunks one by one and passes their rows to `visit`, until the end or until `visit`
@@ -119,6 +199,42 @@ impl<R: Read> Reader<R> {
     /// # Errors
     /// [`SnapshotError::Chunk`], `Truncated`, `Rows`, `Trailer`, and the errors of `visit`.
     pub fn rows<E: From<SnapshotError>>(
+        mut self,
+        opener: FileOpener,
+        visit: VisitRows<'_, E>,
+    ) -> Result<ReadOutcome, E> {
+        if !self.parts.is_empty() {
+            return Err(SnapshotError::Rows("the parts were not opened".into()).into());
+        }
+        let overlay = std::mem::take(&mut self.overlay);
+        // Tokens come after all other rows, as in a snapshot.
+        let visit_changed = |are_tokens: bool, visit: VisitRows<'_, E>| -> Result<RowControl, E> {
+            for (table, rows) in overlay.iter().filter(|it| (*it.0 == Table::Tokens) == are_tokens)
+            {
+                for (key, value) in rows.iter().filter(|(_, value)| !value.is_empty()) {
+                    if visit(*table, key, value)? == RowControl::Stop {
+                        return Ok(RowControl::Stop);
+                    }
+                }
+            }
+            Ok(RowControl::Continue)
+        };
+        if visit_changed(false, visit)? == RowControl::Stop {
+            return Ok(ReadOutcome::Stopped);
+        }
+        let outcome = self.own_rows(opener, &mut |table, key, value| match overlay
+            .get(&table)
+            .is_some_and(|rows| rows.contains_key(key))
+        {
+            true => Ok(RowControl::Continue),
+            false => visit(table, key, value),
+        })?;
+        let has_stopped = matches!(outcome, ReadOutcome::Stopped)
+            || visit_changed(true, visit)? == RowControl::Stop;
+        Ok(if has_stopped { ReadOutcome::Stopped } else { outcome })
+    }
+
+    fn own_rows<E: From<SnapshotError>>(
         mut self,
         mut opener: FileOpener,
         visit: VisitRows<'_, E>,
@@ -182,9 +298,9 @@ impl<R: Read> Reader<R> {
 
     fn read_trailer(mut self) -> Result<Trailer, SnapshotError> {
         let at = self.source.bytes;
-        let certificate = self.read_part(at)?;
+        let certificate = self.read_field(at)?;
         let digest = digest_of(self.source.hash.clone());
-        let signature = self.read_part(at)?;
+        let signature = self.read_field(at)?;
         if self.source.inner.read(&mut [0])? != 0 {
             return Err(SnapshotError::Trailer { at, why: "there are bytes after the signature" });
         }
@@ -192,7 +308,7 @@ impl<R: Read> Reader<R> {
         Ok(Trailer { digest, certificate, signature, region, region_id })
     }
 
-    fn read_part(&mut self, at: u64) -> Result<Vec<u8>, SnapshotError> {
+    fn read_field(&mut self, at: u64) -> Result<Vec<u8>, SnapshotError> {
         let length = self.source.read_length("its signature")? as usize;
         if length > TRAILER_PART_BYTES_MAX {
             return Err(SnapshotError::Trailer { at, why: "its length exceeds the maximum" });

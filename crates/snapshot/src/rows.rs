@@ -28,10 +28,10 @@ pub enum RowControl {
 pub type VisitRows<'a, E> = &'a mut dyn FnMut(Table, &[u8], &[u8]) -> Result<RowControl, E>;
 
 /// Returns whether snapshots exclude a table. They exclude outcomes and receipts, which only serve
-/// retries within minutes.
+/// retries within minutes, and what the Region knows about changes that are in no backup.
 #[must_use]
 pub fn is_excluded(table: Table) -> bool {
-    matches!(table, Table::Outcomes | Table::Receipts)
+    matches!(table, Table::Outcomes | Table::Receipts | Table::Journal | Table::WaitingMaterials)
 }
 
 /// Returns the tables in the order in which a snapshot contains them. The tables with the roots and

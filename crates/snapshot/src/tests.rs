@@ -2,6 +2,7 @@
 
 #[path = "../../../tests/support/fuzz.rs"]
 mod fuzz;
+mod parts;
 
 use std::sync::Arc;
 
@@ -70,6 +71,9 @@ fn header(domain_key: &SealedDomainKey, file_key: &keyward_hsm::SealedToken) -> 
         sealed_for: Vec::new(),
         file_key: String::new(),
         recovery: None,
+        journal: None,
+        authorities: Vec::new(),
+        audit_heads: Vec::new(),
     };
     header.seal_with(domain_key, file_key);
     header
@@ -302,7 +306,7 @@ async fn a_certificate_for_another_purpose_is_rejected() {
 #[test]
 fn a_snapshot_contains_every_state_table_but_outcomes_and_tokens_come_last() {
     let order = table_order();
-    assert_eq!(order.len() + 2, Table::STATE.len(), "all but outcomes and receipts");
+    assert_eq!(order.len() + 4, Table::STATE.len(), "all but those for retries and the journal");
     assert_eq!(order.last(), Some(&Table::Tokens));
     let at = |table| order.iter().position(|one| *one == table);
     assert!(at(Table::DomainKeys) < at(Table::Keys) && at(Table::Meta) == Some(0));

@@ -10,7 +10,7 @@ use crate::error::SnapshotError;
 use crate::header::Header;
 use crate::rows::{END, ROW, TABLE};
 use crate::signature::{digest_of, signed_message};
-use crate::{CHUNK_BYTES, FORMAT, HEADER_BYTES_MAX, LAST, MAGIC};
+use crate::{CHUNK_BYTES, FORMAT, HEADER_BYTES_MAX, LAST, MAGIC, PART_MAGIC};
 
 /// Signs a message ([`signed_message`]) with ECDSA P-256 and SHA-256. Returns ASN.1 DER.
 pub type SignFn<'a> = &'a dyn Fn(&[u8]) -> io::Result<Vec<u8>>;
@@ -43,13 +43,27 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// [`SnapshotError::Io`] if writing fails. [`SnapshotError::Header`] if the header is too long.
     pub fn begin(out: W, header: &Header, sealer: FileSealer) -> Result<Self, SnapshotError> {
+        Self::begin_with(MAGIC, out, header, sealer)
+    }
+
+    /// Like [`Self::begin`], for a [`crate::Part`].
+    pub fn begin_part(out: W, header: &Header, sealer: FileSealer) -> Result<Self, SnapshotError> {
+        Self::begin_with(PART_MAGIC, out, header, sealer)
+    }
+
+    fn begin_with(
+        magic: &[u8],
+        out: W,
+        header: &Header,
+        sealer: FileSealer,
+    ) -> Result<Self, SnapshotError> {
         let json =
             serde_json::to_vec(header).map_err(|e| SnapshotError::Header { why: e.to_string() })?;
         let length = u32::try_from(json.len()).ok().filter(|_| json.len() <= HEADER_BYTES_MAX);
         let length = length.ok_or_else(|| SnapshotError::Header {
             why: format!("it has {} bytes, and the maximum is {HEADER_BYTES_MAX}", json.len()),
         })?;
-        let start = [MAGIC, &[FORMAT][..], &length.to_be_bytes(), &json].concat();
+        let start = [magic, &[FORMAT][..], &length.to_be_bytes(), &json].concat();
         let mut header_hash = Context::new(&SHA256);
         header_hash.update(&start);
         let mut writer = Self {

@@ -121,6 +121,10 @@ fn formats() -> Formats {
     written(f, "meta/feed_runs", |tx, row| tx.put_feed_runs(row));
     written(f, "meta/conflicts", |tx, row| tx.put_conflicts(row));
     written(f, "meta/secret_replacement", |tx, row| tx.put_secret_replacement(row));
+    written(f, "meta/journal", |tx, row| tx.put_journal(row));
+    written(f, "meta/retentions", |tx, row| tx.put_retentions(row));
+    written(f, "waiting_materials", |tx, row| tx.put_waiting(row));
+    f.row::<journal::JournalEntry>("journal", |_| 1u64.to_be_bytes().into());
     formats
 }
 
@@ -140,7 +144,7 @@ fn rows_and_commands_keep_their_bytes_and_each_row_loads() {
         batch.put(table, key.clone(), row.bytes.clone());
         store.write(batch, false).unwrap();
         let state = State::load(&store).unwrap_or_else(|error| panic!("{}: {error}", row.root));
-        let is_in_memory = table != Table::UsageHistory;
+        let is_in_memory = !matches!(table, Table::UsageHistory | Table::Journal);
         assert_eq!(state != State::default(), is_in_memory, "{} is not loaded", row.root);
     }
 }

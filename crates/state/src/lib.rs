@@ -15,6 +15,7 @@
 //! * `budget.rs` and `budget/` estimate and limit the memory of each account's rows.
 //! * `history.rs` has what a Region remembers about its returns to older state. `closed_keys.rs`
 //!   and `home_rows.rs` deal with what linked Regions still have afterwards.
+//! * `journal.rs` numbers the changes for continuous backups, and `backup.rs` has the jobs' reports.
 //! * `secrets.rs` has the replacement of the Region's secrets.
 //! * `receipt.rs` has what the state remembers of a call for its retries.
 //! * `codec.rs` encodes rows and commands, with the schemas that `version.rs` names. `frozen.rs`
@@ -39,6 +40,7 @@ mod holders;
 mod home_rows;
 mod import;
 mod issuer_keys;
+mod journal;
 mod key_map;
 mod key_store;
 mod link_trust;
@@ -74,7 +76,7 @@ pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use apply::restore::*;
 pub use apply::{EndedAccess, EndedRow, TOMBSTONE_KEPT_DAYS, apply};
 pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
-pub use backup::BackupRecord;
+pub use backup::{BackupRecord, InBackups, Retention};
 pub use budget::{BudgetScope, BudgetUse};
 pub use certificate_family::CertificateFamily;
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
@@ -86,6 +88,9 @@ pub use holders::{AuthorityHolders, Holders};
 pub use home_rows::{Comparison, HomeRow};
 pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
 pub use issuer_keys::{ISSUER_KEYS_BYTES_MAX, IssuerKeys, KeySource};
+pub use journal::{
+    Backlog, BackupCommand, ChangedRows, Confirmation, Journal, JournalPosition, Lookup,
+};
 pub use key_store::{
     ClaimResult, HsmChange, HsmRegistration, KeyStore, KeyStoreCommand, LoginClaim, LoginOutcome,
     NewStoredKey, PendingKey, PinStatus, StoreBackend, StoreChange, StoredKey, TokenTask,

@@ -6,9 +6,11 @@ use keyward_model::Timestamp;
 use keyward_sealed::SealedDomainKey;
 
 use crate::codec;
+use crate::journal::Journal;
 use crate::multi_region::HistoryId;
+use crate::recovery_key::RecoveryKey;
 use crate::rows::{DomainKey, RegionFacts, Root};
-use crate::state::{META_HISTORY, META_REGION, META_TIME};
+use crate::state::{META_HISTORY, META_RECOVERY_KEY, META_REGION, META_TIME};
 use crate::store::{StoreSnapshot, Table};
 use crate::version::RegionVersion;
 
@@ -31,6 +33,10 @@ pub struct RegionSummary {
     pub keys: u64,
     /// The number of deleted keys.
     pub deleted_keys: u64,
+    /// The recovery key.
+    pub recovery_key: Option<RecoveryKey>,
+    /// The end of the journal.
+    pub journal: Journal,
 }
 
 fn row<T: serde::de::DeserializeOwned>(table: Table, bytes: &[u8]) -> io::Result<T> {
@@ -60,6 +66,14 @@ impl RegionSummary {
     /// # Errors
     /// A row cannot be read, or the active domain key is missing.
     pub fn read(rows: &dyn StoreSnapshot) -> io::Result<Option<Self>> {
+        let Some(summary) = Self::read_with_journal(rows)? else { return Ok(None) };
+        let (keys, deleted_keys) = (count(rows, Table::Keys)?, count(rows, Table::Tombstones)?);
+        Ok(Some(Self { keys, deleted_keys, ..summary }))
+    }
+
+    /// Like [`Self::read`], for a Region that has a journal. Its cost does not grow with the keys.
+    pub fn read_with_journal(rows: &dyn StoreSnapshot) -> io::Result<Option<Self>> {
+        let journal = Journal::read(rows)?;
         let meta = |key: &[u8]| rows.get(Table::Meta, key);
         let Some(facts) = meta(META_REGION)? else { return Ok(None) };
         let region: RegionFacts = row(Table::Meta, &facts)?;
@@ -88,8 +102,12 @@ impl RegionSummary {
             domain_key: domain_key.sealed,
             domain_keys,
             roots,
-            keys: count(rows, Table::Keys)?,
-            deleted_keys: count(rows, Table::Tombstones)?,
+            keys: journal.counts.0,
+            deleted_keys: journal.counts.1,
+            recovery_key: meta(META_RECOVERY_KEY)?
+                .map(|bytes| row(Table::Meta, &bytes))
+                .transpose()?,
+            journal,
         }))
     }
 }

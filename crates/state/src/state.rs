@@ -28,6 +28,7 @@ use crate::budget::{Budgets, Footprint};
 use crate::certificate_family::CertificateFamily;
 use crate::command::{CommandId, Outcome};
 use crate::import::MaterialDeletion;
+use crate::journal::WaitingMaterial;
 use crate::key_map::{KeyIdHashBuilder, KeyMap, empty_key_map};
 use crate::key_store::KeyStores;
 use crate::multi_region::{
@@ -84,6 +85,10 @@ pub(crate) const META_DELETION_SECRET: &[u8] = b"deletion_secret";
 pub(crate) const META_BUDGETS: &[u8] = b"budgets";
 /// Key of the row with the last stored backup.
 pub(crate) const META_LAST_BACKUP: &[u8] = b"last_backup";
+/// Key of the row with the end of the journal.
+pub(crate) const META_JOURNAL: &[u8] = b"journal";
+/// Key of the row with what the backup stores keep.
+pub(crate) const META_RETENTIONS: &[u8] = b"retentions";
 /// Key of the row with the recovery key.
 pub(crate) const META_RECOVERY_KEY: &[u8] = b"recovery_key";
 /// Key of the row with the two-person rule.
@@ -153,6 +158,11 @@ pub struct State {
     pub break_glass: Arc<BTreeMap<AccountId, BreakGlass>>,
     /// The last backup that a job has stored.
     pub last_backup: Option<Arc<crate::BackupRecord>>,
+    /// The end of the journal, and the backup rule.
+    pub journal: Arc<crate::Journal>,
+    pub(crate) waiting: RedBlackTreeMapSync<(KeyId, KeyMaterialId), WaitingMaterial>,
+    /// What each backup store keeps, by its path or URL.
+    pub(crate) retentions: Arc<BTreeMap<String, crate::Retention>>,
     /// The audit chains of members and former members.
     pub audit_chains: Arc<BTreeMap<NodeId, Arc<AuditChain>>>,
     pub(crate) principals: NamedRows<Principal>,
@@ -249,6 +259,9 @@ impl Default for State {
             approvals: Arc::default(),
             break_glass: Arc::default(),
             last_backup: None,
+            journal: Arc::default(),
+            waiting: RedBlackTreeMapSync::new_sync(),
+            retentions: Arc::default(),
             audit_chains: Arc::default(),
             principals: NamedRows::new(),
             certificate_families: RedBlackTreeMapSync::new_sync(),

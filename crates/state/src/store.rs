@@ -72,6 +72,10 @@ pub enum Table {
     IssuerKeys,
     /// State: custom key stores, registered tokens, and the keys that wait in tokens.
     KeyStores,
+    /// State: the names of the rows that the latest changes wrote. They are never loaded into memory.
+    Journal,
+    /// State: key materials that wait for their backup.
+    WaitingMaterials,
     /// Log: entries by index.
     Log,
     /// Log: vote, committed index, purged index.
@@ -80,7 +84,7 @@ pub enum Table {
 
 impl Table {
     /// The tables of the state store.
-    pub const STATE: [Self; 31] = [
+    pub const STATE: [Self; 33] = [
         Self::Meta,
         Self::Keys,
         Self::Tokens,
@@ -112,6 +116,8 @@ impl Table {
         Self::Receipts,
         Self::IssuerKeys,
         Self::KeyStores,
+        Self::Journal,
+        Self::WaitingMaterials,
     ];
     /// The tables of the log store.
     pub const LOG: [Self; 2] = [Self::Log, Self::LogMeta];
@@ -124,6 +130,7 @@ impl Table {
             Self::Receipts => RegionVersion::SAFE_RETRIES,
             Self::IssuerKeys => RegionVersion::WEB_IDENTITY,
             Self::KeyStores => RegionVersion::KEY_STORES,
+            Self::Journal | Self::WaitingMaterials => RegionVersion::HISTORIES,
             _ => RegionVersion::OLDEST,
         }
     }
@@ -163,6 +170,8 @@ impl Table {
             Self::Receipts => "receipts",
             Self::IssuerKeys => "issuer_keys",
             Self::KeyStores => "key_stores",
+            Self::Journal => "journal",
+            Self::WaitingMaterials => "waiting_materials",
             Self::Log => "log",
             Self::LogMeta => "log_meta",
         }

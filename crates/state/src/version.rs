@@ -28,7 +28,8 @@ impl RegionVersion {
     pub const WEB_IDENTITY: Self = Self(8);
     /// Added custom key stores, and roots in more kinds of device.
     pub const KEY_STORES: Self = Self(9);
-    /// Added what a Region remembers about its histories, and the replacement of its secrets.
+    /// Added what a Region remembers about its histories, the replacement of its secrets, and the
+    /// journal for continuous backups.
     pub const HISTORIES: Self = Self(10);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::HISTORIES;

@@ -307,6 +307,8 @@ fn responses_are_encoded_like_in_aws() {
         (
             Operation::GetKeyDeletionStatus,
             GetKeyDeletionStatusResponse {
+                in_backups: None,
+                in_backups_until: None,
                 nodes: vec![KeyDeletionNode { node_id: u64::MAX, ..Default::default() }],
                 ..Default::default()
             }
@@ -403,7 +405,7 @@ fn responses_are_encoded_like_in_aws() {
         ),
         (
             Operation::RotateKeyOnDemand,
-            RotateKeyOnDemandResponse { key_id: arn.clone() }.into(),
+            RotateKeyOnDemandResponse { key_id: arn.clone(), awaits_backup: None }.into(),
             json!({"KeyId": ARN}),
         ),
         (

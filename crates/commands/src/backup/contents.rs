@@ -9,27 +9,26 @@ use keyward_console::output::{
     Format, errln, objects, outln, print_fields, print_json, print_list,
 };
 use keyward_console::{AtomicFile, ConnectArgs, Failure};
-use keyward_env::{Env, RealEnv};
 use keyward_object_store::{Object, Store, file_failure};
-use keyward_snapshot::Header;
 use serde_json::{Value, json};
 
+use super::chain::{Chain, Choice};
 use super::layout::{self, Manifest, StoredSnapshot, Trails};
-use super::{StoreArgs, format_time, snapshots};
-
-/// How far the time of a snapshot may be ahead of this machine's clock.
-const CLOCK_SKEW_MAX_MS: i64 = 5 * 60_000;
+use super::{StoreArgs, format_time, parts};
 
 /// The options of `keyward backup fetch`.
 #[derive(Args)]
 #[command(group = ArgGroup::new("what").args(["snapshot", "audit"]).required(true).multiple(true))]
 pub struct FetchArgs {
-    /// Write the newest snapshot to this new file
+    /// Write the newest snapshot, with the changes that follow it, to this new file
     #[arg(long, value_name = "FILE")]
     snapshot: Option<PathBuf>,
     /// Fetch this snapshot of `keyward backup list` instead of the newest
     #[arg(long, requires = "snapshot")]
     name: Option<String>,
+    /// Fetch the state at this time, such as 2026-11-25T12:00:00Z, without any later key or revocation
+    #[arg(long, value_name = "TIME", requires = "snapshot", value_parser = crate::usage::parse_time)]
+    at: Option<keyward_model::Timestamp>,
     /// Write the audit trails to this directory, one directory for each node. Skips the files that it has
     #[arg(long, value_name = "DIR")]
     audit: Option<PathBuf>,
@@ -77,12 +76,30 @@ pub fn print_lists(
 }
 
 pub async fn list(connect: &ConnectArgs, args: &StoreArgs) -> Result<(), Failure> {
-    let contents = Contents::read(&args.open(connect)?).await?;
-    let snapshots = contents.snapshots.iter().map(|snapshot| {
+    let store = args.open(connect)?;
+    let contents = Contents::read(&store).await?;
+    let mut changes: Vec<(u64, i64)> =
+        contents.snapshots.iter().map(|it| (0, it.taken_ms)).collect();
+    parts::scan(&store, |part| {
+        let earlier = contents.snapshots.partition_point(|it| it.taken_ms <= part.taken_ms);
+        if let Some((count, last_ms)) = changes[..earlier].last_mut() {
+            (*count, *last_ms) = (*count + 1, part.taken_ms.max(*last_ms));
+        }
+    })
+    .await?;
+    let snapshots = contents.snapshots.iter().zip(changes).map(|(snapshot, (parts, last_ms))| {
         vec![
             json!(snapshot.name()),
             json!(format_time(snapshot.taken_ms)),
             json!(snapshot.object.bytes),
+            json!(parts),
+            json!(format_time(last_ms)),
+            json!(
+                contents
+                    .manifest
+                    .as_ref()
+                    .is_some_and(|it| it.kept.contains(&snapshot.object.name))
+            ),
         ]
     });
     let trails = contents.trails.iter().map(|(name, files)| {
@@ -98,7 +115,7 @@ pub async fn list(connect: &ConnectArgs, args: &StoreArgs) -> Result<(), Failure
     });
     print_lists(
         connect.output,
-        (&["Name", "Taken", "Bytes"], &snapshots.collect::<Vec<_>>()),
+        (&["Name", "Taken", "Bytes", "Parts", "Until", "Kept"], &snapshots.collect::<Vec<_>>()),
         (&["Name", "Node", "Files", "Bytes", "Copied"], &trails.collect::<Vec<_>>()),
     );
     Ok(())
@@ -107,12 +124,15 @@ pub async fn list(connect: &ConnectArgs, args: &StoreArgs) -> Result<(), Failure
 pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failure> {
     let (store, mut fields) = (args.store.open(connect)?, Vec::new());
     if let Some(path) = &args.snapshot {
-        let (snapshot, _) = fetch_snapshot(&store, args.name.as_deref(), path).await?;
+        let chain =
+            Chain::find(&store, Choice { name: args.name.as_deref(), at: args.at }, path).await?;
+        let (header, snapshot) = (chain.write_whole(path).await?, &chain.snapshot);
         let taken = format_time(snapshot.taken_ms);
         fields.extend([
             ("File", json!(path)),
             ("Name", json!(snapshot.name())),
             ("Taken", json!(taken)),
+            ("Reached", json!(format_time(header.taken_ms))),
         ]);
     }
     if let Some(directory) = &args.audit {
@@ -129,57 +149,6 @@ pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failur
     }
     print_fields(connect.output, &fields);
     Ok(())
-}
-
-/// A snapshot from the future would hide every one that was taken after it.
-fn newest(
-    store: &Store,
-    mut listed: impl DoubleEndedIterator<Item = StoredSnapshot>,
-) -> Result<StoredSnapshot, Failure> {
-    let last = listed.next_back().ok_or_else(|| nothing_in(store, "snapshot"))?;
-    let now_ms = RealEnv.wall_now_ms();
-    if last.taken_ms <= now_ms + CLOCK_SKEW_MAX_MS {
-        return Ok(last);
-    }
-    Err(Failure::new(format!(
-        "{} is dated after this machine's clock ({}), so it may not be the newest snapshot",
-        last.name(),
-        format_time(now_ms)
-    ))
-    .next("correct this machine's clock, or pass --name a snapshot of `keyward backup list`"))
-}
-
-/// Copies the named snapshot, or else the newest, to a new file, and checks that it is complete.
-pub async fn fetch_snapshot(
-    store: &Store,
-    name: Option<&str>,
-    path: &Path,
-) -> Result<(StoredSnapshot, Header), Failure> {
-    if path.symlink_metadata().is_ok() {
-        return Err(Failure::new(format!("{} already exists", path.display()))
-            .next("pass --snapshot a new file"));
-    }
-    let mut listed = layout::snapshots(store).await?.into_iter();
-    let snapshot = match name {
-        None => newest(store, listed)?,
-        Some(name) => listed.find(|one| one.name() == name).ok_or_else(|| {
-            nothing_in(store, &format!("snapshot {name}"))
-                .next("`keyward backup list` has the names")
-        })?,
-    };
-    let file = AtomicFile::with_mode(path, 0o600).map_err(file_failure("write", path))?;
-    store.download(&snapshot.object.name, file.draft().0).await?;
-    let written = std::fs::File::open(file.draft().1).map_err(file_failure("read", path))?;
-    // An older snapshot loses changes, so only a person may choose one.
-    let checked = snapshots::check(&written)
-        .and_then(|(header, _)| snapshot.check_name(&header).map(|()| header));
-    let header = checked.map_err(|failure| {
-        failure
-            .about(store.url(&snapshot.object.name))
-            .next("`keyward backup verify` shows which snapshots are intact: fetch one with --name")
-    })?;
-    file.commit().map_err(file_failure("write", path))?;
-    Ok((snapshot, header))
 }
 
 pub async fn fetch_trail(

@@ -3,6 +3,7 @@
 //! ```text
 //! manifest.json
 //! snapshots/eu-west-1-20261102T120000.120Z-1a2b3c4d.snapshot
+//! changes/HISTORY/00000000000000000042-40-20261102T120003.250Z-MARK-HASH.part
 //! audit/node-1/audit-00000000000000000001.jsonl.gz
 //! ```
 
@@ -22,12 +23,23 @@ use time::{OffsetDateTime, PlainDateTime};
 const MANIFEST: &str = "manifest.json";
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 const FORMAT: u32 = 1;
-const SNAPSHOTS: &str = "snapshots";
+pub const SNAPSHOTS: &str = "snapshots";
 const AUDIT: &str = "audit";
 const TIME: StaticFormatDescription =
     format_description!("[year][month][day]T[hour][minute][second].[subsecond digits:3]Z");
 /// The digits of the Region's id in the name of a snapshot.
 const ID_DIGITS: usize = 8;
+
+/// Formats milliseconds since 1970 for the name of an object.
+pub fn time_in_name(ms: i64) -> Result<String, Failure> {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
+    time.map_err(Failure::from_error)?.format(TIME).map_err(Failure::from_error)
+}
+
+pub fn parse_time_in_name(text: &str) -> Option<i64> {
+    let time = PlainDateTime::parse(text, TIME).ok()?.assume_utc();
+    Some(time.unix_timestamp() * 1000 + i64::from(time.millisecond()))
+}
 
 /// What a store knows beyond its files. It is the only object that is ever replaced.
 #[derive(Serialize, Deserialize)]
@@ -46,6 +58,9 @@ pub struct Manifest {
     /// The last snapshot before each return to older state. Only a person deletes these objects.
     #[serde(default)]
     pub kept: BTreeSet<String>,
+    /// The last snapshot that a recovery key opens. Retention keeps it.
+    #[serde(default)]
+    pub recoverable: Option<String>,
 }
 
 /// A snapshot, and when the Region recorded that it is stored.
@@ -64,6 +79,9 @@ pub struct TrailRecord {
     pub heads: CommittedHeads,
     /// The newest record that the node is known to have committed.
     pub committed: u64,
+    /// The response of SignAuditHeads that covers the copied records, hexadecimal.
+    #[serde(default)]
+    pub signed: Option<String>,
 }
 
 impl Manifest {
@@ -76,6 +94,7 @@ impl Manifest {
             trails: BTreeMap::new(),
             recorded: None,
             kept: BTreeSet::new(),
+            recoverable: None,
         }
     }
 
@@ -100,6 +119,7 @@ impl Manifest {
 }
 
 /// A snapshot in a store.
+#[derive(Clone)]
 pub struct StoredSnapshot {
     pub object: Object,
     pub taken_ms: i64,
@@ -109,20 +129,16 @@ pub struct StoredSnapshot {
 impl StoredSnapshot {
     pub fn object_name(header: &Header) -> Result<String, Failure> {
         let region = header.region().map_err(Failure::from_error)?;
-        let taken =
-            OffsetDateTime::from_unix_timestamp_nanos(i128::from(header.taken_ms) * 1_000_000);
-        let taken =
-            taken.map_err(Failure::from_error)?.format(TIME).map_err(Failure::from_error)?;
+        let taken = time_in_name(header.taken_ms)?;
         Ok(format!("{SNAPSHOTS}/{region}-{taken}-{:.ID_DIGITS$}.snapshot", header.region_id))
     }
 
-    fn parse(object: Object) -> Option<Self> {
+    pub fn parse(object: Object) -> Option<Self> {
         let name = object.name.strip_prefix(SNAPSHOTS)?.strip_prefix('/')?;
         let (rest, id) = name.strip_suffix(".snapshot")?.rsplit_once('-')?;
         let (region, taken) = rest.rsplit_once('-')?;
         region.parse::<Region>().ok()?;
-        let taken = PlainDateTime::parse(taken, TIME).ok()?.assume_utc();
-        let taken_ms = taken.unix_timestamp() * 1000 + i64::from(taken.millisecond());
+        let taken_ms = parse_time_in_name(taken)?;
         let id = (id.len() == ID_DIGITS && hex::decode(id).is_ok()).then(|| id.to_owned())?;
         Some(Self { object, taken_ms, id })
     }

@@ -5,9 +5,11 @@ use keyward_client::{Client, Retry};
 use keyward_console::Failure;
 use keyward_object_store::Store;
 use keyward_proto::v1;
-use keyward_state::RegionVersion;
+use keyward_snapshot::Header;
+use keyward_state::{JournalPosition, RegionVersion};
 
 use super::layout::{self, Manifest, RecordedSnapshot};
+use super::parts::{self, StoredPart};
 use super::run::{Report, Stored};
 
 /// Tells the Region that the snapshot is stored.
@@ -17,7 +19,7 @@ pub async fn record(
     manifest: &mut Manifest,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let Stored { name, header, bytes } = stored;
+    let Stored { name, header, bytes, .. } = stored;
     if !header.has_recovery_key() {
         report.warnings.push(
             "the Region has no recovery key, so this snapshot is useless once the nodes' roots are \
@@ -38,10 +40,6 @@ pub async fn record(
         has_recovery_key: header.has_recovery_key(),
         has_audit: report.problems.is_empty(),
     };
-    // The new record would hide that the last one is missing.
-    if version >= RegionVersion::HISTORIES {
-        check_last((client, store), stored, manifest, report).await?;
-    }
     let call =
         client.snapshot(Retry::Safe, request, |mut c, r| async move { c.record_backup(r).await });
     let stored_ms = call.await?.stored_ms;
@@ -49,24 +47,59 @@ pub async fn record(
     manifest.write(store).await
 }
 
-/// Keeps the end of the store from retention, if the Region has returned to older state since.
-async fn check_last(
+pub const fn message_of(JournalPosition { number, mark }: JournalPosition) -> v1::JournalPosition {
+    v1::JournalPosition { number, mark }
+}
+
+/// Tells the Region that the store can restore the state that a header describes.
+pub async fn confirm(client: &Client, header: &Header) -> Result<(), Failure> {
+    let Some(position) = header.position().map(message_of) else { return Ok(()) };
+    let request = v1::ConfirmBackupRequest { position: Some(position) };
+    client
+        .snapshot(Retry::Safe, request, |mut c, r| async move { c.confirm_backup(r).await })
+        .await?;
+    Ok(())
+}
+
+/// Keeps the end of the store from retention, if the Region has returned to older state since. Returns
+/// whether the Region has begun a new history for that. `new` is a snapshot that is not stored yet.
+pub async fn check_last(
     (client, store): (&Client, &Store),
-    new: &Stored,
+    new: &Header,
     manifest: &mut Manifest,
     report: &mut Report,
-) -> Result<(), Failure> {
-    let Some(last) = &manifest.recorded else { return Ok(()) };
-    let request = v1::CheckLastBackupRequest { stored_ms: last.stored_ms };
-    let call = client
-        .snapshot(Retry::Safe, request, |mut c, r| async move { c.check_last_backup(r).await });
-    let checked = call.await?;
-    if !checked.has_returned {
-        return Ok(());
+) -> Result<bool, Failure> {
+    if RegionVersion::new(new.schema) < RegionVersion::HISTORIES {
+        return Ok(false);
+    }
+    let (mut last_part, mut has_returned) = (None::<StoredPart>, false);
+    parts::scan(store, |part| {
+        if part.history() != new.history {
+            // A job may have followed that history, and stopped before it recorded a snapshot.
+            has_returned |= manifest.recorded.is_none();
+        } else if last_part.as_ref().is_none_or(|last| last.end.number < part.end.number) {
+            last_part = Some(part);
+        }
+    })
+    .await?;
+    let of_record = manifest.recorded.as_ref().map(|last| (last.stored_ms, None));
+    let of_part = last_part.map(|part| (part.taken_ms, Some(message_of(part.end))));
+    let mut began_history = false;
+    for (stored_ms, position) in of_record.into_iter().chain(of_part) {
+        let request = v1::CheckLastBackupRequest { stored_ms, position };
+        let call = client
+            .snapshot(Retry::Safe, request, |mut c, r| async move { c.check_last_backup(r).await });
+        let checked = call.await?;
+        has_returned |= checked.has_returned;
+        began_history |= checked.began_history;
+    }
+    if !has_returned {
+        return Ok(false);
     }
     // A run may have stored a later snapshot just before the Region was lost. Names sort by time.
+    let first = manifest.recorded.as_ref().map_or("", |last| &last.name);
     let names = layout::snapshots(store).await?.into_iter().map(|it| it.object.name);
-    let kept: Vec<String> = names.filter(|name| *name >= last.name && *name != new.name).collect();
+    let kept: Vec<String> = names.filter(|name| **name >= *first).collect();
     report.warnings.extend(kept.iter().map(|name| {
         format!(
             "{} is from before a return to older state, so retention keeps it. Delete it once you \
@@ -74,13 +107,13 @@ async fn check_last(
             store.url(name)
         )
     }));
-    if checked.began_history {
+    if began_history {
         report.problems.push(format!(
             "the Region runs on disks that are older than its last backup, and has begun a new \
              history. Merge {}, which has the keys and revocations since: see docs/operate/histories.md",
-            store.url(&last.name)
+            store.url(kept.last().map_or(first, |last| last))
         ));
     }
     manifest.kept.extend(kept);
-    manifest.write(store).await
+    manifest.write(store).await.map(|()| began_history)
 }

@@ -23,7 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use super::StoreArgs;
-use super::contents::fetch_snapshot;
+use super::chain::{Chain, Choice};
 use crate::signals::on_stop_signal;
 use report::Report;
 use restore::Opener;
@@ -103,9 +103,14 @@ async fn run(
     let opener = Opener::new(connect, args)?;
     let (store, file) = (args.store.open(connect)?, directory.join("snapshot"));
     show_step(connect, "Fetching the snapshot");
+    let fetch = async {
+        let chain =
+            Chain::find(&store, Choice { name: args.name.as_deref(), at: None }, &file).await?;
+        chain.write_whole(&file).await.map(|header| (chain.snapshot, header))
+    };
     let (snapshot, header) = tokio::select! {
         failure = &mut stopped => return Err(failure),
-        fetched = fetch_snapshot(&store, args.name.as_deref(), &file) => fetched?,
+        fetched = fetch => fetched?,
     };
     let mut report = Report::new(store.url(&snapshot.object.name), header, RealEnv.wall_now_ms());
 

@@ -1,16 +1,27 @@
-//! Deletes old snapshots and audit files.
+//! Deletes old snapshots, their parts, and audit files.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::{Args, value_parser};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use keyward_client::{Client, Retry};
 use keyward_console::Failure;
 use keyward_model::NodeId;
 use keyward_object_store::Store;
+use keyward_proto::v1;
+use keyward_snapshot::Header;
 
-use super::layout::{self, Manifest, newest_trail};
+use super::layout::{self, Manifest, StoredSnapshot, newest_trail};
 use super::run::Report;
+use super::{parts, snapshots};
 
 const DAY_MS: i64 = 86_400_000;
+/// The most parts that one run deletes, and how many at once.
+const PARTS_MAX: usize = 100_000;
+const DELETIONS: usize = 8;
+/// A longer retention counts as one without an end.
+const KEPT_MS_MAX: i64 = 36_500 * DAY_MS;
 
 /// What a store keeps.
 #[derive(Args)]
@@ -30,19 +41,19 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Only snapshots from before `taken_ms`, the time of this run's, count and are deleted. S3 has
+    /// Only snapshots from before `new`, which this run has stored, count and are deleted. S3 has
     /// no lock, so two runs would otherwise delete each other's.
     pub async fn delete_snapshots(
         &self,
         store: &Store,
         manifest: &Manifest,
-        (taken_ms, now_ms): (i64, i64),
+        (new, now_ms): (&Header, i64),
         report: &mut Report,
     ) -> Result<(), Failure> {
         if self.keep_snapshots.is_none() && self.keep_snapshot_days.is_none() {
             return Ok(());
         }
-        let mut others = layout::snapshots(store).await?;
+        let (mut others, taken_ms) = (layout::snapshots(store).await?, new.taken_ms);
         others.retain(|other| other.is_of(&manifest.region_id));
         if let Some(later) = others.last().filter(|newest| newest.taken_ms > taken_ms) {
             report.warnings.push(format!(
@@ -51,17 +62,55 @@ impl Retention {
                 store.url(&later.object.name)
             ));
         }
-        others.retain(|other| {
-            other.taken_ms < taken_ms && !manifest.kept.contains(&other.object.name)
-        });
+        let (protected, others): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|other| manifest.protects(other, new));
+        if protected.iter().any(|it| manifest.recoverable.as_ref() == Some(&it.object.name)) {
+            let warning = "retention keeps the last snapshot that a recovery key opens, until there is a later one";
+            report.warnings.push(warning.to_owned());
+        }
         let kept = self.keep_snapshots.map_or(0, |count| count as usize - 1);
-        others.truncate(others.len().saturating_sub(kept));
         let since =
             self.keep_snapshot_days.map_or(i64::MAX, |days| now_ms - i64::from(days) * DAY_MS);
-        for snapshot in others.iter().filter(|snapshot| snapshot.taken_ms < since) {
+        let before = |ms| others.partition_point(|other| other.taken_ms < ms);
+        let mut count = before(taken_ms).saturating_sub(kept).min(before(since));
+        // Another run has deleted this one's snapshot, and applies the retention.
+        let Some(next) = others.get(count) else { return Ok(()) };
+        if count > 0 && snapshots::has_overtaken(store, &others[count - 1], next).await? {
+            count -= 1;
+        }
+        for snapshot in &others[..count] {
             store.delete(&snapshot.object.name).await?;
             report.deleted_snapshots += 1;
         }
+        report.deleted_parts += delete_parts(store, (&others[count], &protected), new).await?;
+        Ok(())
+    }
+
+    /// Tells the Region how far back the store reaches, and how long a snapshot stays in it.
+    pub async fn record(
+        &self,
+        (client, store): (&Client, &Store),
+        (manifest, new): (&Manifest, &Header),
+        interval: Option<Duration>,
+    ) -> Result<(), Failure> {
+        let mut listed = layout::snapshots(store).await?;
+        listed.retain(|snapshot| snapshot.is_of(&manifest.region_id));
+        // Without --every, the runs so far show how often a timer starts them.
+        let pauses = listed.windows(2).map(|pair| pair[1].taken_ms - pair[0].taken_ms);
+        let pause_ms = interval.and_then(|it| i64::try_from(it.as_millis()).ok()).or(pauses.max());
+        let kept_ms = pause_ms.and_then(|pause_ms| {
+            let by_count = self.keep_snapshots.map(|count| pause_ms.saturating_mul(count.into()));
+            by_count.max(self.keep_snapshot_days.map(|days| i64::from(days) * DAY_MS + pause_ms))
+        });
+        let is_open = listed.iter().any(|snapshot| manifest.protects(snapshot, new));
+        let request = v1::RecordRetentionRequest {
+            store: store.url(""),
+            oldest_ms: listed.first().map_or(new.taken_ms, |oldest| oldest.taken_ms),
+            kept_ms: kept_ms.filter(|ms| !is_open && (1..=KEPT_MS_MAX).contains(ms)),
+        };
+        client
+            .snapshot(Retry::Safe, request, |mut c, r| async move { c.record_retention(r).await })
+            .await?;
         Ok(())
     }
 
@@ -101,4 +150,46 @@ impl Retention {
         }
         Ok(())
     }
+}
+
+impl Manifest {
+    /// Returns whether a snapshot stays whatever its age. `new` is the one of this run.
+    fn protects(&self, snapshot: &StoredSnapshot, new: &Header) -> bool {
+        let name = &snapshot.object.name;
+        self.kept.contains(name)
+            || !new.has_recovery_key() && self.recoverable.as_ref() == Some(name)
+    }
+}
+
+/// Deletes the parts that continue no remaining snapshot, and returns their number. Those snapshots are
+/// the `protected` ones, `oldest`, and later ones up to `new`.
+async fn delete_parts(
+    store: &Store,
+    (oldest, protected): (&StoredSnapshot, &[StoredSnapshot]),
+    new: &Header,
+) -> Result<u64, Failure> {
+    let mut has_old = false;
+    parts::scan(store, |part| has_old |= part.taken_ms < oldest.taken_ms).await?;
+    if !has_old {
+        return Ok(0);
+    }
+    // Times alone must not decide, because a clock may have been wrong.
+    let mut headers = vec![new.clone()];
+    for snapshot in protected.iter().chain([oldest]) {
+        let read = snapshots::read(store, snapshot).await?;
+        headers.push(read.map_err(|failure| failure.about(store.url(&snapshot.object.name)))?.0);
+    }
+    let mut expired = Vec::new();
+    parts::scan(store, |part| {
+        let is_needed = headers.iter().any(|header| part.follows(header));
+        if part.taken_ms < oldest.taken_ms && !is_needed && expired.len() < PARTS_MAX {
+            expired.push(part.name);
+        }
+    })
+    .await?;
+    stream::iter(&expired)
+        .map(Ok)
+        .try_for_each_concurrent(DELETIONS, |name| store.delete(name))
+        .await?;
+    Ok(expired.len() as u64)
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use keyward_client::Client;
 use keyward_console::output::{self, errln, print_fields};
 use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_env::{Env, RealEnv};
@@ -12,9 +13,9 @@ use keyward_snapshot::Header;
 use serde_json::json;
 
 use super::layout::{self, Manifest, StoredSnapshot};
-use super::record::record;
+use super::record::{check_last, confirm, record};
 use super::retention::Retention;
-use super::{format_time, open, snapshots, trails};
+use super::{follow, format_time, open, signed_heads, snapshots, trails};
 use crate::certificates::{current_authority, keep_credentials_valid};
 
 /// The options of `keyward backup run`.
@@ -26,6 +27,10 @@ pub struct RunArgs {
     /// Repeat at this interval until stopped, such as 15m or 1h, also after a failure
     #[arg(long, env = "KEYWARD_BACKUP_EVERY", value_name = "DURATION", value_parser = parse_interval)]
     every: Option<Duration>,
+    /// Also store each change within a second or two, until stopped. Snapshots are then taken hourly,
+    /// or as --every says
+    #[arg(long, env = "KEYWARD_BACKUP_FOLLOW", value_parser = BoolishValueParser::new())]
+    follow: bool,
     /// Neither renew the certificate nor update the CA file, because something else does
     #[arg(long, env = "KEYWARD_BACKUP_NO_RENEW", value_parser = BoolishValueParser::new())]
     no_renew: bool,
@@ -33,6 +38,16 @@ pub struct RunArgs {
     retention: Retention,
     #[command(flatten)]
     s3: S3Options,
+}
+
+impl RunArgs {
+    pub fn open(&self, connect: &ConnectArgs) -> Result<Store, Failure> {
+        open(connect, &self.to, &self.s3)
+    }
+
+    fn interval(&self) -> Option<Duration> {
+        self.every.or(self.follow.then_some(Duration::from_secs(3600)))
+    }
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
@@ -47,6 +62,7 @@ pub struct Report {
     stored: Option<Stored>,
     pub audit_records: u64,
     pub deleted_snapshots: u64,
+    pub deleted_parts: u64,
     pub deleted_audit_files: u64,
     is_renewed: bool,
     pub warnings: Vec<String>,
@@ -59,6 +75,8 @@ pub struct Stored {
     pub name: String,
     pub header: Header,
     pub bytes: u64,
+    /// Whether the Region was compared with the earlier backups.
+    is_checked: bool,
 }
 
 impl Report {
@@ -76,6 +94,7 @@ impl Report {
             ("RecoveryKey", json!(stored.map(|stored| stored.header.has_recovery_key()))),
             ("AuditRecords", json!(self.audit_records)),
             ("DeletedSnapshots", json!(self.deleted_snapshots)),
+            ("DeletedParts", json!(self.deleted_parts)),
             ("DeletedAuditFiles", json!(self.deleted_audit_files)),
             ("Renewed", json!(self.is_renewed)),
         ];
@@ -99,18 +118,21 @@ impl Report {
 }
 
 pub async fn run(connect: &ConnectArgs, args: &RunArgs) -> Result<(), Failure> {
-    let Some(interval) = args.every else {
+    let Some(interval) = args.interval() else {
         // Without this, a container's first process ignores SIGTERM, and a draft stays behind.
         return tokio::select! {
             () = keyward_node::shutdown_signal() => Err(Failure::new("the backup was stopped")),
-            result = run_once(connect, args) => result,
+            result = run_once(connect, args, &|_| ()) => result,
         };
     };
     let repeat = async {
+        if args.follow {
+            return follow::follow(connect, args, interval).await;
+        }
         let mut is_first = true;
         loop {
             let next = RealEnv.boot_now() + interval;
-            match run_once(connect, args).await {
+            match run_once(connect, args, &|_| ()).await {
                 Err(failure) if is_first && failure.exit() == Exit::Usage => return Err(failure),
                 Err(failure) => drop(output::report(&failure)),
                 Ok(()) => {}
@@ -125,9 +147,14 @@ pub async fn run(connect: &ConnectArgs, args: &RunArgs) -> Result<(), Failure> {
     }
 }
 
-/// Reads all credentials again, because they may have been replaced since the last run.
-async fn run_once(connect: &ConnectArgs, args: &RunArgs) -> Result<(), Failure> {
-    let (store, mut report) = (open(connect, &args.to, &args.s3)?, Report::default());
+/// Reads all credentials again, because they may have been replaced since the last run. Calls
+/// `on_snapshot` as soon as parts can continue the snapshot.
+pub async fn run_once(
+    connect: &ConnectArgs,
+    args: &RunArgs,
+    on_snapshot: &dyn Fn(&Header),
+) -> Result<(), Failure> {
+    let (store, mut report) = (args.open(connect)?, Report::default());
     let client = connect.operator()?;
     let authority = current_authority(&client).await?;
     // This comes before the store, whose outage must not let the certificate expire.
@@ -135,18 +162,13 @@ async fn run_once(connect: &ConnectArgs, args: &RunArgs) -> Result<(), Failure> 
         true => Ok(false),
         false => keep_credentials_valid(connect, &authority).await,
     };
-    let _lock = store.begin_writing()?;
+    let timeout = Duration::from_secs(connect.timeout);
+    let _lock = store.begin_writing(timeout).await?;
     let known = Manifest::read(&store).await?;
     let mut manifest = match snapshots::receive(&client, &store).await {
         Ok(received) => {
             let mut manifest = check_region(&store, known, &received.header).await?;
-            if manifest.authorities.insert(hex::encode(&received.authority)) {
-                manifest.write(&store).await?;
-            }
-            let name = StoredSnapshot::object_name(&received.header)?;
-            let put = store.put_draft(&name, received.draft, Existing::Keep).await;
-            let stored = Stored { name, header: received.header, bytes: received.bytes };
-            report.stored = report.note("no snapshot was stored", put).map(|()| stored);
+            put_snapshot((&client, &store), received, &mut manifest, &mut report).await?;
             manifest
         }
         // A node without its root takes no snapshot, but it has an audit trail.
@@ -161,33 +183,84 @@ async fn run_once(connect: &ConnectArgs, args: &RunArgs) -> Result<(), Failure> 
         }
     };
     let stored = report.stored.clone();
+    // A new record would hide a return to older state that could not be checked.
+    let checked = stored.as_ref().filter(|stored| stored.is_checked);
+    if let Some(Stored { header, .. }) = checked {
+        on_snapshot(header);
+        report.note("the snapshot was not confirmed", confirm(&client, header).await);
+    }
+    let with_journal = stored.as_ref().map(|it| &it.header).filter(|it| it.journal.is_some());
     let copy = async {
         let ends = stored.as_ref().map_or(&[][..], |stored| &stored.header.audit);
-        let timeout = Duration::from_secs(connect.timeout);
-        let heads = trails::heads_after(&client, ends, timeout, &mut report).await?;
+        let mut heads = trails::heads_after(&client, ends, timeout, &mut report).await?;
+        let mut signed = None;
+        if with_journal.is_some() {
+            signed = report.note(
+                "the audit trails were not signed",
+                signed_heads::fetch(&client, &mut heads).await,
+            );
+        }
         let copied = layout::trails(&store, Some(&manifest)).await?;
-        trails::copy_all((&client, &store), &heads, &copied, &mut manifest, &mut report).await;
+        trails::copy_all(
+            (&client, &store),
+            (&heads, signed.as_deref()),
+            &copied,
+            &mut manifest,
+            &mut report,
+        )
+        .await;
         manifest.write(&store).await.map(|()| heads.members)
     };
     let members = copy.await;
     let members = report.note("the audit trails were not copied", members);
-    if let Some(stored) = &stored {
+    if let Some(stored) = checked {
         let recorded = record((&client, &store), stored, &mut manifest, &mut report).await;
         report.note("this backup was not recorded", recorded);
     }
     report.is_renewed = report.note("the credentials were not renewed", renewal) == Some(true);
     if let (Some(stored), Some(members), true) = (&stored, &members, report.problems.is_empty()) {
         // One clock that is ahead deletes nothing.
-        let taken = stored.header.taken_ms;
-        let (now, keep) = (taken.min(RealEnv.wall_now_ms()), &args.retention);
+        let (now, keep) = (stored.header.taken_ms.min(RealEnv.wall_now_ms()), &args.retention);
         let delete = async {
-            keep.delete_snapshots(&store, &manifest, (taken, now), &mut report).await?;
+            keep.delete_snapshots(&store, &manifest, (&stored.header, now), &mut report).await?;
             keep.delete_audit_files(&store, &mut manifest, (members, now), &mut report).await
         };
         let deleted = delete.await;
         report.note("retention has stopped", deleted);
     }
+    if let Some(header) = with_journal {
+        let recorded =
+            args.retention.record((&client, &store), (&manifest, header), args.interval());
+        report.note("the retention was not recorded", recorded.await);
+    }
     report.print(connect, &store)
+}
+
+async fn put_snapshot(
+    (client, store): (&Client, &Store),
+    mut received: snapshots::Received,
+    manifest: &mut Manifest,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    let checked = check_last((client, store), &received.header, manifest, report).await;
+    let began_history = report.note("the earlier backups were not compared", checked);
+    // The store has other changes under the name of the history that has just ended.
+    if began_history == Some(true) {
+        received = snapshots::receive(client, store).await?;
+    }
+    let snapshots::Received { draft, header, bytes, authority } = received;
+    if manifest.authorities.insert(hex::encode(authority)) {
+        manifest.write(store).await?;
+    }
+    let name = StoredSnapshot::object_name(&header)?;
+    let put = store.put_draft(&name, draft, Existing::Keep).await;
+    if report.note("no snapshot was stored", put).is_some() {
+        if header.has_recovery_key() {
+            manifest.recoverable = Some(name.clone());
+        }
+        report.stored = Some(Stored { name, header, bytes, is_checked: began_history.is_some() });
+    }
+    Ok(())
 }
 
 /// Returns the store's manifest, unless the store is another Region's. A Region that was founded

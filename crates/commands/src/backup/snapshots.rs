@@ -12,6 +12,7 @@ use keyward_proto::v1;
 use keyward_snapshot::{Header, Reader, Trailer};
 use tempfile::NamedTempFile;
 
+use super::layout::StoredSnapshot;
 use crate::certificates::current_authority;
 
 /// A node that sends nothing for this long has failed.
@@ -19,6 +20,8 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node can stop in the middle of a snapshot, or be taking another one.
 const ATTEMPTS: u32 = 3;
 const PAUSE: Duration = Duration::from_secs(1);
+/// A node reads the rows within this time after it has dated its snapshot.
+const SAME_MOMENT_MS: i64 = 60_000;
 
 /// A complete snapshot that is not stored yet.
 pub struct Received {
@@ -40,7 +43,6 @@ pub fn check(mut file: &File) -> Result<(Header, Trailer), Failure> {
     Ok((header, trailer))
 }
 
-/// Returns the Region's authority, DER.
 pub async fn receive(client: &Client, store: &Store) -> Result<Received, Failure> {
     for _ in 1..ATTEMPTS {
         match receive_once(client, store).await {
@@ -71,4 +73,38 @@ async fn receive_once(client: &Client, store: &Store) -> Result<Received, Failur
     let authority = current_authority(client).await?;
     trailer.verify(&authority).map_err(Failure::from_error)?;
     Ok(Received { draft, header, bytes, authority })
+}
+
+/// The outer error is that of the store, and the inner one that of the snapshot.
+pub async fn read(
+    store: &Store,
+    snapshot: &StoredSnapshot,
+) -> Result<Result<(Header, Trailer), Failure>, Failure> {
+    let checked = match store.local_path(&snapshot.object.name) {
+        Some(path) => check(&File::open(&path).map_err(file_failure("read", &path))?),
+        None => {
+            let draft = store.draft()?;
+            store.download(&snapshot.object.name, draft.as_file()).await?;
+            check(draft.as_file())
+        }
+    };
+    Ok(checked.and_then(|read| snapshot.check_name(&read.0).map(|()| read)))
+}
+
+/// Returns whether a snapshot has more changes than the next one. That can happen if two nodes take
+/// theirs at the same moment.
+pub async fn has_overtaken(
+    store: &Store,
+    earlier: &StoredSnapshot,
+    next: &StoredSnapshot,
+) -> Result<bool, Failure> {
+    if next.taken_ms - earlier.taken_ms > SAME_MOMENT_MS {
+        return Ok(false);
+    }
+    let (Ok((earlier, _)), Ok((next, _))) = (read(store, earlier).await?, read(store, next).await?)
+    else {
+        return Ok(false);
+    };
+    let number = |header: &Header| header.position().map(|it| it.number);
+    Ok(earlier.history == next.history && number(&earlier) > number(&next))
 }

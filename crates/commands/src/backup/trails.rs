@@ -15,13 +15,15 @@ use keyward_object_store::{Existing, Object, Store};
 use keyward_proto::v1;
 use keyward_snapshot::AuditPosition;
 
-use super::layout::{Manifest, TrailName, Trails, newest_trail};
+use super::layout::{self, Manifest, TrailName, Trails, newest_trail};
 use super::run::Report;
 use crate::audit::remote::{NodeRecords, RegionHeads, about_node};
 
 /// A node commits a head at least once a second.
 const COMMIT_POLL: Duration = Duration::from_millis(200);
 const FILE_BYTES_MAX: u64 = 64 << 20;
+/// How often a copy continues after files that another job has stored first.
+const CONTINUATIONS: u32 = 3;
 
 fn newest(heads: &CommittedHeads) -> u64 {
     heads.heads.iter().map(|head| head.sequence).max().unwrap_or(0)
@@ -55,7 +57,7 @@ pub async fn heads_after(
 /// Copies what it can, and notes it in the manifest.
 pub async fn copy_all(
     (client, store): (&Client, &Store),
-    heads: &RegionHeads,
+    (heads, signed): (&RegionHeads, Option<&str>),
     trails: &Trails,
     manifest: &mut Manifest,
     report: &mut Report,
@@ -64,8 +66,8 @@ pub async fn copy_all(
         let name = newest_trail(trails, node);
         if heads.members.contains(&node) {
             let name = name.unwrap_or(TrailName { node, part: 1 });
-            let mut copy = NodeCopy { client, store, name, committed, manifest, report };
-            if let Err(failure) = copy.run(trails.get(&name)).await {
+            let mut copy = NodeCopy { client, store, name, committed, signed, manifest, report };
+            if let Err(failure) = copy.run_beside_others(trails.get(&name).cloned()).await {
                 report.problems.push(about_node(node, &failure.to_string()));
             }
         } else if let Some(record) =
@@ -88,11 +90,32 @@ struct NodeCopy<'a> {
     store: &'a Store,
     name: TrailName,
     committed: &'a CommittedHeads,
+    signed: Option<&'a str>,
     manifest: &'a mut Manifest,
     report: &'a mut Report,
 }
 
 impl NodeCopy<'_> {
+    async fn run_beside_others(
+        &mut self,
+        mut files: Option<BTreeMap<u64, Object>>,
+    ) -> Result<(), Failure> {
+        let last =
+            |files: &Option<BTreeMap<u64, Object>>| files.as_ref()?.keys().next_back().copied();
+        for _ in 0..CONTINUATIONS {
+            let Err(failure) = self.run(files.as_ref()).await else { return Ok(()) };
+            let now = layout::trails(self.store, None)
+                .await
+                .ok()
+                .and_then(|mut all| all.remove(&self.name));
+            if last(&now) <= last(&files) {
+                return Err(failure);
+            }
+            files = now;
+        }
+        self.run(files.as_ref()).await
+    }
+
     async fn run(&mut self, files: Option<&BTreeMap<u64, Object>>) -> Result<(), Failure> {
         let (stored, node, end) = (self.name, self.name.node, newest(self.committed));
         let last = match self.position(files).await {
@@ -119,6 +142,7 @@ impl NodeCopy<'_> {
         // The Region thins its heads, and a restore takes it back to earlier ones.
         let later = record.heads.heads.iter().filter(|head| head.sequence > end);
         record.heads.heads = self.committed.heads.iter().chain(later).copied().collect();
+        record.signed = self.signed.map(str::to_owned).or(record.signed.take());
         Ok(())
     }
 

@@ -1,19 +1,20 @@
 //! `keyward backup verify`.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 
 use clap::Args;
-use keyward_audit::{CommittedHeads, RealFiles, Verification};
+use keyward_audit::{ChainHead, CommittedHeads, RealFiles, Verification};
 use keyward_console::output::errln;
 use keyward_console::{ConnectArgs, Failure, pem};
 use keyward_object_store::{Object, Store, file_failure};
 use keyward_snapshot::{Header, Trailer};
 use serde_json::{Value, json};
 
+use super::chain::{Gaps, join};
 use super::contents::{Contents, fetch_trail, nothing_in, print_lists};
-use super::layout::{Manifest, StoredSnapshot, TrailName, TrailRecord, newest_trail};
-use super::{StoreArgs, format_time, snapshots};
+use super::layout::{Manifest, TrailName, TrailRecord, newest_trail};
+use super::signed_heads::Witnesses;
+use super::{StoreArgs, format_time, parts, snapshots};
 use crate::audit::remote::RegionHeads;
 
 /// The options of `keyward backup verify`.
@@ -22,8 +23,7 @@ pub struct VerifyArgs {
     /// Of the snapshots, check only the newest
     #[arg(long)]
     newest: bool,
-    /// Also compare the audit trails with the heads that the Region has now. Whoever can write to
-    /// the store can replace the heads in it
+    /// Also compare the audit trails with the heads that the Region has now
     #[arg(long)]
     online: bool,
     #[command(flatten)]
@@ -49,26 +49,49 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
     findings.extend(snapshots.is_empty().then(|| "the store has no snapshot".to_owned()));
     let authorities = Authorities { pinned, manifest: manifest.as_ref() };
     let (mut snapshot_rows, mut trail_rows) = (Vec::new(), Vec::new());
+    let (parts, mut newest) = (parts::select(&store, |_| true).await?, None);
     for (number, snapshot) in (1..).zip(&snapshots) {
-        let is_newest = number == snapshots.len();
-        if is_newest || !args.newest {
-            let mut is_foreign = false;
-            let checked = read_snapshot(&store, snapshot).await?.and_then(|(header, trailer)| {
-                let signer = authorities.signer(&header, &trailer, is_newest);
-                is_foreign = signer.is_err() && trailer.verify_signature().is_ok();
-                Ok((signer?, header.has_recovery_key()))
-            });
-            let checked =
-                checked.map_err(|why| findings.push(format!("{}: {why}", snapshot.name())));
-            snapshot_rows.push(vec![
-                json!(snapshot.name()),
-                json!(if is_foreign { "unknown signer" } else { status(checked.is_ok()) }),
-                json!(format_time(snapshot.taken_ms)),
-                json!(checked.ok().map(|(signer, _)| signer)),
-                json!(checked.ok().map(|(_, has_key)| has_key)),
-            ]);
+        let next_ms = snapshots.get(number).map(|next| next.taken_ms);
+        if next_ms.is_some() && args.newest {
+            continue;
         }
+        let mut is_foreign = false;
+        let checked = snapshots::read(&store, snapshot).await?.and_then(|(header, trailer)| {
+            let signer = authorities.signer(&header, &trailer, next_ms.is_none());
+            is_foreign = signer.is_err() && trailer.verify_signature().is_ok();
+            Ok((signer?, header))
+        });
+        let (known, mut reached) = (findings.len(), None);
+        let checked =
+            checked.map_err(|why| findings.push(format!("{}: {why}", snapshot.name()))).ok();
+        if let Some((_, header)) = &checked {
+            let own = parts.iter().filter(|part| match next_ms {
+                Some(next_ms) => part.follows(header) && part.taken_ms < next_ms,
+                None => part.is_later_than(header),
+            });
+            let own: Vec<_> = own.cloned().collect();
+            let joined =
+                join(&store, header.clone(), &own, Gaps::Stop, &mut std::io::sink()).await?;
+            findings.extend(joined.gap.into_iter().chain(joined.replaced));
+            reached = Some(format_time(joined.header.taken_ms));
+        }
+        snapshot_rows.push(vec![
+            json!(snapshot.name()),
+            json!(if is_foreign { "unknown signer" } else { status(findings.len() == known) }),
+            json!(format_time(snapshot.taken_ms)),
+            json!(checked.as_ref().map(|(signer, _)| signer)),
+            json!(checked.as_ref().map(|(_, header)| header.has_recovery_key())),
+            json!(reached),
+        ]);
+        newest = checked.map(|(_, header)| header);
     }
+    let witnesses = Witnesses(newest.as_ref());
+    findings.extend(
+        witnesses
+            .nodes()
+            .filter(|node| newest_trail(&trails, *node).is_none())
+            .map(|node| format!("the store has no audit trail of node {node}")),
+    );
     for (name, files) in &trails {
         let record = manifest.as_ref().and_then(|manifest| manifest.trails.get(&name.to_string()));
         let is_newest = newest_trail(&trails, name.node) == Some(*name);
@@ -76,12 +99,21 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
         let live = live.as_ref().and_then(|live| live.chains.get(&name.node));
         let live = live.map(|heads| (heads, is_newest));
         let record = record.cloned().unwrap_or_default();
-        trail_rows.push(verify_trail(&store, (*name, files), record, live, &mut findings).await?);
+        let signed = Signed {
+            heads: witnesses.heads(name.node, &record, is_newest),
+            is_required: is_newest && witnesses.nodes().any(|node| node == name.node),
+        };
+        trail_rows.push(
+            verify_trail(&store, (*name, files), (record, signed), live, &mut findings).await?,
+        );
     }
     print_lists(
         connect.output,
-        (&["Name", "Status", "Taken", "SignedBy", "RecoveryKey"], &snapshot_rows),
-        (&["Name", "Node", "Status", "First", "Last", "Unprotected", "NotCopied"], &trail_rows),
+        (&["Name", "Status", "Taken", "SignedBy", "RecoveryKey", "Reached"], &snapshot_rows),
+        (
+            &["Name", "Node", "Status", "First", "Last", "Unprotected", "NotCopied", "Unsigned"],
+            &trail_rows,
+        ),
     );
     if authorities.pinned.is_none() {
         errln!("warning: without --ca, only the store says which authority is the Region's");
@@ -127,26 +159,17 @@ impl Authorities<'_> {
     }
 }
 
-/// The outer error is that of the store, and the inner one that of the snapshot.
-async fn read_snapshot(
-    store: &Store,
-    snapshot: &StoredSnapshot,
-) -> Result<Result<(Header, Trailer), Failure>, Failure> {
-    let checked = match store.local_path(&snapshot.object.name) {
-        Some(path) => snapshots::check(&File::open(&path).map_err(file_failure("read", &path))?),
-        None => {
-            let draft = store.draft()?;
-            store.download(&snapshot.object.name, draft.as_file()).await?;
-            snapshots::check(draft.as_file())
-        }
-    };
-    Ok(checked.and_then(|read| snapshot.check_name(&read.0).map(|()| read)))
+/// The heads of a trail that the Region has signed.
+struct Signed {
+    heads: Vec<ChainHead>,
+    /// Whether the trail must reach one of them.
+    is_required: bool,
 }
 
 async fn verify_trail(
     store: &Store,
     (name, files): (TrailName, &BTreeMap<u64, Object>),
-    record: TrailRecord,
+    (record, signed): (TrailRecord, Signed),
     live: Option<(&CommittedHeads, bool)>,
     findings: &mut Findings,
 ) -> Result<Vec<Value>, Failure> {
@@ -163,15 +186,19 @@ async fn verify_trail(
         Verification::new(heads).run(&RealFiles, &directory).map_err(Failure::from_error)
     };
     let (mut found, mut committed) = (check(&record.heads)?, record.committed);
+    let mut heads = signed.heads.clone();
+    committed = heads.iter().map(|head| head.sequence).fold(committed, u64::max);
     if let Some((live, is_newest)) = live {
         if is_newest {
             committed = live.heads.iter().map(|head| head.sequence).fold(committed, u64::max);
         }
-        if found.findings.is_empty() {
-            let copied = live.heads.iter().filter(|head| head.sequence <= found.last.sequence);
-            // Retention is the store's own matter, and was checked above.
-            found = check(&CommittedHeads { first: u64::MAX, heads: copied.copied().collect() })?;
-        }
+        heads.extend(&live.heads);
+    }
+    heads.retain(|head| head.sequence <= found.last.sequence);
+    if found.findings.is_empty() && (live.is_some() || !heads.is_empty()) {
+        heads.extend(record.heads.heads.iter().filter(|_| live.is_none()));
+        // Retention is the store's own matter, and was checked above.
+        found = check(&CommittedHeads { first: u64::MAX, heads })?;
     }
     let (start, last) = (found.start.unwrap_or_default().sequence, found.last.sequence);
     let more = (found.findings.len() as u64 + found.omitted_findings).saturating_sub(1);
@@ -180,7 +207,11 @@ async fn verify_trail(
         let more = if more > 0 { format!(" (and {more} more)") } else { String::new() };
         format!("{name}/{file}, record {}: {}{more}", first.sequence, first.problem)
     }));
-    let is_intact = found.findings.is_empty();
+    let sequences = signed.heads.iter().map(|head| head.sequence);
+    let signed_until = sequences.filter(|sequence| (start + 1..=last).contains(sequence)).max();
+    let is_unsigned = signed.is_required && signed_until.is_none() && found.findings.is_empty();
+    findings.extend(is_unsigned.then(|| format!("{name} reaches no head that the Region has signed: the chain was rewritten or cut, or no run has completed it")));
+    let is_intact = found.findings.is_empty() && !is_unsigned;
     let unprotected = last.saturating_sub(found.covered.max(start)).max(found.unchained);
     Ok(vec![
         json!(name.to_string()),
@@ -190,5 +221,6 @@ async fn verify_trail(
         json!(last),
         json!(is_intact.then_some(unprotected)),
         json!(committed.saturating_sub(last)),
+        json!(is_intact.then(|| last.saturating_sub(signed_until.unwrap_or(start)))),
     ])
 }

@@ -125,6 +125,11 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
         findings.extend(Check::run("backup", &facts.backup, |c, last| {
             backup(c, last.as_ref(), now, limits.backup_hours)
         }));
+        // An earlier Region has no journal, and the check of its version advises the upgrade.
+        if status.is_none_or(|it| Versions(it).region() >= RegionVersion::HISTORIES.number().into())
+        {
+            findings.extend(Check::run("backup-rule", &facts.unstored, backup_rule));
+        }
     } else {
         for name in ["recovery-key", "backup"] {
             findings.extend(Check::run(name, &Ok(()), |c, ()| {
@@ -248,6 +253,31 @@ fn backup(check: &mut Check, last: Option<&v1::BackupRecord>, now: i64, hours: u
         check.add(Severity::Problem, "no recovery key opens the last one", next);
     }
     format!("the last one is from {}, in {}", date_of(taken), last.location)
+}
+
+fn backup_rule(check: &mut Check, status: &v1::GetBackupStatusResponse) -> String {
+    let unstored = match (status.unstored_materials, date(status.unstored_materials_since.as_ref()))
+    {
+        (0, _) => "all key material is in a backup".to_owned(),
+        (1, since) => format!("1 key material is in no backup, since {since}"),
+        (count, since) => format!("{count} key materials are in no backup, since {since}"),
+    };
+    if let Some(why) = &status.blocked {
+        let detail = format!("no key can be created or rotated: {why}; {unstored}");
+        check.add(
+            Severity::Problem,
+            detail,
+            "see docs/operate/continuous-backup.md#if-the-job-or-the-store-is-down",
+        );
+    } else if !status.rule_enabled {
+        let detail = format!("it is off, so keys are used before a backup has them; {unstored}");
+        check.add(
+            Severity::Warning,
+            detail,
+            "keyward backup run --follow, then keyward backup rule enable",
+        );
+    }
+    format!("it is on, and a job follows; {unstored}")
 }
 
 /// Returns when the last certificate of a principal ends that is not revoked.

@@ -21,6 +21,7 @@ pub struct Facts {
     pub links: Fact<v1::DescribeRegionsResponse>,
     pub budgets: Fact<Vec<v1::Budget>>,
     pub backup: Fact<Option<v1::BackupRecord>>,
+    pub unstored: Fact<v1::GetBackupStatusResponse>,
     pub recovery_key: Fact<Option<v1::RecoveryKey>>,
     pub key_stores: Fact<Vec<v1::KeyStoreStatus>>,
 }
@@ -34,7 +35,18 @@ macro_rules! ask {
 impl Facts {
     /// Asks all questions at once, so that a Region without a majority takes only one timeout.
     pub async fn gather(client: &Client) -> Self {
-        let (status, roots, principals, authorities, links, budgets, backup, recovery_key, hsms) = tokio::join!(
+        let (
+            status,
+            roots,
+            principals,
+            authorities,
+            links,
+            budgets,
+            backup,
+            unstored,
+            recovery_key,
+            hsms,
+        ) = tokio::join!(
             ask!(client, operator.cluster_status, v1::ClusterStatusRequest {}),
             ask!(client, operator.list_roots, v1::ListRootsRequest {}),
             all_principals(client),
@@ -42,6 +54,7 @@ impl Facts {
             ask!(client, region.describe_regions, v1::DescribeRegionsRequest::default()),
             ask!(client, quota.list_budgets, v1::ListBudgetsRequest::default()),
             ask!(client, snapshot.get_last_backup, v1::GetLastBackupRequest {}),
+            ask!(client, snapshot.get_backup_status, v1::GetBackupStatusRequest {}),
             ask!(client, snapshot.get_recovery_key, v1::GetRecoveryKeyRequest {}),
             ask!(client, hsm.list_hsms, v1::ListHsmsRequest {}),
         );
@@ -59,6 +72,7 @@ impl Facts {
             links,
             budgets: budgets.map(|response| response.budgets),
             backup: backup.map(|response| response.last),
+            unstored,
             recovery_key: recovery_key.map(|response| response.recovery_key),
             key_stores: match hsms {
                 // A node of version 0.6.0 or earlier, so the Region has no stores.

@@ -31,6 +31,7 @@ pub struct Draft {
     operator: (PrincipalArn, Key),
     backup: Option<(PrincipalArn, Key)>,
     recovery_key: Option<Vec<u8>>,
+    backup_rule: bool,
     /// The keys of the other peers, by address.
     peers: BTreeMap<String, Key>,
 }
@@ -87,6 +88,7 @@ impl Draft {
             operator: (section.operator()?, keys.operator),
             backup: Some(section.backup()?).zip(keys.backup),
             recovery_key: keys.recovery,
+            backup_rule: section.backup_rule,
             peers,
         })
     }
@@ -124,6 +126,7 @@ impl Draft {
                 Some(backup) => Some((backup.0.clone(), self.register(backup)?)),
                 None => None,
             },
+            backup_rule: self.backup_rule,
             peers: self.peers.keys().cloned().collect(),
         };
         let invitations = kms.cluster.found(founding).await.map_err(|error| {

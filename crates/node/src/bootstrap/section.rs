@@ -24,6 +24,9 @@ pub struct BootstrapSection {
     pub backup_key: Option<PathBuf>,
     /// The public part of the recovery key.
     pub recovery_key: Option<PathBuf>,
+    /// Whether the new Region has the backup rule, and so creates no key until a backup job follows it.
+    /// It needs `recovery_key`.
+    pub backup_rule: bool,
     /// The file in which a node without data looks for an invitation.
     pub invitation_file: Option<PathBuf>,
     /// The account of the first operator and of the backup identity.
@@ -38,6 +41,7 @@ impl Default for BootstrapSection {
             operator_key: None,
             backup_key: None,
             recovery_key: None,
+            backup_rule: false,
             invitation_file: None,
             account: "111122223333".to_owned(),
         }
@@ -72,6 +76,13 @@ impl BootstrapSection {
             return Err("bootstrap.operator_key is missing: name the first operator's public key \
                         (`keyward cluster prepare` creates one)"
                 .to_owned());
+        }
+        if self.backup_rule && self.secret_file.is_some() && self.recovery_key.is_none() {
+            return Err(
+                "bootstrap.backup_rule needs bootstrap.recovery_key: name the public part of \
+                        a recovery key (`keyward cluster prepare` creates one)"
+                    .to_owned(),
+            );
         }
         Ok(())
     }

@@ -38,11 +38,22 @@ pub type FileReader = Reader<ProgressReader<BufReader<File>>>;
 
 /// Opens a snapshot and reads its header. The progress bar shows `activity`.
 pub fn open(path: &Path, activity: &'static str) -> Result<FileReader, RestoreError> {
+    open_with(path, activity, Reader::open)
+}
+
+/// [`Reader::open`], or [`Reader::open_with_gaps`].
+pub type Open = fn(ProgressReader<BufReader<File>>) -> Result<FileReader, SnapshotError>;
+
+pub fn open_with(
+    path: &Path,
+    activity: &'static str,
+    open: Open,
+) -> Result<FileReader, RestoreError> {
     let file = File::open(path).map_err(io_error("read", path))?;
     let length = file.metadata().map_err(io_error("read", path))?.len();
     let report = Box::new(progress(Some(length), activity));
     let inner = BufReader::with_capacity(256 * 1024, file);
-    Reader::open(ProgressReader { inner, bytes: 0, report }).map_err(|error| RestoreError::Io {
+    open(ProgressReader { inner, bytes: 0, report }).map_err(|error| RestoreError::Io {
         what: path.display().to_string(),
         why: keyward_model::describe(&error),
     })
@@ -164,8 +175,11 @@ impl Loader {
 
 impl SnapshotContent {
     /// Reads and checks a snapshot. The caller checks the signature.
-    pub async fn read(reader: FileReader, offline_hsm: &OfflineHsm) -> Result<Self, RestoreError> {
-        let opener = offline_hsm.opener(reader.header()).await?;
+    pub async fn read(
+        mut reader: FileReader,
+        offline_hsm: &OfflineHsm,
+    ) -> Result<Self, RestoreError> {
+        let opener = offline_hsm.opener(&mut reader).await?;
         let loader = Loader { hsm: Arc::clone(&offline_hsm.hsm), runtime: Handle::current() };
         RealEnv.blocking(move || loader.read(reader, opener)).await
     }

@@ -12,6 +12,7 @@ use keyward_snapshot::{Header, SnapshotError};
 use keyward_state::State;
 
 use super::RootsArgs;
+use super::content::FileReader;
 use super::recovery::TrustedKey;
 use super::restore_error::RestoreError;
 use crate::config::{Config, HsmSection};
@@ -117,18 +118,21 @@ impl OfflineHsm {
         Ok(opened)
     }
 
-    /// Returns the object that decrypts a snapshot.
-    pub async fn opener(&self, header: &Header) -> Result<FileOpener, RestoreError> {
-        let domain_key = header.domain_key()?;
-        match self.hsm.open_domain_key(&domain_key).await {
-            Ok(()) => {}
-            Err(HsmError::NoCopyForRoot { .. }) => return Err(self.no_root_error(header)),
-            Err(error) => {
-                let id = domain_key.id.to_string();
-                return Err(RestoreError::DomainKey { id, why: error.to_string() });
+    /// Decrypts the parts of a file, and returns the object that decrypts its snapshot.
+    pub async fn opener(&self, reader: &mut FileReader) -> Result<FileOpener, RestoreError> {
+        for header in std::iter::once(reader.header()).chain(reader.part_headers()) {
+            let domain_key = header.domain_key()?;
+            match self.hsm.open_domain_key(&domain_key).await {
+                Ok(()) => {}
+                Err(HsmError::NoCopyForRoot { .. }) => return Err(self.no_root_error(header)),
+                Err(error) => {
+                    let id = domain_key.id.to_string();
+                    return Err(RestoreError::DomainKey { id, why: error.to_string() });
+                }
             }
         }
-        let opened = self.hsm.open_file_key(&header.file_key()?);
+        reader.open_parts(&self.hsm)?;
+        let opened = self.hsm.open_file_key(&reader.header().file_key()?);
         opened.map_err(|error| SnapshotError::Hsm(error).into())
     }
 

@@ -10,9 +10,9 @@ use keyward_authority::fingerprint;
 use keyward_console::{ConnectArgs, Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::Hsm;
-use keyward_snapshot::{Header, SnapshotError, Trailer};
+use keyward_snapshot::{Header, Reader, SnapshotError, Trailer};
 
-use super::content::open;
+use super::content::open_with;
 use super::offline_hsm::path_string;
 use super::restore_error::RestoreError;
 use crate::recovery_key::{PrivatePart, read_private};
@@ -96,11 +96,17 @@ impl TrustedKey {
         if file.metadata().is_ok_and(|metadata| !metadata.is_file()) {
             return Err(RestoreError::NotAFile(path_string(file)));
         }
-        let reader = open(file, "checking the signature")?;
+        // Whoever reads the rows decides whether parts may be missing.
+        let reader = open_with(file, "checking the signature", Reader::open_with_gaps)?;
+        let of_parts: Vec<_> = reader.part_headers().filter_map(|it| it.recovery.clone()).collect();
         let header = reader.header().clone();
         let trailer = RealEnv.blocking(move || reader.skip()).await?;
         self.verify(&header, &trailer)?;
-        let sealed = header.recovery.ok_or(RestoreError::NoRecoveryKey)?.domain_keys()?;
-        hsm.open_recovered(&self.key.secret, &sealed).map_err(|e| SnapshotError::Hsm(e).into())
+        let all = header.recovery.into_iter().chain(of_parts);
+        for recovery in all.filter(|it| it.fingerprint == self.fingerprint()) {
+            hsm.open_recovered(&self.key.secret, &recovery.domain_keys()?)
+                .map_err(SnapshotError::Hsm)?;
+        }
+        Ok(())
     }
 }

@@ -34,8 +34,12 @@ use crate::setup::NodeArgs;
 /// The options of a restore.
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
-    /// The snapshot
-    file: PathBuf,
+    /// The snapshot.
+    #[arg(skip)]
+    pub file: PathBuf,
+    /// What a backup store has after the snapshot.
+    #[arg(skip)]
+    pub later: LaterBackup,
     #[command(flatten)]
     recovery: RecoveryKeyArgs,
     #[command(flatten)]
@@ -70,11 +74,22 @@ pub struct RestoreArgs {
     allow_running_region: bool,
 }
 
+/// Later states from a backup store, which a restore merges.
+#[derive(Clone, Debug, Default)]
+pub struct LaterBackup {
+    /// The newest state, if the restore goes back to an earlier time.
+    pub newest: Option<PathBuf>,
+    /// The names whose later restrictions such a restore undoes too.
+    pub undo: Vec<String>,
+    /// The newest state without some lost parts, and a description of what is lost.
+    pub with_gaps: Option<(PathBuf, String)>,
+}
+
 /// What a backup store has of the Region.
 pub struct StoreContents {
     /// The store's path or URL.
     pub url: String,
-    /// The name of the newest snapshot, and when it was taken.
+    /// The name of the newest snapshot, and the time of the last part that follows it, or else its own.
     pub newest_snapshot: Option<(String, i64)>,
     /// Directories with the audit records since the snapshot, one for each trail.
     pub trails: Vec<PathBuf>,
@@ -102,6 +117,10 @@ pub async fn restore(
             Some(name) => RestoreError::NewerSnapshot(name).into(),
             None => RestoreError::LosesKeys.into(),
         });
+    }
+    if let (true, Some((_, why))) = (args.refuse_losses, &args.later.with_gaps) {
+        return Err(Failure::new(format!("changes are lost: {why}"))
+            .next("use an intact copy of the store, or restore without --refuse-losses"));
     }
     if args.refuse_losses && !plan.audit.damaged.is_empty() {
         let why = plan.audit.damaged.into_values().collect::<Vec<_>>().join("; ");

@@ -57,13 +57,13 @@ pub fn update(kms: &Kms<RealEnv>) {
     if let Some(facts) = &state.region {
         let (region, id) = (facts.region.to_string(), kms.node().id().to_string());
         metrics::gauge!("keyward_node_info", "region" => region, "member" => id).set(1.0);
-        update_backup_gauges(&state);
+        update_backup_gauges(&state, kms.node().region_now());
     }
     update_quota_metrics(kms);
 }
 
 #[expect(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
-fn update_backup_gauges(state: &State) {
+fn update_backup_gauges(state: &State, now: Timestamp) {
     let seconds = |at: Option<Timestamp>| at.map_or(0.0, |at| at.0 as f64 / 1000.0);
     metrics::gauge!("keyward_recovery_key_set").set(u8::from(state.recovery_key.is_some()));
     let last = state.last_backup.as_deref();
@@ -71,6 +71,14 @@ fn update_backup_gauges(state: &State) {
         .set(seconds(last.map(|it| it.taken)));
     metrics::gauge!("keyward_backup_audit_timestamp_seconds")
         .set(seconds(last.and_then(|it| it.audit_copied)));
+    if state.version() >= keyward_state::RegionVersion::HISTORIES {
+        let keyward_state::Journal { is_required, changes, materials, .. } = *state.journal;
+        metrics::gauge!("keyward_backup_rule_enabled").set(u8::from(is_required));
+        metrics::gauge!("keyward_backup_unstored_materials").set(materials.unstored() as f64);
+        metrics::gauge!("keyward_backup_unstored_material_age_seconds")
+            .set(materials.age_ms(now) as f64 / 1000.0);
+        metrics::gauge!("keyward_backup_lag_seconds").set(changes.age_ms(now) as f64 / 1000.0);
+    }
 }
 
 /// Updates the metrics of each quota. The accounts and principals that a quota limits have no

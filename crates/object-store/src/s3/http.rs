@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, HOST, IF_NONE_MATCH};
 use http::{Method, StatusCode};
@@ -23,6 +24,7 @@ use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_model::describe;
 use keyward_sigv4::{Query, Signer, canonical_query, encode_path, sha256_digits};
+use md5::{Digest, Md5};
 use ring::digest::{Context, SHA256};
 use rustls::RootCertStore;
 use serde::Deserialize;
@@ -55,6 +57,8 @@ pub(super) struct Upload {
     file: Arc<File>,
     pub(super) bytes: u64,
     pub(super) sha256: String,
+    /// In base64. A bucket with Object Lock demands a checksum, and all stores know this one.
+    md5: String,
 }
 
 pub(super) struct Request<'a> {
@@ -64,6 +68,7 @@ pub(super) struct Request<'a> {
     pub(super) upload: Option<&'a Upload>,
     /// Whether the request must not replace an object.
     pub(super) if_new: bool,
+    pub(super) headers: &'a [(&'static str, String)],
 }
 
 /// Where a response goes, and its largest size.
@@ -91,7 +96,7 @@ pub(super) struct Rejection {
 
 impl Request<'_> {
     pub(super) const fn new(method: Method, path: String) -> Self {
-        Self { method, path, query: Query::new(), upload: None, if_new: false }
+        Self { method, path, query: Query::new(), upload: None, if_new: false, headers: &[] }
     }
 }
 
@@ -107,11 +112,14 @@ fn pieces(file: Arc<File>, bytes: u64) -> impl Iterator<Item = io::Result<(Vec<u
 impl Upload {
     pub(super) fn of(file: &File) -> io::Result<Self> {
         let (file, bytes) = (Arc::new(file.try_clone()?), file.metadata()?.len());
-        let mut hash = Context::new(&SHA256);
+        let (mut hash, mut md5) = (Context::new(&SHA256), Md5::new());
         for piece in pieces(Arc::clone(&file), bytes) {
-            hash.update(&piece?.0);
+            let (piece, _) = piece?;
+            hash.update(&piece);
+            md5.update(&piece);
         }
-        Ok(Self { file, bytes, sha256: hex::encode(hash.finish()) })
+        let md5 = BASE64_STANDARD.encode(md5.finalize());
+        Ok(Self { file, bytes, sha256: hex::encode(hash.finish()), md5 })
     }
 
     fn body(&self, sent: Arc<AtomicU64>) -> Body {
@@ -182,6 +190,12 @@ impl Endpoint {
         let Credentials { id, secret, token } = &self.credentials;
         if let Some(token) = token {
             head = head.header("x-amz-security-token", token.as_str());
+        }
+        if let Some(upload) = request.upload {
+            head = head.header("content-md5", &upload.md5);
+        }
+        for (name, value) in request.headers {
+            head = head.header(*name, value);
         }
         if request.if_new {
             head = head.header(IF_NONE_MATCH, "*");
@@ -306,7 +320,8 @@ impl Error {
             }
             (_, "AccessDenied") => {
                 "check the credentials. They need s3:ListBucket and s3:GetObject, to write also \
-                 s3:PutObject, and for retention s3:DeleteObject"
+                 s3:PutObject, for retention s3:DeleteObject, and for versions s3:ListBucketVersions \
+                 and s3:GetObjectVersion. If the bucket's policy demands encryption, pass --s3-sse"
             }
             (401 | 403, _) | (_, "ExpiredToken" | "InvalidToken") => {
                 "check the credentials (AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \

@@ -35,6 +35,20 @@ pub struct S3Options {
     #[arg(long, env = "KEYWARD_BACKUP_S3_ALLOW_HTTP", help_heading = "S3")]
     #[arg(value_parser = BoolishValueParser::new())]
     s3_allow_http: bool,
+    /// Put the bucket before the endpoint's host, instead of into the path
+    #[arg(long, env = "KEYWARD_BACKUP_S3_VIRTUAL_HOSTED", help_heading = "S3")]
+    #[arg(value_parser = BoolishValueParser::new())]
+    pub(super) s3_virtual_hosted: bool,
+    /// Ask the store to encrypt each object that is written, as a bucket's policy may demand
+    #[arg(long, env = "KEYWARD_BACKUP_S3_SSE", value_name = "KIND", help_heading = "S3")]
+    #[arg(value_parser = ["AES256", "aws:kms", "aws:kms:dsse"])]
+    s3_sse: Option<String>,
+    /// The store's KMS key for that. Never use a key of the Region that you back up
+    #[arg(long, env = "KEYWARD_BACKUP_S3_SSE_KEY", value_name = "KEY", help_heading = "S3")]
+    s3_sse_key: Option<String>,
+    /// Read a bucket with versioning as the job wrote it, whatever was deleted or overwritten since
+    #[arg(long, help_heading = "S3")]
+    pub(super) s3_versions: bool,
 }
 
 fn is_loopback(host: &str) -> bool {
@@ -43,7 +57,25 @@ fn is_loopback(host: &str) -> bool {
 }
 
 impl S3Options {
-    pub(super) fn endpoint(&self, timeout: Duration) -> Result<Endpoint, Failure> {
+    /// Returns the headers that ask for encryption.
+    pub(super) fn encryption(&self) -> Result<Vec<(&'static str, String)>, Failure> {
+        let has_kms = self.s3_sse.as_ref().is_some_and(|kind| kind != "AES256");
+        let is_valid = |key: &String| {
+            (1..=2048).contains(&key.len()) && key.bytes().all(|b| b.is_ascii_graphic())
+        };
+        if self.s3_sse_key.as_ref().is_some_and(|key| !has_kms || !is_valid(key)) {
+            return Err(Failure::usage(
+                "--s3-sse-key needs --s3-sse aws:kms, and a key's id or ARN of at most 2,048 bytes",
+            ));
+        }
+        let headers = [
+            ("x-amz-server-side-encryption", &self.s3_sse),
+            ("x-amz-server-side-encryption-aws-kms-key-id", &self.s3_sse_key),
+        ];
+        Ok(headers.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect())
+    }
+
+    pub(super) fn endpoint(&self, bucket: &str, timeout: Duration) -> Result<Endpoint, Failure> {
         let example = "pass --s3-endpoint (KEYWARD_BACKUP_S3_ENDPOINT) a URL such as \
                        https://s3.eu-west-1.amazonaws.com, without the bucket";
         let wrong = |why: &str| Failure::usage(why).next(example);
@@ -73,9 +105,16 @@ impl S3Options {
         if !(1..=64).contains(&region.len()) || !region.bytes().all(is_allowed) {
             return Err(Failure::usage("--s3-region must be a name such as eu-west-1"));
         }
+        if self.s3_virtual_hosted && host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
+            return Err(wrong(
+                "--s3-virtual-hosted needs an endpoint with a name, not an IP address",
+            ));
+        }
         // Stores verify the signature of a host without its default port.
         let is_default = port == Some(if is_tls { 443 } else { 80 });
         let host = if is_default { host } else { authority.as_str() };
+        let host =
+            &if self.s3_virtual_hosted { format!("{bucket}.{host}") } else { host.to_owned() };
         let roots = if is_tls { self.roots()? } else { RootCertStore::empty() };
         Endpoint::new((scheme, host), region, self.credentials()?, roots, timeout)
     }

@@ -41,8 +41,8 @@ impl<E: Env> Cluster<E> {
             if active.is_some_and(|active| active.created > newest.created) {
                 return Ok(());
             }
-            // The newest domain key is not active yet. Activate it if every node has its copy.
-            if state.node_without(&newest.sealed).is_none() {
+            // The newest domain key is not active yet. Activate it if every node, and the backup, has it.
+            if state.node_without(&newest.sealed).is_none() && !state.domain_key_awaits_backup() {
                 self.host.node.fence_applied(STEP_TIMEOUT).await.map_err(|error| {
                     KmsError::new(ErrorCode::DependencyTimeoutException, error.to_string())
                 })?;
@@ -75,17 +75,22 @@ impl<E: Env> Cluster<E> {
         deadline: Duration,
     ) -> Result<(), KmsError> {
         let env = self.host.env();
+        // The response must arrive in time to name the missing backup.
+        let halfway = env.boot_now() + self.host.remaining(deadline) / 2;
         loop {
             let state = self.host.node.state();
             if state.region.as_ref().is_some_and(|facts| facts.active_domain_key == id) {
                 return Ok(());
             }
-            if env.boot_now() >= deadline {
+            if env.boot_now() >= if state.domain_key_awaits_backup() { halfway } else { deadline } {
                 let waits_for =
                     state.domain_keys.get(&id).and_then(|key| state.node_without(&key.sealed));
                 let why = match waits_for {
                     Some(node) => {
                         format!("node {node} has not fetched it yet: check that it is running")
+                    }
+                    None if state.domain_key_awaits_backup() => {
+                        "no backup job has stored it yet: see `keyward backup status`".to_owned()
                     }
                     None => "every node has it".to_owned(),
                 };

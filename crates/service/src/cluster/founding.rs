@@ -28,6 +28,8 @@ pub struct Founding {
     pub operator_certificate: (Vec<u8>, Timestamp),
     /// The backup identity, with serial number and expiry of its certificate.
     pub backup: Option<(PrincipalArn, (Vec<u8>, Timestamp))>,
+    /// Whether the backup rule is on from the start.
+    pub backup_rule: bool,
     /// The addresses of the other peers.
     pub peers: Vec<String>,
 }
@@ -47,8 +49,13 @@ impl<E: Env> Cluster<E> {
     /// Creates a Region with this node as its only member. Returns a used invitation and a node id
     /// for each other peer. If this fails, the stores must be discarded.
     pub async fn found(&self, founding: Founding) -> Result<Vec<(InvitationId, NodeId)>, KmsError> {
-        let Founding { region, operator_certificate: (serial, not_after), backup, peers } =
-            founding;
+        let Founding {
+            region,
+            operator_certificate: (serial, not_after),
+            backup,
+            backup_rule,
+            peers,
+        } = founding;
         let deadline = self.host.boot_now() + FOUNDING_TIMEOUT;
         let (operator, operator_serial) = (region.operator.clone(), hex::encode(&serial));
         let call = OperatorCall {
@@ -72,6 +79,10 @@ impl<E: Env> Cluster<E> {
             let command =
                 Command::CreatePrincipal { arn, kinds: PrincipalKinds::BACKUP, certificate };
             self.host.change(deadline, command).await?;
+        }
+        if backup_rule {
+            details.push(("backupRule", Value::Bool(true)));
+            self.host.change_backup(deadline, keyward_state::BackupCommand::SetRule(true)).await?;
         }
         let mut invitations = Vec::new();
         for address in peers {

@@ -4,13 +4,25 @@ use std::sync::Arc;
 
 use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
-use keyward_state::{BackupRecord, Command, RegionVersion};
+use keyward_state::{
+    BackupCommand, BackupRecord, Command, JournalPosition, Lookup, RegionVersion, Retention,
+};
 
 use super::Cluster;
 use crate::access::call::OperatorCall;
 
-/// The longest location of a snapshot, in bytes.
-const LOCATION_BYTES_MAX: usize = 2048;
+/// The longest location or reason, in bytes.
+const TEXT_BYTES_MAX: usize = 2048;
+const KEPT_MS_MAX: i64 = 36_525 * Timestamp::DAY_MS;
+
+pub(super) fn check_text(field: &str, text: &str) -> Result<(), KmsError> {
+    if (1..=TEXT_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control) {
+        return Ok(());
+    }
+    Err(KmsError::validation(format!(
+        "{field} must have 1 to {TEXT_BYTES_MAX} bytes, and no control characters"
+    )))
+}
 
 /// What a job reports about the snapshot that it has stored.
 #[derive(Clone, Debug)]
@@ -53,13 +65,7 @@ impl<E: Env> Cluster<E> {
     ) -> Result<Timestamp, KmsError> {
         call.state.version().require(RegionVersion::RECOVERY_KEYS, "recording a backup")?;
         let StoredBackup { taken, location, bytes, has_recovery_key, has_audit } = stored;
-        if !(1..=LOCATION_BYTES_MAX).contains(&location.len())
-            || location.contains(char::is_control)
-        {
-            return Err(KmsError::validation(format!(
-                "Location must have 1 to {LOCATION_BYTES_MAX} bytes, and no control characters"
-            )));
-        }
+        check_text("Location", &location)?;
         if taken.0 <= 0 {
             return Err(KmsError::validation("TakenMs must be the time in the snapshot's header"));
         }
@@ -79,11 +85,33 @@ impl<E: Env> Cluster<E> {
         Ok(now)
     }
 
-    /// Compares the state with a job's memory of a record from the time `stored`.
+    /// Records what a store keeps, for the status of deleted keys.
+    pub async fn record_retention(
+        &self,
+        call: OperatorCall,
+        store: &str,
+        (oldest, kept_ms): (Timestamp, Option<i64>),
+    ) -> Result<(), KmsError> {
+        call.state.version().require(RegionVersion::HISTORIES, "recording a retention")?;
+        check_text("Store", store)?;
+        if oldest.0 <= 0 || kept_ms.is_some_and(|ms| !(1..=KEPT_MS_MAX).contains(&ms)) {
+            return Err(KmsError::validation(
+                "OldestMs must be positive, and KeptMs from 1 ms to 100 years",
+            ));
+        }
+        let reported = self.host.now();
+        let retention = Retention { reported, oldest: oldest.min(reported), kept_ms };
+        let command = BackupCommand::RecordRetention(store.to_owned(), retention);
+        self.host.change_backup(call.deadline, command).await
+    }
+
+    /// Compares the state with what a job remembers from the time `stored`: a part of this history that
+    /// ends at `position`, or else a record.
     pub async fn check_last_backup(
         &self,
         call: OperatorCall,
         stored: Timestamp,
+        position: Option<JournalPosition>,
     ) -> Result<SinceBackup, KmsError> {
         let state = &call.state;
         state.version().require(RegionVersion::HISTORIES, "checking the last backup")?;
@@ -91,14 +119,19 @@ impl<E: Env> Cluster<E> {
             return Err(KmsError::validation("StoredMs must be what RecordBackup has returned"));
         }
         let began = state.history_start.as_ref().map(|it| it.began.0 - state.clock_offset_ms);
-        if began.is_some_and(|began| began >= stored.0) || self.host.node.is_recovering() {
+        let is_earlier = position.is_none() && began.is_some_and(|began| began >= stored.0);
+        if is_earlier || self.host.node.is_recovering() {
             return Ok(SinceBackup::Returned);
         }
-        if state.last_backup.as_ref().is_some_and(|last| last.stored >= stored) {
+        let is_known = match position {
+            Some(position) => self.look_up(&call, position).await? != Lookup::Unknown,
+            None => state.last_backup.as_ref().is_some_and(|last| last.stored >= stored),
+        };
+        if is_known {
             return Ok(SinceBackup::Continued);
         }
         // Disks are exchanged while a node is down. So a lying job begins one history for each start.
-        if stored >= self.started {
+        if stored >= self.started || began.is_some_and(|began| began >= self.started.0) {
             return Ok(SinceBackup::Returned);
         }
         let mut history = [0; 16];

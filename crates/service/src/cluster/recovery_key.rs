@@ -1,7 +1,5 @@
 //! The Region's recovery key: operators set its public part, and each snapshot is sealed to it.
 
-use std::sync::Arc;
-
 use keyward_authority::{Authority, CERTIFICATE_BACKDATED_MS, fingerprint};
 use keyward_env::Env;
 use keyward_hsm::{Hsm, check_recovery_key};
@@ -20,8 +18,6 @@ pub(super) struct Recipient {
     public_key: Vec<u8>,
     authority: Vec<u8>,
     endorsement: Option<Vec<u8>>,
-    /// Returns whether a replacement of secrets has removed the key by now.
-    is_exposed: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// Checks the public part of a recovery key for a Region of this version.
@@ -131,11 +127,7 @@ impl<E: Env> Cluster<E> {
             endorsement = Some(certified);
         }
         let (public_key, authority) = (key.public_key.clone(), key.authority.clone());
-        let (node, key) = (Arc::downgrade(&self.host.node), Arc::clone(key));
-        let is_exposed = Box::new(move || {
-            node.upgrade().is_none_or(|node| node.state().is_exposed_recovery_key(&key.public_key))
-        });
-        Ok(Some(Recipient { public_key, authority, endorsement, is_exposed }))
+        Ok(Some(Recipient { public_key, authority, endorsement }))
     }
 }
 
@@ -143,10 +135,6 @@ impl Recipient {
     /// Seals the domain keys of the snapshot's rows. Fails unless it can seal each one that the rows
     /// may need.
     pub(super) fn seal(&self, hsm: &Hsm, rows: &RegionSummary) -> Result<Recovery, SnapshotError> {
-        // The rows are read after the recipient is chosen, and may have the new domain key.
-        if (self.is_exposed)() {
-            return Err(SnapshotError::Rows("the recovery key was removed meanwhile".to_owned()));
-        }
         let active = rows.domain_keys.iter().find(|key| key.sealed.id == rows.domain_key.id);
         let needed = rows.domain_keys.iter().filter(|key| {
             hsm.has_domain_key(key.sealed.id) || active.is_none_or(|active| !key.is_pending(active))

@@ -6,19 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyward_authority::Authority;
 use keyward_env::Env;
-use keyward_hsm::{FileSealer, Hsm, SealedToken};
-use keyward_model::{ErrorCode, KmsError, NodeId, Region, Timestamp};
+use keyward_model::{ErrorCode, KmsError};
 use keyward_raft::{Node, StatePosition};
-use keyward_snapshot::{AuditPosition, Header, SnapshotError, WriteSummary, Writer, table_order};
-use keyward_state::{RegionSummary, State, StoreSnapshot};
-use rcgen::{CertificateParams, KeyPair, SigningKey};
+use keyward_snapshot::{
+    AuditPosition, Header, JournalRange, SnapshotError, WriteSummary, Writer, table_order,
+};
+use keyward_state::{RegionSummary, RegionVersion, State, StoreSnapshot};
 
 use super::Cluster;
-use super::recovery_key::Recipient;
+use super::sealing::{Sealing, audit_heads};
 use crate::access::call::OperatorCall;
-use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
+use crate::errors::invalid_state;
 use crate::messages::{AppRequest, AppResponse};
 
 /// How long a node may take to report the end of its audit trail.
@@ -49,30 +48,10 @@ impl Drop for SnapshotGuard {
 /// A snapshot that is ready to be written. Everything that can be rejected has been checked.
 pub struct SnapshotJob<E: Env> {
     node: Arc<Node<E>>,
-    info: SnapshotInfo,
-    sealer: FileSealer,
-    signer: SnapshotSigner,
-    _guard: SnapshotGuard,
-}
-
-/// The part of the snapshot's header that does not come from the rows.
-struct SnapshotInfo {
-    node: NodeId,
-    taken: Timestamp,
-    region: Region,
+    state: Arc<State>,
     audit: Vec<AuditPosition>,
-    file_key: SealedToken,
-    recovery_key: Option<Recipient>,
-    hsm: Arc<Hsm>,
-}
-
-/// The key that signs one snapshot file. It exists only in memory, and is dropped after the file is
-/// written.
-struct SnapshotSigner {
-    key: KeyPair,
-    certificate: Vec<u8>,
-    /// The certificate of its issuer.
-    authority: Vec<u8>,
+    sealing: Sealing,
+    _guard: SnapshotGuard,
 }
 
 impl<E: Env> Cluster<E> {
@@ -84,44 +63,9 @@ impl<E: Env> Cluster<E> {
     pub async fn begin_snapshot(&self, call: OperatorCall) -> Result<SnapshotJob<E>, KmsError> {
         let state = call.state;
         let guard = SnapshotGuard::acquire(&self.taking_snapshot)?;
-        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
-        let domain = self.host.active_domain_key(&state).await?;
-        let (sealer, file_key) =
-            self.host.hsm.generate_file_key(domain).map_err(|e| hsm_error(&e))?;
-        let authority = self.certificates.authority(&state).await?;
-        let signer = self.snapshot_signer(&state, &authority)?;
-        let recovery_key = self.recovery_recipient(&state, &authority).await?;
-        let info = SnapshotInfo {
-            node: self.host.node.id(),
-            taken: self.host.now(),
-            region: facts.region.clone(),
-            audit: self.audit_ends().await,
-            file_key,
-            recovery_key,
-            hsm: Arc::clone(&self.host.hsm),
-        };
+        let (sealing, audit) = (self.prepare_sealing(&state).await?, self.audit_ends().await);
         tracing::info!(by = %call.caller.principal, "taking a snapshot");
-        Ok(SnapshotJob { node: Arc::clone(&self.host.node), info, sealer, signer, _guard: guard })
-    }
-
-    fn snapshot_signer(
-        &self,
-        state: &State,
-        authority: &Authority,
-    ) -> Result<SnapshotSigner, KmsError> {
-        let failed = |what: &dyn std::fmt::Display| {
-            internal_error("failed to create a key that signs the snapshot", what)
-        };
-        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
-        let key = KeyPair::generate().map_err(|e| failed(&e))?;
-        let request =
-            CertificateParams::default().serialize_request(&key).map_err(|e| failed(&e))?;
-        let (region, id) = (&facts.region, facts.region_id);
-        let issued = authority
-            .issue_snapshot(request.der(), region, id, &*self.host.entropy, self.host.now())
-            .map_err(|e| failed(&e))?;
-        let authority = authority.certificate().to_vec();
-        Ok(SnapshotSigner { key, certificate: issued.certificate, authority })
+        Ok(SnapshotJob { node: Arc::clone(&self.host.node), state, audit, sealing, _guard: guard })
     }
 
     /// Returns the end of each node's audit trail.
@@ -156,9 +100,9 @@ impl<E: Env> SnapshotJob<E> {
         self,
         out: impl Write + Send + 'static,
     ) -> Result<WriteSummary, SnapshotError> {
-        let Self { node, info, sealer, signer, _guard } = self;
+        let Self { node, state, audit, sealing, _guard } = self;
         let write = move |rows: &dyn StoreSnapshot, position: &StatePosition| {
-            Ok(write_snapshot(rows, position, info, sealer, &signer, out))
+            Ok(write_snapshot(rows, position, (&state, audit), sealing, out))
         };
         let reading = node.read_consistent(write);
         drop(node);
@@ -169,20 +113,23 @@ impl<E: Env> SnapshotJob<E> {
 fn write_snapshot(
     rows: &dyn StoreSnapshot,
     position: &StatePosition,
-    info: SnapshotInfo,
-    sealer: FileSealer,
-    signer: &SnapshotSigner,
+    (state, audit): (&State, Vec<AuditPosition>),
+    sealing: Sealing,
     out: impl Write,
 ) -> Result<WriteSummary, SnapshotError> {
-    let summary = RegionSummary::read(rows)?
-        .filter(|summary| summary.region.region == info.region)
-        .ok_or_else(|| SnapshotError::Rows("the Region's facts are missing".to_owned()))?;
-    // A restore would reject such a file.
-    if summary.region.ca_certificate != signer.authority {
-        return Err(SnapshotError::Rows("the authority was replaced meanwhile".to_owned()));
+    let summary = sealing.check(RegionSummary::read(rows)?)?;
+    let recovery = sealing.recovery(&summary)?;
+    let mut header = Header { audit, recovery, ..sealing.header(&summary, position)? };
+    if summary.region.version >= RegionVersion::HISTORIES {
+        let (head, facts) = (summary.journal.head(), &summary.region);
+        header.journal = Some(JournalRange { after: head.number, marks: vec![head.mark] });
+        let former = state.former_authorities.get(&facts.region_id).into_iter().flatten();
+        let authorities =
+            [&facts.ca_certificate].into_iter().chain(former.map(|it| &it.certificate));
+        header.authorities = authorities.map(hex::encode).collect();
+        header.audit_heads = audit_heads(state);
     }
-    let header = header(&summary, position, &info)?;
-    let mut writer = Writer::begin(out, &header, sealer)?;
+    let mut writer = Writer::begin(out, &header, sealing.sealer)?;
     for table in table_order().into_iter().filter(|table| table.since() <= summary.region.version) {
         writer.table(table)?;
         let mut write_error = None;
@@ -197,43 +144,7 @@ fn write_snapshot(
             None => scanned?,
         }
     }
-    let sign = |message: &[u8]| signer.key.sign(message).map_err(io::Error::other);
-    writer.finish(&signer.certificate, &sign).map(|(_, written)| written)
-}
-
-fn header(
-    summary: &RegionSummary,
-    position: &StatePosition,
-    info: &SnapshotInfo,
-) -> Result<Header, SnapshotError> {
-    // Another domain key may have become the active one since the file key was sealed.
-    let sealer = info.file_key.domain_key_id();
-    let sealer = summary.domain_keys.iter().find(|key| Some(key.sealed.id) == sealer);
-    let sealer = sealer.ok_or_else(|| SnapshotError::Rows("a domain key is missing".to_owned()))?;
-    let roots = summary.roots.iter();
-    let mut header = Header {
-        region: summary.region.region.to_string(),
-        region_id: hex::encode(summary.region.region_id),
-        history: hex::encode(summary.history),
-        applied: position.applied,
-        region_time_ms: summary.time.0,
-        taken_ms: info.taken.0,
-        node: info.node,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        schema: summary.region.version.number(),
-        keys: summary.keys,
-        deleted_keys: summary.deleted_keys,
-        audit: info.audit.clone(),
-        roots: roots
-            .map(|root| keyward_snapshot::NodeRoot { root: root.id.clone(), node: root.node })
-            .collect(),
-        domain_key: String::new(),
-        sealed_for: Vec::new(),
-        file_key: String::new(),
-        recovery: info.recovery_key.as_ref().map(|key| key.seal(&info.hsm, summary)).transpose()?,
-    };
-    header.seal_with(&sealer.sealed, &info.file_key);
-    Ok(header)
+    sealing.signer.finish(writer).map(|(_, written)| written)
 }
 
 /// Converts the error of a snapshot for the operator.

@@ -197,7 +197,7 @@ impl<E: Env> Host<E> {
     }
 
     /// Returns a public id. It is drawn in halves, since the simulator treats 32 bytes as a key.
-    fn random<const N: usize>(&self) -> [u8; N] {
+    pub(super) fn random<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
         bytes.chunks_mut(16).for_each(|half| self.entropy.fill(half));
         bytes

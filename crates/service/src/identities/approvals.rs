@@ -77,12 +77,13 @@ const GROUPS: [(&str, &[&str]); 4] = [
 ];
 /// The RPCs with which one operator could become a second person, get a node's power, destroy a
 /// key, or make backups useless.
-const ALWAYS: [&str; 16] = [
+const ALWAYS: [&str; 17] = [
     "ConfirmDeletions",
     "RegisterHsm",
     "AddRoot",
     "SetRecoveryKey",
     "RemoveRecoveryKey",
+    "SetBackupRule",
     "ReplaceSecrets",
     "CreatePrincipal",
     "EnablePrincipal",

@@ -9,7 +9,7 @@ use keyward_api::{
 use keyward_env::Env;
 use keyward_model::{KeyId, KmsError, key_arn};
 use keyward_raft::Member;
-use keyward_state::{State, Tombstone};
+use keyward_state::{InBackups, State, Tombstone};
 
 use super::Keys;
 use super::context::CallContext;
@@ -90,6 +90,14 @@ impl<E: Env> Keys<E> {
                 purged: is_purged(&status),
             };
         let nodes = members.iter().zip(statuses).map(node).collect();
+        let deleted =
+            tombstone.map(|it| it.deleted).or_else(|| ctx.key.as_ref()?.key.deletion_date);
+        let held = deleted.map(|at| ctx.state.in_backups(at, self.host.node.region_now()));
+        let (in_backups, in_backups_until) = match held {
+            None | Some(InBackups::Unknown) => (None, None),
+            Some(InBackups::No) => (Some(false), None),
+            Some(InBackups::Until(end)) => (Some(true), end.map(date)),
+        };
         if let Some(tombstone) = tombstone {
             return Ok(GetKeyDeletionStatusResponse {
                 key_id: key_arn(ctx.region, tombstone.account, tombstone.key),
@@ -97,6 +105,8 @@ impl<E: Env> Keys<E> {
                 deletion_date: Some(date(tombstone.due)),
                 deleted_date: Some(date(tombstone.deleted)),
                 nodes,
+                in_backups,
+                in_backups_until,
             });
         }
         let permitted = ctx.key()?;
@@ -106,6 +116,8 @@ impl<E: Env> Keys<E> {
             deletion_date: permitted.key.deletion_date.map(date),
             deleted_date: None,
             nodes,
+            in_backups,
+            in_backups_until,
         })
     }
 }

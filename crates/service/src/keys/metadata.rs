@@ -36,6 +36,7 @@ impl<E: Env> Keys<E> {
         let description = request.description.clone().unwrap_or_default();
         let tags = resolve::tags(&request.tags)?;
         let key_type = key_type(request)?;
+        self.host.require_backup_job(ctx.state, ctx.deadline).await?;
 
         let domain_key = self.host.active_domain_key(ctx.state).await?;
         let bytes = self.host.new_id();
@@ -100,6 +101,9 @@ impl<E: Env> Keys<E> {
                 "key {key} was created, but this node has not applied the change yet"
             ))
         })?;
+        if state.journal.is_required {
+            Box::pin(self.await_new_key(ctx, created)).await?;
+        }
         Ok(CreateKeyResponse { key_metadata: Some(metadata(&state, ctx.region, created)) })
     }
 

@@ -5,8 +5,8 @@ use keyward_api::{
     ImportKeyMaterialResponse, Operation, PutKeyPolicyResponse, Response,
 };
 use keyward_env::Env;
-use keyward_model::KmsError;
-use keyward_state::{Receipt, Subject};
+use keyward_model::{KeyState, KmsError};
+use keyward_state::{Key, Receipt, Subject};
 
 use super::Keys;
 use super::context::CallContext;
@@ -16,7 +16,7 @@ use super::metadata::metadata;
 impl<E: Env> Keys<E> {
     /// Returns the response of the attempt that made the change. Returns `None` if the operation's
     /// handler does that: its response follows from the request and from the reply to its command.
-    pub(crate) fn repeat_response(
+    pub(crate) async fn repeat_response(
         &self,
         ctx: &CallContext<'_>,
         receipt: &Receipt,
@@ -24,6 +24,10 @@ impl<E: Env> Keys<E> {
         let key_id = || ctx.key().map(|permitted| permitted.arn.as_str().to_owned());
         Ok(Some(match (ctx.operation, &receipt.subject) {
             (Operation::CreateKey, Subject::Key(key)) => {
+                self.await_new_key(ctx, key).await?;
+                let state =
+                    if key.state == KeyState::Disabled { KeyState::Enabled } else { key.state };
+                let key = &Key { state, ..Key::clone(key) };
                 Response::CreateKey(Box::new(CreateKeyResponse {
                     key_metadata: Some(metadata(ctx.state, ctx.region, key)),
                 }))

@@ -111,22 +111,33 @@ impl<E: Env> Keys<E> {
             let details = [("rotationType", Value::Str("ON_DEMAND"))];
             self.host.record_event("RotateKey", ctx.state, key, &details);
         }
+        let key_id = permitted.arn.as_str().to_owned();
+        let response = RotateKeyOnDemandResponse { key_id, awaits_backup: None };
         if key.is_multi_region() {
             if !without.is_empty() {
                 let command = LeaderCommand::CompleteRotation { key, material, without };
                 self.host.run_on_leader(command, ctx.deadline).await?;
             }
-            return Ok(RotateKeyOnDemandResponse { key_id: permitted.arn.as_str().to_owned() });
+            return Ok(response);
         }
         // From here on the rotation will be completed: if this node or the leader fails now, the
         // next leader does it. As with AWS, GetKeyRotationStatus shows that the rotation is in
         // progress.
+        if ctx.state.journal.is_required {
+            let has_material =
+                |state: &State| state.key(&key).is_some_and(|it| it.material(&material).is_some());
+            let is_ready =
+                |state: &State| has_material(state) && self.links.may_activate(state, key);
+            if Box::pin(self.host.await_backup(ctx.deadline, is_ready)).await.is_err() {
+                return Ok(RotateKeyOnDemandResponse { awaits_backup: Some(true), ..response });
+            }
+        }
         let activated =
             self.host.change(ctx.deadline, Command::ActivateMaterial { key, material }).await;
         if let Err(error) = activated {
             tracing::warn!(%key, %error, "failed to complete a rotation; the leader will complete it");
         }
-        Ok(RotateKeyOnDemandResponse { key_id: permitted.arn.as_str().to_owned() })
+        Ok(response)
     }
 
     /// Starts a rotation: generates new key material and introduces it. Returns the id of the
@@ -182,8 +193,7 @@ impl<E: Env> Keys<E> {
     /// Completes rotations whose second step is missing. The new material is fenced first.
     pub(crate) async fn complete_rotations(&self, state: &State) -> Result<(), KmsError> {
         let mut keys = state.open_rotations(usize::MAX);
-        // New material must not encrypt before every Region that has the key has the material too.
-        keys.retain(|key| self.links.replicas_have(state, *key));
+        keys.retain(|key| self.links.may_activate(state, *key));
         keys.truncate(ROTATIONS_PER_ROUND);
         if keys.is_empty() {
             return Ok(());

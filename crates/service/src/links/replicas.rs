@@ -114,7 +114,10 @@ impl<E: Env> RegionLinks<E> {
                     .collect();
                 let why = match behind.as_slice() {
                     [] => "its primary is moving to another Region".to_owned(),
-                    _ => format!("{} has not pulled the new material yet", behind.join(", ")),
+                    _ => format!(
+                        "{} has not pulled the new material yet, or has no backup of it",
+                        behind.join(", ")
+                    ),
                 };
                 return Err(KmsError::unknown_outcome(format!(
                     "the rotation of {key} has started, but is not complete: {why}. It will be \
@@ -138,18 +141,23 @@ impl<E: Env> RegionLinks<E> {
         Ok(())
     }
 
-    /// Returns whether every Region that has the key has applied and fenced its last change, and
-    /// the primary is not moving.
-    pub(crate) fn replicas_have(&self, state: &State, key: KeyId) -> bool {
+    /// Returns whether the pending material of a key may encrypt: it is in every place that needs it,
+    /// and the primary is not moving. Those places are the Regions of the key, and the backups of those
+    /// that have the backup rule.
+    pub(crate) fn may_activate(&self, state: &State, key: KeyId) -> bool {
         self.replicas_behind(state, key).is_some_and(|behind| behind.is_empty())
     }
 
-    /// Returns the Regions that have the key, but have not yet applied and fenced its last change.
+    /// Returns the Regions that have the key, but have not yet applied and fenced its last change,
+    /// or wait for a backup. This Region can be among them.
     /// Returns None while the primary is moving.
     fn replicas_behind(&self, state: &State, key: KeyId) -> Option<Vec<Region>> {
-        let (Some(row), Some(facts)) = (state.multi_region(&key), &state.region) else {
-            return Some(Vec::new());
-        };
+        let facts = state.region.as_ref()?;
+        let pending = state.key(&key).and_then(|key| key.pending_material());
+        if pending.is_some_and(|pending| state.awaits_backup(key, &pending.id)) {
+            return Some(vec![facts.region.clone()]);
+        }
+        let Some(row) = state.multi_region(&key) else { return Some(Vec::new()) };
         let Some(here) = &row.replication else { return Some(Vec::new()) };
         if here.offer.is_some() || here.former_primary.is_some() {
             return None;
@@ -161,7 +169,10 @@ impl<E: Env> RegionLinks<E> {
             on(Bug::RotationIgnoresUnreachable) && self.links.get(region).failing.is_some()
         };
         let others = here.related.keys().filter(|region| **region != facts.region && !lost(region));
-        let behind = others.filter(|region| !self.links.has_applied(region, state, row.feed_index));
+        let behind = others.filter(|region| {
+            !self.links.has_applied(region, state, row.feed_index)
+                || self.links.get(region).awaits_backup
+        });
         Some(behind.cloned().collect())
     }
 }

@@ -218,7 +218,9 @@ impl<E: Env> Kind<E> for Call {
             CallContext { key, ciphertext_key, ..context(self, attempt, later_state.as_deref())? };
         if let Some(receipt) = attempt.receipt() {
             self.request.retry_of.get_or_init(|| uuid(receipt.attempt.request_id));
-            if let Some(response) = attempt.kms.keys.repeat_response(&ctx, receipt)? {
+            if let Some(response) =
+                Box::pin(attempt.kms.keys.repeat_response(&ctx, receipt)).await?
+            {
                 return Ok(response);
             }
         } else if ctx.operation.plane() == Plane::Manage {

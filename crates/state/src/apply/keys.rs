@@ -475,6 +475,16 @@ impl Tx<'_> {
                 // Only the primary Region completes the rotation of a multi-Region key. If the
                 // primary key is moving, its new Region does.
                 self.check_primary(&key)?;
+                if self.state.awaits_backup(id, &material) {
+                    return Err(KmsError::new(
+                        ErrorCode::KMSInvalidStateException,
+                        format!(
+                            "the rotation of {} has started, and completes once a backup job has \
+                             stored the new material: see `keyward backup status`",
+                            self.key_arn(&key)
+                        ),
+                    ));
+                }
                 let kind = pending.kind.unwrap_or(RotationKind::OnDemand);
                 let now = self.now;
                 self.edit(Operation::DescribeKey, id, |key| {

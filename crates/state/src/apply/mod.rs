@@ -16,6 +16,7 @@ mod history;
 mod holders;
 mod home_rows;
 mod import;
+mod journal;
 mod key_stores;
 mod keys;
 mod merge;
@@ -93,10 +94,12 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
     let recorded_at = Timestamp(last.0.saturating_add(passed));
     let mut tx = Tx { state, batch, now };
     tx.remove_expired_receipts();
+    let unchanged = tx.before_change();
     let outcome = match &envelope.call {
         Some(attempt) => tx.run_once(attempt, &envelope.command),
         None => tx.run_within_budgets(&envelope.command),
     };
+    tx.record_change(&unchanged, envelope.id);
     tx.record_outcome(envelope, &outcome, recorded_at);
     outcome
 }
@@ -324,6 +327,7 @@ impl Tx<'_> {
                 self.adopt_home_rows(from, rows, *compared)
             }
             Command::DismissConflicts { count } => self.dismiss_conflicts(*count),
+            Command::Backup(command) => self.run_backup_command(command),
             Command::Secrets(command) => self.run_secrets_command(command),
             Command::SetRecoveryKey { public_key, authority } => {
                 self.set_recovery_key(public_key, authority)
@@ -341,6 +345,7 @@ impl Tx<'_> {
     pub(crate) fn put_key(&mut self, key: Key) {
         self.batch.put(Table::Keys, key_row(&key), codec::encode(&key));
         let before = self.state.key(&key.id).cloned();
+        self.note_new_materials(before.as_deref(), &key);
         self.update_lifetime(
             &key,
             before.as_ref().and_then(|key| key.deletion_date),

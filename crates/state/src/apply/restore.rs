@@ -4,10 +4,12 @@
 //! * `restore/sources.rs` reads what else is left of the Region, and `restore/timeline.rs` orders it.
 //! * `restore/keys.rs` merges its keys, with `restore/materials.rs` and `restore/attachments.rs`.
 //! * `restore/entities.rs` merges IAM entities, and `revocations.rs` the other restrictions.
+//! * `restore/going_back.rs` keeps only the material and the restrictions of a later state.
 //! * `restore/operators.rs` adds an operator, and `restore/rehearsal.rs` isolates a test copy.
 
 mod attachments;
 mod entities;
+mod going_back;
 mod keys;
 mod materials;
 mod operators;
@@ -116,6 +118,10 @@ fn unsealable(id: DomainKeyId) -> KmsError {
 
 impl Tx<'_> {
     fn restore_contents(&mut self, plan: &RestorePlan) -> Result<EndedAccess, KmsError> {
+        let unchanged = self.before_change();
+        let newest = plan.later.iter().chain([&*self.state]).max_by_key(|state| state.time);
+        let is_required = newest.is_some_and(|state| state.journal.is_required);
+        self.restore_journal(is_required && plan.rehearsal.is_none());
         let mut certainly_deleted = BTreeSet::new();
         for tombstone in &plan.deleted {
             self.keep_deleted(tombstone)?;
@@ -168,6 +174,7 @@ impl Tx<'_> {
             let parent = Some((backup.history_id(), backup.time));
             self.put_history_start(HistoryStart { parent, ..HistoryStart::clone(&start) });
         }
+        self.record_change(&unchanged, plan.history);
         Ok(ended)
     }
 

@@ -17,6 +17,7 @@ use crate::access::{Approval, Grant, default_key_policy};
 use crate::codec;
 use crate::command::{CommandId, Outcome};
 use crate::import::MaterialDeletion;
+use crate::journal::WaitingMaterial;
 use crate::multi_region::{MultiRegionKey, PeerRegion, Reconciliation};
 use crate::rows::{
     AccessKey, Alias, DomainKey, ForeignPrincipal, Invitation, Key, KeyUse, OutsideAuthority,
@@ -90,6 +91,17 @@ impl State {
         if let Some(bytes) = store.get(Table::Meta, super::META_LAST_BACKUP)? {
             state.last_backup = Some(row(Table::Meta, &bytes)?);
         }
+        if let Some(bytes) = store.get(Table::Meta, super::META_JOURNAL)? {
+            state.journal = row(Table::Meta, &bytes)?;
+        }
+        if let Some(bytes) = store.get(Table::Meta, super::META_RETENTIONS)? {
+            state.retentions = row(Table::Meta, &bytes)?;
+        }
+        store.scan(Table::WaitingMaterials, &mut |_, bytes| {
+            let waiting: WaitingMaterial = row(Table::WaitingMaterials, bytes)?;
+            state.waiting.insert_mut((waiting.key, waiting.material), waiting);
+            Ok(())
+        })?;
         let mut peers = BTreeMap::new();
         store.scan(Table::PeerRegions, &mut |_, bytes| {
             let peer: PeerRegion = row(Table::PeerRegions, bytes)?;

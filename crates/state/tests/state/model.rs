@@ -67,6 +67,15 @@ fn initialization() -> Command {
     }))
 }
 
+fn rows(store: &MemStore, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut rows = Vec::new();
+    let scanned = store.scan(table, &mut |key, value| {
+        rows.push((key.to_vec(), value.to_vec()));
+        Ok(())
+    });
+    scanned.map(|()| rows).expect("scanned")
+}
+
 /// A Region's state and store.
 struct TestRegion {
     state: State,
@@ -402,18 +411,35 @@ proptest! {
         }
         prop_assert!(replayed.state == region.state, "a scrubbed log leads to another state");
         for table in Table::STATE {
-            let rows = |store: &MemStore| {
-                let mut rows = Vec::new();
-                store
-                    .scan(table, &mut |key, value| {
-                        rows.push((key.to_vec(), value.to_vec()));
-                        Ok(())
-                    })
-                    .expect("scanned");
-                rows
-            };
-            prop_assert!(rows(&replayed.store) == rows(&region.store), "table {}", table.name());
+            prop_assert!(rows(&replayed.store, table) == rows(&region.store, table), "{:?}", table);
         }
+    }
+
+    /// A backup that is continued by overlapping parts has the rows of the Region.
+    #[test]
+    fn parts_lead_to_the_same_rows(steps in prop::collection::vec((step(), 0usize..6), 1..80)) {
+        let mut region = TestRegion::new();
+        let version = keyward_state::RegionVersion::NEWEST;
+        region.run(Command::FinalizeUpgrade { version, nodes: [1].into() }).expect("finalized");
+        let (backup, mut ends) = (region.store.copied(), vec![region.state.journal.head()]);
+        for (number, (step, back)) in steps.iter().enumerate() {
+            let _ = perform(&mut region, step, u16::try_from(number).expect("few"));
+            let Some(after) = ends.iter().rev().take(2).nth(*back) else { continue };
+            let changed = crate::restore::journal::changes(&region.store, *after).expect("a part");
+            let mut batch = Batch::default();
+            for ((table, key), value) in changed.rows {
+                match value {
+                    Some(value) => batch.put(table, key, value),
+                    None => batch.delete(table, key),
+                }
+            }
+            backup.write(batch, false).expect("written");
+            ends.push(region.state.journal.head());
+            for table in [Table::Meta, Table::Keys, Table::Tokens, Table::Aliases, Table::Tombstones] {
+                prop_assert!(rows(&backup, table) == rows(&region.store, table), "{:?}", table);
+            }
+        }
+        prop_assert!(State::load(&region.store).expect("it loads") == region.state);
     }
 
     /// A checkpoint that is copied to another store, in pieces of any size, gives the same state.

@@ -1,5 +1,6 @@
 //! Restoring a Region from a backup: what changes, and what stays deleted.
 
+pub mod journal;
 mod merge;
 
 use std::collections::BTreeMap;

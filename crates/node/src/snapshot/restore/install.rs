@@ -73,8 +73,8 @@ async fn fill_stores(
     changes: RestorePlan,
     draft: &Path,
 ) -> Result<(), Failure> {
-    let reader = reopen(&args.file, &plan.header, "restoring")?;
-    let opener = offline_hsm.opener(&plan.header).await?;
+    let mut reader = reopen(&args.file, &plan.header, "restoring")?;
+    let opener = offline_hsm.opener(&mut reader).await?;
     let (mut state, address, draft) =
         (plan.backup.state.clone(), plan.config.address(), draft.to_owned());
     let fill = move || -> Result<(), Failure> {

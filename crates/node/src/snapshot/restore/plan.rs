@@ -1,5 +1,6 @@
 //! Reads and checks all inputs of a restore, and works out its result. Nothing here writes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use clap::ValueEnum;
@@ -65,7 +66,12 @@ impl Plan {
         if exists || matches!(config.root, RootSpec::Shamir(_)) {
             offline_hsm = offline_hsm.with_own_root(&config, &args.roots).await?;
         }
-        let sources = Sources::read(&offline_hsm, &args.tombstones, facts.region_id).await?;
+        let mut sources = Sources::read(&offline_hsm, args, facts.region_id).await?;
+        let mut in_doubt = BTreeSet::new();
+        for source in sources.contents.iter_mut().filter(|_| args.later.newest.is_some()) {
+            let changed = source.go_back_to(&backup.state, &args.later.undo);
+            in_doubt.extend(changed.map_err(|error| Failure::usage(error.message.to_string()))?);
+        }
         check_resurrections(&args.resurrect, &backup.state, &sources)?;
         let first = FirstNode::prepare(args, &config, &offline_hsm, (&backup, &facts), &sources)?;
         target::check_outputs(args, &config, &first)?;
@@ -79,7 +85,7 @@ impl Plan {
         }
 
         let taken = sources.origins.iter().filter_map(|origin| match origin {
-            Origin::Snapshot { taken_ms } => Some(*taken_ms),
+            Origin::Snapshot { taken_ms } | Origin::Incomplete { taken_ms } => Some(*taken_ms),
             Origin::Directory(_) => None,
         });
         let newest_given = taken.fold(header.taken_ms, i64::max);
@@ -103,7 +109,7 @@ impl Plan {
                 preview_restore(state, &changes).map_err(Failure::from_error)?;
             let trails = audit_losses::trails((state, header.taken_ms), &sources, &stored_trails);
             let audit = AuditLosses::find(&trails, &result);
-            changes.disabled = audit.keys_to_disable(&result);
+            changes.disabled = &audit.keys_to_disable(&result) | &in_doubt;
             if !changes.disabled.is_empty() {
                 (result, ended) = preview_restore(state, &changes).map_err(Failure::from_error)?;
             }

@@ -85,6 +85,7 @@ impl Report<'_> {
             ("RegionId", json!(header.region_id)),
             ("Rehearsal", json!(self.args.rehearsal)),
             ("AsOf", json!(format_time(header.region_time_ms))),
+            ("Reached", json!(format_time(header.taken_ms))),
             ("AgeSeconds", json!(RealEnv.wall_now_ms().saturating_sub(header.taken_ms) / 1000)),
             ("NewerSnapshot", json!(newer_snapshot)),
             ("StoreChecked", json!(self.store_check())),
@@ -92,6 +93,7 @@ impl Report<'_> {
             ("Keys", json!(result.key_count())),
             ("KeyMaterialsVerified", json!(verified)),
             ("RecoveryKey", json!(recovery_key.map(hex::encode))),
+            ("BackupRule", json!(result.journal.is_required)),
             ("LostNodes", strings(lost_nodes)),
         ];
         [summary, self.key_fields(), self.access_fields(), self.loss_fields()].concat()
@@ -184,7 +186,7 @@ impl Report<'_> {
     }
 
     fn print_notes(&self) {
-        if self.args.tombstones.is_empty() && !self.args.rehearsal {
+        if self.plan.changes.later.is_empty() && !self.args.rehearsal {
             outln!(
                 "\nWithout --merge, keys that were created after the backup are missing, and keys \
                  that were deleted after it are back."

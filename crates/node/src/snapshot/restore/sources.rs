@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::Hsm;
 use keyward_raft::read_stopped_stores;
-use keyward_snapshot::{RowControl, SnapshotError};
+use keyward_snapshot::{Reader, RowControl, SnapshotError};
 use keyward_state::{
     RegionSummary, RestoreSource, SourceRows, SourceSecret, State, store_credential_label,
 };
 
-use crate::snapshot::content::open;
+use super::RestoreArgs;
+use crate::snapshot::content::{Open, open_with};
 use crate::snapshot::offline_hsm::{OfflineHsm, path_string};
 use crate::snapshot::restore_error::RestoreError;
 
@@ -20,10 +21,16 @@ const OTHER_REGION: &str = "it belongs to another Region";
 /// Where a source was read.
 pub enum Origin {
     Directory(PathBuf),
-    Snapshot { taken_ms: i64 },
+    Snapshot {
+        taken_ms: i64,
+    },
+    /// A backup that lacks parts, and so does not have all changes up to its time.
+    Incomplete {
+        taken_ms: i64,
+    },
 }
 
-/// The sources, in the order of the command line.
+/// The sources, in the order of the command line, and then those from a store.
 #[derive(Default)]
 pub struct Sources {
     pub contents: Vec<RestoreSource>,
@@ -45,16 +52,17 @@ impl Sources {
     /// Region `region_id`.
     pub async fn read(
         offline_hsm: &OfflineHsm,
-        paths: &[PathBuf],
+        args: &RestoreArgs,
         region_id: [u8; 16],
     ) -> Result<Self, RestoreError> {
         let mut sources = Self::default();
-        for path in paths {
+        let with_gaps = args.later.with_gaps.as_ref().map(|(path, _)| path);
+        for path in args.tombstones.iter().chain(&args.later.newest).chain(with_gaps) {
             let (content, origin) = if path.is_dir() {
                 let directory = data_directory(path);
                 RealEnv.blocking(move || read_directory(directory, region_id)).await?
             } else {
-                read_snapshot(offline_hsm, path, region_id).await?
+                read_snapshot(offline_hsm, (path, Some(path) == with_gaps), region_id).await?
             };
             if content.state().is_rehearsal() {
                 return Err(unusable(
@@ -113,10 +121,11 @@ fn read_directory(
 
 async fn read_snapshot(
     offline_hsm: &OfflineHsm,
-    path: &Path,
+    (path, has_gaps): (&Path, bool),
     region_id: [u8; 16],
 ) -> Result<(RestoreSource, Origin), RestoreError> {
-    let reader = open(path, "reading a source")?;
+    let open: Open = if has_gaps { Reader::open_with_gaps } else { Reader::open };
+    let mut reader = open_with(path, "reading a source", open)?;
     if reader.header().region_id()? != region_id {
         return Err(unusable(path, OTHER_REGION));
     }
@@ -125,10 +134,12 @@ async fn read_snapshot(
     if let Some(key) = key.filter(|key| key.is_named_by(reader.header())) {
         key.unlock(path, &offline_hsm.hsm).await.map_err(about_path)?;
     }
-    let opener = offline_hsm.opener(reader.header()).await.map_err(|error| {
+    let opener = offline_hsm.opener(&mut reader).await.map_err(|error| {
         RestoreError::SealedSource { path: path_string(path), why: error.to_string() }
     })?;
-    let origin = Origin::Snapshot { taken_ms: reader.header().taken_ms };
+    let taken_ms = reader.header().taken_ms;
+    let origin =
+        if has_gaps { Origin::Incomplete { taken_ms } } else { Origin::Snapshot { taken_ms } };
     let read = move || -> Result<_, RestoreError> {
         let mut rows = SourceRows::default();
         reader.rows::<SnapshotError>(opener, &mut |table, key, value| {

@@ -16,10 +16,16 @@ pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         let trail = trail.display();
         warnings.push(format!("The lists may lack changes that are recorded in {trail}: {why}."));
     }
+    if let Some((_, why)) = &args.later.with_gaps {
+        warnings.push(format!(
+            "CHANGES ARE LOST: {why}. The keys and revocations in the intact parts after that are \
+             merged. The lists have the lost ones only as far as later parts or audit records show them."
+        ));
+    }
     if let Some(name) = &plan.newer_snapshot {
         warnings.push(format!(
-            "The store has a newer snapshot, {name}. Get it with `keyward backup fetch`, and restore \
-             that one instead."
+            "The store has a newer snapshot, or later changes of it: {name}. Use `keyward backup \
+             restore` instead."
         ));
     }
     let merged = &plan.ended.merged;
@@ -64,7 +70,13 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let times = plan.changes.later.iter().map(|state| state.time);
     let known_until = times.filter(|time| *time >= result.time).max();
     let source = match known_until {
-        Some(_) => "the last change that --merge shows",
+        Some(_) => {
+            if args.tombstones.is_empty() {
+                "the last change in the store"
+            } else {
+                "the last change that --merge shows"
+            }
+        }
         None => "the backup; --merge names nothing as new as it",
     };
     let unknown = format!(
@@ -91,6 +103,18 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let has_replaced_authority = later.any(|state| authority(state) != authority(result));
     let all = [
         (true, unknown.as_str()),
+        (
+            result.journal.is_required,
+            "The backup rule is on. Until `keyward backup run --follow` runs for the restored Region, \
+             it creates no key, and the material in KeysMerged and KeyMaterialsMerged only decrypts.",
+        ),
+        (
+            args.later.newest.is_some(),
+            "What was deleted, revoked or disabled after --at stays so. A key whose policy or tags were \
+             changed since has the earlier ones, and is disabled. An IAM entity in EntitiesChangedLater \
+             is as it was last, with all that it has gained. --undo NAME takes back every later change \
+             of one of these.",
+        ),
         (
             !ended.merged.closed_keys.is_empty(),
             "The keys in KeysKeptDisabled are disabled, because two histories disagree about their \

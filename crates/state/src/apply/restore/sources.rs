@@ -24,10 +24,10 @@ pub struct SourceRows {
 
 /// A snapshot, or the stores of a stopped node, from any history of the Region.
 pub struct RestoreSource {
-    applied: State,
+    pub(super) applied: State,
     /// The state after the log entries that the node had not applied. They may have been
     /// acknowledged, or never committed.
-    with_log: Option<State>,
+    pub(super) with_log: Option<State>,
     tokens: BTreeMap<KeyMaterialId, SealedToken>,
 }
 
@@ -47,7 +47,7 @@ impl SourceRows {
             (Table::Tokens, Ok(id)) => {
                 self.tokens.insert(KeyMaterialId::new(id), SealedToken::from_bytes(value.to_vec()));
             }
-            (Table::Tokens | Table::UsageHistory, _) => {}
+            (Table::Tokens | Table::UsageHistory | Table::Journal, _) => {}
             _ => self.rows.put(table, key, value.to_vec()),
         }
     }

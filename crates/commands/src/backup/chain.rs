@@ -1,0 +1,285 @@
+//! Chooses a snapshot in a store, and joins it with the parts that follow it, into one file.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Seek, Write};
+use std::path::Path;
+
+use futures_util::{StreamExt, stream};
+use keyward_console::output::errln;
+use keyward_console::{AtomicFile, Failure};
+use keyward_env::{Env, RealEnv};
+use keyward_model::Timestamp;
+use keyward_object_store::{Store, file_failure};
+use keyward_snapshot::Header;
+
+use super::contents::nothing_in;
+use super::layout::{self, StoredSnapshot};
+use super::parts::{self, StoredPart};
+use super::{format_time, snapshots};
+
+/// How far the time of a snapshot may be ahead of this machine's clock.
+const CLOCK_SKEW_MAX_MS: i64 = 5 * 60_000;
+/// How many parts are downloaded at once.
+const DOWNLOADS: usize = 8;
+
+/// Which state of a store is wanted. By default, the newest.
+#[derive(Clone, Copy, Default)]
+pub struct Choice<'a> {
+    /// The snapshot to begin with.
+    pub name: Option<&'a str>,
+    /// The time to end with.
+    pub at: Option<Timestamp>,
+}
+
+/// What becomes of the parts after one that is missing or unusable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Gaps {
+    Stop,
+    Skip,
+}
+
+/// A downloaded snapshot, and the parts that should continue it.
+pub struct Chain<'a> {
+    store: &'a Store,
+    pub snapshot: StoredSnapshot,
+    header: Header,
+    file: File,
+    parts: Vec<StoredPart>,
+}
+
+/// How far parts have continued a snapshot.
+pub struct Joined {
+    /// Describes the state that was reached.
+    pub header: Header,
+    /// Why the store has later changes that this state lacks.
+    pub gap: Option<String>,
+    /// Unusable parts whose changes other parts have too.
+    pub replaced: Vec<String>,
+}
+
+impl<'a> Chain<'a> {
+    /// Downloads the snapshot to the disk of `target`, which must not exist.
+    pub async fn find(
+        store: &'a Store,
+        choice: Choice<'_>,
+        target: &Path,
+    ) -> Result<Self, Failure> {
+        if target.symlink_metadata().is_ok() {
+            return Err(Failure::new(format!("{} already exists", target.display()))
+                .next("pass --snapshot a new file"));
+        }
+        let is_in_time = |taken_ms| choice.at.is_none_or(|at| taken_ms <= at.0);
+        let mut listed = layout::snapshots(store).await?;
+        listed.retain(|snapshot| is_in_time(snapshot.taken_ms));
+        if choice.name.is_none() {
+            let last = listed.last().map(|it| it.taken_ms);
+            let is_newer = |it: StoredSnapshot| is_in_time(it.taken_ms) && Some(it.taken_ms) > last;
+            check_hidden(store, layout::SNAPSHOTS, |it| {
+                StoredSnapshot::parse(it).is_some_and(is_newer)
+            })
+            .await?;
+        }
+        let snapshot = choose(store, &listed, choice).await?;
+        let directory = target.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
+        let file = tempfile::tempfile_in(directory).map_err(file_failure("write", target))?;
+        store.download(&snapshot.object.name, &file).await?;
+        // An older snapshot loses changes, so only a person may choose one.
+        let checked =
+            snapshots::check(&file).and_then(|(it, _)| snapshot.check_name(&it).map(|()| it));
+        let header = checked.map_err(|failure| {
+            failure.about(store.url(&snapshot.object.name)).next(
+                "`keyward backup verify` shows which snapshots are intact: choose one with --name, or for a \
+                 restore with --snapshot-name",
+            )
+        })?;
+        let is_wanted = |part: &StoredPart| {
+            is_in_time(part.taken_ms)
+                && (part.follows(&header) || choice.name.is_none() && part.is_later_than(&header))
+        };
+        let mut parts = parts::select(store, is_wanted).await?;
+        check_hidden(store, parts::CHANGES, |it| {
+            StoredPart::parse(it).is_some_and(|it| is_wanted(&it))
+        })
+        .await?;
+        if choice.name.is_some()
+            && let Some(next) = end_at_restart(&header, &mut parts, &listed)
+        {
+            errln!(
+                "warning: the changes of {} end before {}, which continues them",
+                snapshot.name(),
+                next.name()
+            );
+        }
+        Ok(Self { store, snapshot, header, file, parts })
+    }
+
+    /// Writes the file, and returns its header. Fails if it would lack a part.
+    pub async fn write_whole(&self, path: &Path) -> Result<Header, Failure> {
+        let (file, joined) = self.draft(path, Gaps::Stop).await?;
+        if let Some(gap) = joined.gap {
+            return Err(Failure::new(gap).next(
+                "use another copy of the store, or --s3-versions. If the Region still runs, store a \
+                 new snapshot. Otherwise `keyward backup restore --accept-gaps` restores all that is left",
+            ));
+        }
+        file.commit().map(|()| joined.header).map_err(file_failure("write", path))
+    }
+
+    /// Writes the file with the parts that can be used.
+    pub async fn write(&self, path: &Path, gaps: Gaps) -> Result<Joined, Failure> {
+        let (file, joined) = self.draft(path, gaps).await?;
+        file.commit().map(|()| joined).map_err(file_failure("write", path))
+    }
+
+    async fn draft(&self, path: &Path, gaps: Gaps) -> Result<(AtomicFile, Joined), Failure> {
+        let file = AtomicFile::with_mode(path, 0o600).map_err(file_failure("write", path))?;
+        let (mut out, mut snapshot) = (BufWriter::new(file.draft().0), &self.file);
+        let joined = join(self.store, self.header.clone(), &self.parts, gaps, &mut out).await?;
+        let copied = snapshot.rewind().and_then(|()| io::copy(&mut snapshot, &mut out));
+        copied.and_then(|_| out.flush()).map_err(file_failure("write", path))?;
+        drop(out);
+        for why in joined.replaced.iter().filter(|_| gaps == Gaps::Stop) {
+            errln!("warning: {why}. Other parts have its changes");
+        }
+        Ok((file, joined))
+    }
+}
+
+/// Fails if a delete marker hides an object that is needed.
+async fn check_hidden(
+    store: &Store,
+    folder: &str,
+    is_needed: impl Fn(keyward_object_store::Object) -> bool,
+) -> Result<(), Failure> {
+    let mut hidden = None;
+    let note = &mut |object: keyward_object_store::Object| {
+        if is_needed(object.clone()) {
+            hidden = Some(object.name);
+        }
+    };
+    // Many stores, and many credentials, list no versions. The time that was reached then has to do.
+    drop(store.scan_hidden(folder, note).await);
+    hidden.map_or(Ok(()), |name| {
+        Err(Failure::new(format!(
+            "{} was deleted, but the bucket still has it behind a delete marker",
+            store.url(&name)
+        ))
+        .next("pass --s3-versions to read it"))
+    })
+}
+
+async fn choose(
+    store: &Store,
+    listed: &[StoredSnapshot],
+    choice: Choice<'_>,
+) -> Result<StoredSnapshot, Failure> {
+    let until =
+        choice.at.map_or(String::new(), |at| format!(" from {} or earlier", format_time(at.0)));
+    let missing = |name: &str| {
+        nothing_in(store, &format!("snapshot{name}{until}"))
+            .next("`keyward backup list` has the names and times")
+    };
+    let last = match (choice.name, listed.last()) {
+        (Some(name), _) => {
+            return listed
+                .iter()
+                .find(|one| one.name() == name)
+                .cloned()
+                .ok_or_else(|| missing(&format!(" {name}")));
+        }
+        (None, None) if choice.at.is_some() => return Err(missing("")),
+        (None, None) => return Err(nothing_in(store, "snapshot")),
+        (None, Some(last)) => last,
+    };
+    // A snapshot from the future would hide every one that was taken after it.
+    let now_ms = RealEnv.wall_now_ms();
+    if last.taken_ms > now_ms + CLOCK_SKEW_MAX_MS {
+        return Err(Failure::new(format!(
+            "{} is dated after this machine's clock ({}), so it may not be the newest snapshot",
+            last.name(),
+            format_time(now_ms)
+        ))
+        .next(
+            "correct this machine's clock, or pass --name a snapshot of `keyward backup list` \
+             (for a restore, --snapshot-name)",
+        ));
+    }
+    Ok(match listed {
+        [.., earlier, _] if snapshots::has_overtaken(store, earlier, last).await? => {
+            earlier.clone()
+        }
+        _ => last.clone(),
+    })
+}
+
+/// A job that starts again begins with a snapshot, and stores no part for the changes before it. Drops
+/// the parts after such a snapshot, and returns it.
+fn end_at_restart<'a>(
+    header: &Header,
+    parts: &mut Vec<StoredPart>,
+    listed: &'a [StoredSnapshot],
+) -> Option<&'a StoredSnapshot> {
+    let (mut number, mut taken_ms) = (header.position().map_or(0, |it| it.number), header.taken_ms);
+    for part in parts.iter().filter(|part| part.follows(header)) {
+        if part.after <= number {
+            (number, taken_ms) = (part.end.number, part.taken_ms);
+        }
+    }
+    let next = parts.iter().find(|part| part.follows(header) && part.end.number > number)?;
+    let between = listed.iter().find(|it| (taken_ms + 1..=next.taken_ms).contains(&it.taken_ms))?;
+    parts.retain(|part| part.end.number <= number);
+    Some(between)
+}
+
+/// Checks the parts, which are sorted by their last change, and writes those that continue `header`.
+pub async fn join(
+    store: &Store,
+    mut header: Header,
+    parts: &[StoredPart],
+    gaps: Gaps,
+    out: &mut impl Write,
+) -> Result<Joined, Failure> {
+    let reached = |header: &Header| header.position().map_or(0, |it| it.number);
+    let reads = stream::iter(parts).map(|stored| async move { (stored, stored.read(store).await) });
+    let (mut reads, mut unusable) = (reads.buffered(DOWNLOADS), Vec::new());
+    let total = parts.iter().map(|part| part.bytes).sum();
+    let (mut progress, mut bytes) =
+        (keyward_console::progress(Some(total), "reading the changes"), 0);
+    while let Some((stored, read)) = reads.next().await {
+        bytes += stored.bytes;
+        progress(bytes);
+        // A longer part of another job may still cover what is missing before this one.
+        let is_next =
+            stored.follows(&header) && (stored.after <= reached(&header) || gaps == Gaps::Skip);
+        let step = if stored.after <= reached(&header) { Header::advance } else { Header::jump };
+        let used = read?.and_then(|part| match is_next {
+            true => step(&mut header, &part).map(|()| Some(part)).map_err(Failure::from_error),
+            false => Ok(None),
+        });
+        match used {
+            Ok(Some(part)) => part.enclose(out).map_err(Failure::from_error)?,
+            Ok(None) => {}
+            Err(why) => unusable
+                .push((stored, format!("{} cannot be used: {why}", store.url(&stored.name)))),
+        }
+    }
+    let gap = parts.iter().find(|part| part.is_later_than(&header)).map(|part| {
+        let (url, first) = (store.url(&part.name), reached(&header) + 1);
+        let why = match unusable.iter().find(|(it, _)| it.name == part.name) {
+            _ if !part.follows(&header) => {
+                format!("{url} is later, and from another history of the Region")
+            }
+            Some((_, why)) if part.after < first => why.clone(),
+            _ => format!(
+                "the part with the changes {first} to {} is missing before {url}",
+                part.after
+            ),
+        };
+        format!(
+            "{why}. The last time that can be restored whole is {}",
+            format_time(header.taken_ms)
+        )
+    });
+    let replaced = unusable.into_iter().filter(|(part, _)| !part.is_later_than(&header));
+    Ok(Joined { replaced: replaced.map(|(_, why)| why).collect(), header, gap })
+}

@@ -1,0 +1,197 @@
+//! `keyward backup run --follow`. One loop makes the ordinary runs. Another one stores and confirms the
+//! parts, so that neither a large snapshot nor the audit trails delay a new key.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use keyward_client::{Client, Retry};
+use keyward_console::output::{self, errln};
+use keyward_console::{ConnectArgs, Exit, Failure};
+use keyward_env::{Env, RealEnv};
+use keyward_proto::v1;
+use keyward_snapshot::{Header, Part};
+use tokio::sync::{Notify, watch};
+
+use super::parts::StoredPart;
+use super::record::{confirm, message_of};
+use super::run::{RunArgs, run_once};
+use crate::certificates::current_authority;
+
+/// The shortest time between two parts. Each takes two of the 200 calls a second that a job has.
+const PACE: Duration = Duration::from_millis(11);
+/// The pause after a failure. That between attempts of a snapshot doubles, up to the maximum.
+const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(16);
+/// How often a lasting failure is printed.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+/// After so many parts, or bytes, a snapshot is taken early, because a restore reads them all.
+const PARTS_MAX: u64 = 10_000;
+const BYTES_MAX: usize = 64 << 20;
+/// After so many failed reads from a Region that responds, the part is too large for the link.
+const READS_MAX: u32 = 3;
+
+struct Job<'a> {
+    connect: &'a ConnectArgs,
+    args: &'a RunArgs,
+    /// The stored snapshot that the parts continue. `None` while they need a new one.
+    base: watch::Sender<Option<Header>>,
+    is_run_due: Notify,
+}
+
+/// The parts that continue one snapshot.
+struct Follower {
+    /// Describes the last state that the store can restore.
+    reached: Header,
+    is_confirmed: bool,
+    /// The parts since the last early snapshot, and their bytes.
+    stored: (u64, usize),
+    failed_reads: u32,
+    /// When the present failure was last printed.
+    reported: Option<Duration>,
+}
+
+/// Returns only if the options are wrong.
+pub async fn follow(
+    connect: &ConnectArgs,
+    args: &RunArgs,
+    interval: Duration,
+) -> Result<(), Failure> {
+    let job = Job { connect, args, base: watch::Sender::new(None), is_run_due: Notify::new() };
+    tokio::select! {
+        failure = job.repeat_runs(interval) => Err(failure),
+        never = job.store_parts() => match never {},
+    }
+}
+
+impl Job<'_> {
+    async fn until_base(&self, exists: bool) -> Option<Header> {
+        self.base.subscribe().wait_for(|base| base.is_some() == exists).await.ok()?.clone()
+    }
+
+    async fn repeat_runs(&self, interval: Duration) -> Failure {
+        let offer = |header: &Header| {
+            self.base.send_modify(|base| *base = base.take().or_else(|| Some(header.clone())));
+        };
+        let (mut is_first, mut pause) = (true, PAUSE);
+        loop {
+            let began = RealEnv.boot_now();
+            let until =
+                |wait: Duration| RealEnv.sleep((began + wait).saturating_sub(RealEnv.boot_now()));
+            let needs_snapshot = async {
+                self.until_base(true).await;
+                self.until_base(false).await;
+            };
+            // The next run continues an interrupted one.
+            let result = tokio::select! {
+                result = run_once(self.connect, self.args, &offer) => result,
+                () = needs_snapshot => Ok(()),
+            };
+            match result {
+                Err(failure) if is_first && failure.exit() == Exit::Usage => return failure,
+                Err(failure) => drop(output::report(&failure)),
+                Ok(()) => pause = PAUSE,
+            }
+            is_first = false;
+            if self.base.borrow().is_none() {
+                until(pause).await;
+                pause = PAUSE_MAX.min(2 * pause);
+                continue;
+            }
+            pause = PAUSE;
+            tokio::select! {
+                () = until(interval) => {}
+                () = self.is_run_due.notified() => {}
+                _ = self.until_base(false) => {}
+            }
+        }
+    }
+
+    async fn store_parts(&self) -> Infallible {
+        loop {
+            let Some(reached) = self.until_base(true).await else { continue };
+            let mut follower = Follower {
+                reached,
+                is_confirmed: false,
+                stored: (0, 0),
+                failed_reads: 0,
+                reported: None,
+            };
+            while let Err(failure) = follower.follow(self).await {
+                if follower.reported.is_none_or(|at| RealEnv.boot_now() >= at + REPORT_INTERVAL) {
+                    follower.reported = Some(RealEnv.boot_now());
+                    output::report(&failure.about("changes are not stored"));
+                }
+                // Without a position, the Region's upgrade is not finalized yet.
+                RealEnv
+                    .sleep(if follower.reached.position().is_some() { PAUSE } else { PAUSE_MAX })
+                    .await;
+            }
+            self.base.send_replace(None);
+        }
+    }
+}
+
+impl Follower {
+    /// Stores parts until they need a new snapshot. Reads all credentials again.
+    async fn follow(&mut self, job: &Job<'_>) -> Result<(), Failure> {
+        let (client, store) = (job.connect.operator()?, job.args.open(job.connect)?);
+        loop {
+            let next = RealEnv.boot_now() + PACE;
+            let Some(bytes) = self.confirm_and_read(&client).await? else { return Ok(()) };
+            if !bytes.is_empty() {
+                let (part, mut reached) =
+                    (Part::parse(bytes).map_err(Failure::from_error)?, self.reached.clone());
+                // What a restore would reject is never confirmed.
+                if let Err(why) = reached.advance(&part) {
+                    errln!("warning: a new snapshot replaces a part, because {why}");
+                    return Ok(());
+                }
+                store.add(&StoredPart::object_name(&part)?, part.bytes()).await?;
+                (self.reached, self.is_confirmed) = (reached, false);
+                self.stored = (self.stored.0 + 1, self.stored.1 + part.bytes().len());
+            }
+            if self.reported.take().is_some() && job.connect.output == output::Format::Table {
+                errln!("changes are stored again");
+            }
+            if self.stored.0 >= PARTS_MAX || self.stored.1 >= BYTES_MAX {
+                self.stored = (0, 0);
+                job.is_run_due.notify_one();
+            }
+            if let Some(rest) = next.checked_sub(RealEnv.boot_now()) {
+                RealEnv.sleep(rest).await;
+            }
+        }
+    }
+
+    /// Returns the next part, which is empty if nothing has changed. `None` if a snapshot is needed.
+    async fn confirm_and_read(&mut self, client: &Client) -> Result<Option<Vec<u8>>, Failure> {
+        let after = Some(message_of(self.reached.position().unwrap_or_default()));
+        let read = async {
+            let request = v1::ReadChangesRequest { after };
+            let call = client
+                .snapshot(Retry::Safe, request, |mut c, r| async move { c.read_changes(r).await });
+            call.await.map_err(Failure::from)
+        };
+        let confirmed = async {
+            if !self.is_confirmed {
+                confirm(client, &self.reached).await?;
+                self.is_confirmed = true;
+            }
+            Ok(())
+        };
+        match tokio::try_join!(confirmed, read) {
+            Ok(((), response)) => {
+                self.failed_reads = 0;
+                Ok((!response.needs_snapshot).then_some(response.part))
+            }
+            // The Region does not know the position.
+            Err(failure) if failure.code() == Some("KMSInvalidStateException") => Ok(None),
+            Err(failure) => {
+                let may_be_slow = failure.code().is_none() && self.reached.position().is_some();
+                self.failed_reads +=
+                    u32::from(may_be_slow && current_authority(client).await.is_ok());
+                if self.failed_reads >= READS_MAX { Ok(None) } else { Err(failure) }
+            }
+        }
+    }
+}

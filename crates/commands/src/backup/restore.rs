@@ -1,0 +1,82 @@
+//! `keyward backup restore`: fetches a state from a store, and restores it.
+
+use std::path::Path;
+
+use clap::Args;
+use keyward_console::output::errln;
+use keyward_console::{ConnectArgs, Failure};
+use keyward_model::Timestamp;
+use keyward_node::RestoreArgs;
+use keyward_object_store::Store;
+
+use super::StoreArgs;
+use super::chain::{Chain, Choice, Gaps};
+use super::layout::{self, Manifest};
+use crate::snapshot::{download_directory, read_store};
+
+/// The options of `keyward backup restore`.
+#[derive(Args)]
+pub struct RestoreFromStore {
+    /// Go back to this time, such as 2026-11-25T12:00:00Z. Later key material, revocations and deletions
+    /// are kept [default: the newest state]
+    #[arg(long, value_name = "TIME", value_parser = crate::usage::parse_time)]
+    at: Option<Timestamp>,
+    /// Also undo the later revocations of this key, access key, principal or IAM entity. Can be given
+    /// several times
+    #[arg(long, value_name = "ID|ARN", requires = "at")]
+    undo: Vec<String>,
+    /// Take this snapshot of `keyward backup list`, with the changes after it, for the newest state
+    #[arg(long, value_name = "NAME")]
+    snapshot_name: Option<String>,
+    /// Restore although parts of the newest state are missing or damaged. The intact ones are merged
+    #[arg(long)]
+    accept_gaps: bool,
+    #[command(flatten)]
+    restore: RestoreArgs,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+pub async fn restore(connect: &ConnectArgs, mut args: RestoreFromStore) -> Result<(), Failure> {
+    let (store, downloads) = (args.store.open(connect)?, download_directory()?);
+    args.fetch(&store, downloads.path()).await?;
+    let contents = read_store(&store, &args.restore.header()?, downloads.path()).await?;
+    keyward_node::restore(connect, connect.output, &args.restore, Some(&contents)).await
+}
+
+impl RestoreFromStore {
+    async fn fetch(&mut self, store: &Store, directory: &Path) -> Result<(), Failure> {
+        let (mut file, later) = (directory.join("newest"), &mut self.restore.later);
+        let chain =
+            Chain::find(store, Choice { name: self.snapshot_name.as_deref(), at: None }, &file)
+                .await?;
+        if !self.accept_gaps {
+            chain.write_whole(&file).await?;
+        } else if let Some(gap) = chain.write(&file, Gaps::Stop).await?.gap {
+            let rest = directory.join("with-gaps");
+            chain.write(&rest, Gaps::Skip).await?;
+            later.with_gaps = Some((rest, gap));
+        }
+        if self.at.is_some() {
+            later.newest = Some(std::mem::replace(&mut file, directory.join("earlier")));
+            later.undo.clone_from(&self.undo);
+            Chain::find(store, Choice { name: None, at: self.at }, &file)
+                .await?
+                .write_whole(&file)
+                .await?;
+        }
+        self.restore.file = file;
+        // `read_store` warns of a manifest that cannot be read.
+        let kept = Manifest::read(store).await.ok().flatten().map(|it| it.kept).unwrap_or_default();
+        for other in layout::snapshots(store).await? {
+            if kept.contains(&other.object.name) && other.name() != chain.snapshot.name() {
+                errln!(
+                    "warning: {} is the end of an earlier history, and may have further keys. Unless it \
+                     was restored or merged before, fetch it with --name, and pass it as --merge",
+                    other.name()
+                );
+            }
+        }
+        Ok(())
+    }
+}

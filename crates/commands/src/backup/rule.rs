@@ -1,0 +1,63 @@
+//! `keyward backup rule` and `keyward backup status`.
+
+use clap::Subcommand;
+use keyward_client::Retry;
+use keyward_console::output::{date, print_done, print_fields};
+use keyward_console::{ConnectArgs, Failure};
+use keyward_proto::v1;
+use serde_json::json;
+
+/// The commands of `keyward backup rule`.
+#[derive(Subcommand)]
+pub enum RuleCommand {
+    /// Use new key material only once a job has stored it. Needs a recovery key, and a job with --follow
+    #[command(after_help = "Example:\n  keyward backup rule enable")]
+    Enable,
+    /// Use new key material at once, including what waits now. It is lost if all machines are
+    #[command(
+        after_help = "Example:\n  keyward backup rule lift --reason 'the store is down until Monday'"
+    )]
+    Lift {
+        /// Why, for the audit trail
+        #[arg(long, value_name = "TEXT")]
+        reason: String,
+    },
+}
+
+pub async fn set(connect: &ConnectArgs, command: RuleCommand) -> Result<(), Failure> {
+    let (enabled, reason, done) = match command {
+        RuleCommand::Enable => {
+            (true, String::new(), "all key material is in a backup, and new material waits for one")
+        }
+        RuleCommand::Lift { reason } => {
+            (false, reason, "new key material is used at once, until `keyward backup rule enable`")
+        }
+    };
+    let (client, request) = (connect.operator()?, v1::SetBackupRuleRequest { enabled, reason });
+    client
+        .snapshot(Retry::IfUnsent, request, |mut c, r| async move { c.set_backup_rule(r).await })
+        .await?;
+    print_done(connect.output, done);
+    Ok(())
+}
+
+pub async fn status(connect: &ConnectArgs) -> Result<(), Failure> {
+    let (client, request) = (connect.operator()?, v1::GetBackupStatusRequest {});
+    let call = client
+        .snapshot(Retry::Safe, request, |mut c, r| async move { c.get_backup_status(r).await });
+    let status = call.await?;
+    let time = |at: Option<prost_types::Timestamp>| json!(at.map(|at| date(Some(&at))));
+    let fields = [
+        ("RuleEnabled", json!(status.rule_enabled)),
+        ("UnstoredMaterials", json!(status.unstored_materials)),
+        ("UnstoredMaterialsSince", time(status.unstored_materials_since)),
+        ("UnstoredChanges", json!(status.unstored_changes)),
+        ("UnstoredChangesSince", time(status.unstored_changes_since)),
+        ("LastConfirmed", time(status.confirmed)),
+    ];
+    print_fields(connect.output, &fields);
+    status.blocked.map_or(Ok(()), |why| {
+        Err(Failure::new(format!("no key can be created or rotated: {why}"))
+            .next("see docs/operate/continuous-backup.md#if-the-job-or-the-store-is-down"))
+    })
+}
