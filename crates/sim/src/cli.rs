@@ -22,6 +22,7 @@ Examples:
   keyward-sim --access --seeds 0..50               50 seeds that also give and revoke access
   keyward-sim --upgrade --seeds 0..50              50 seeds with nodes of mixed versions
   keyward-sim --restores --seeds 0..50             50 seeds that return Regions to older state
+  keyward-sim --backups --seeds 0..50              50 seeds that restore from a continuous backup
   keyward-sim --founding --seeds 0..10000          peers that found a Region by themselves
   keyward-sim --scene unreachable-holder           200 seeds of one scene
   keyward-sim --seed 31 --without stale-disks,4    without stale disks and fault 4
@@ -72,6 +73,9 @@ struct Arguments {
     /// Simulates an operator who restores, recovers and promotes three Regions, and starts old disks.
     #[arg(long, conflicts_with_all = ["regions", "access", "retries", "web_identity", "upgrade", "founding", "scene", "growing", "faults"])]
     restores: bool,
+    /// Simulates a backup job and a store that fail, and then the loss of all machines.
+    #[arg(long, conflicts_with_all = ["regions", "access", "retries", "web_identity", "upgrade", "founding", "restores", "scene", "growing", "faults", "without", "shrink"])]
+    backups: bool,
     /// Plays one scene, without other faults.
     #[arg(long, value_name = "NAME", value_parser = parse_scene, conflicts_with_all = ["regions", "growing", "faults", "without", "shrink"])]
     scene: Option<Scene>,
@@ -236,6 +240,7 @@ pub fn main() -> ExitCode {
         upgrade: arguments.upgrade,
         founding: arguments.founding,
         restores: arguments.restores,
+        backups: arguments.backups,
         scene: arguments.scene,
         limits: Some(Limits::new(faults, arguments.jobs)),
     };
@@ -327,6 +332,9 @@ pub(crate) fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
     }
     if options.restores {
         command += " --restores";
+    }
+    if options.backups {
+        command += " --backups";
     }
     if let Some(scene) = options.scene {
         command += &format!(" --scene {}", scene.name());

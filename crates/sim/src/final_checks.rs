@@ -117,7 +117,8 @@ pub async fn replicas_agree(sim: &Simulation) {
 }
 
 fn compare_rows(sim: &Simulation) {
-    const TABLES: [Table; 17] = [
+    const TABLES: [Table; 18] = [
+        Table::WaitingMaterials,
         Table::IssuerKeys,
         Table::KeyStores,
         Table::Keys,

@@ -68,6 +68,8 @@ pub struct Options {
     pub founding: bool,
     /// Simulates an operator who returns three Regions to older state.
     pub restores: bool,
+    /// Simulates a continuous backup, and a restore from it.
+    pub backups: bool,
     /// Plays one scene, without other faults.
     pub scene: Option<Scene>,
     /// The limits of the run. The default fits `faults`, in a process with few other runs.
@@ -102,6 +104,9 @@ pub struct Outcome {
 pub fn run(seed: u64, options: &Options) -> Outcome {
     if options.founding {
         return crate::founding::run(seed);
+    }
+    if options.backups {
+        return regions::restores::disaster::run(seed, options);
     }
     if options.restores {
         return regions::restores::run(seed, options);

@@ -4,7 +4,9 @@
 //! One task takes one step after the other, so the [`oracle`] knows what callers saw before each
 //! image was taken. The three Regions have one machine each.
 
+mod backup_job;
 mod callers;
+pub mod disaster;
 mod oracle;
 mod returns;
 

@@ -41,6 +41,8 @@ struct Case {
     founding: bool,
     /// Whether the bug needs an operator who returns Regions to older state.
     restores: bool,
+    /// Whether the bug needs a continuous backup.
+    backups: bool,
     /// How long faults are injected, if the seed does not decide it.
     faults: Option<Duration>,
     /// The scene that the bug needs.
@@ -57,6 +59,7 @@ const fn case(bug: Bug, violation: &'static str) -> Case {
         upgrade: false,
         founding: false,
         restores: false,
+        backups: false,
         faults: None,
         scene: None,
     }
@@ -107,6 +110,7 @@ impl Case {
             upgrade: self.upgrade,
             founding: self.founding,
             restores: self.restores,
+            backups: self.backups,
             faults: self.faults,
             scene: self.scene,
             ..Options::default()
@@ -202,6 +206,7 @@ const FOUND: &[Case] = &[
     restores(Bug::LaterMaterialIgnored, "A KEY IS LOST"),
     restores(Bug::CopyConfirmsMaterial, "A MATERIAL ENCRYPTS TOO EARLY"),
     restores(Bug::LostRestrictionOverwritten, "A DENIED CALLER IS ADMITTED"),
+    Case { backups: true, ..case(Bug::UsedBeforeStored, "USED BEFORE IT WAS STORED") },
     regions(Bug::DeletionNotReported, "REGIONS DIFFER"),
     regions(Bug::PageSkips, "REGIONS DIFFER"),
     regions(Bug::EarlyAcknowledgement, "A MATERIAL ENCRYPTS TOO EARLY"),

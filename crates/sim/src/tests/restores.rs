@@ -21,3 +21,16 @@ fn no_return_to_older_state_loses_a_key_or_undoes_a_revocation() {
     assert!(happened.iter().all(|count| *count > SEEDS), "{sum:?}");
     assert_eq!(run(7, &options), run(7, &options));
 }
+
+#[test]
+fn every_ciphertext_decrypts_after_a_restore_from_a_continuous_backup() {
+    let options = Options { backups: true, ..Options::default() };
+    let mut sum = Counters::default();
+    for seed in 0..SEEDS / 2 {
+        let outcome = run(seed, &options);
+        assert!(outcome.violations.is_empty(), "--backups --seed {seed}: {:?}", outcome.violations);
+        sum.add(&outcome.counters);
+    }
+    assert!(sum.rotated > SEEDS && sum.decrypted_elsewhere > SEEDS, "{sum:?}");
+    assert_eq!(run(7, &options), run(7, &options));
+}

@@ -43,7 +43,11 @@ fn strict_policy() -> String {
 }
 
 impl Regions {
-    async fn succeeds(&self, at: usize, request: impl Into<Request>) -> Option<Response> {
+    pub(super) async fn succeeds(
+        &self,
+        at: usize,
+        request: impl Into<Request>,
+    ) -> Option<Response> {
         self.model.lock().counters.calls += 1;
         self.call_region(at, request.into(), TIMEOUT).await?.ok()
     }
@@ -53,7 +57,12 @@ impl Regions {
         described_key(&self.succeeds(at, request).await?).cloned()
     }
 
-    async fn opens(&self, caller: &Arc<Caller>, at: usize, sample: &MultiRegionSample) -> bool {
+    pub(super) async fn opens(
+        &self,
+        caller: &Arc<Caller>,
+        at: usize,
+        sample: &MultiRegionSample,
+    ) -> bool {
         let request = DecryptRequest { ciphertext_blob: sample.blob.clone(), ..Default::default() };
         let result = self.call_region_as(caller, at, request.into(), TIMEOUT).await;
         matches!(&result, Some(Ok(Response::Decrypt(it))) if it.plaintext == sample.plaintext)
@@ -66,7 +75,11 @@ impl Regions {
     }
 
     /// Encrypts with a key, and returns the id of the material too.
-    async fn sample(&self, at: usize, key: KeyId) -> Option<(String, MultiRegionSample)> {
+    pub(super) async fn sample(
+        &self,
+        at: usize,
+        key: KeyId,
+    ) -> Option<(String, MultiRegionSample)> {
         let plaintext = key.bytes().to_vec();
         let request = EncryptRequest {
             key_id: key.to_string(),

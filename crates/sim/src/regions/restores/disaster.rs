@@ -1,0 +1,247 @@
+//! A Region under the backup rule loses all its machines at a random moment, and is restored from its
+//! store with the recovery key (`docs/internals/simulation.md`, "Continuous backup").
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::{Either, join_all, select};
+use keyward_api::{
+    CreateKeyRequest, ListKeysRequest, ReplicateKeyRequest, Response, RotateKeyOnDemandRequest,
+};
+use keyward_env::OsEntropy;
+use keyward_hsm::{
+    ARENA_BYTES_MIN, ArenaConfig, CanonicalContext, Hsm, HsmConfig, MemoryRoot, ParsedCiphertext,
+    RecoverySecret, SealedToken,
+};
+use keyward_model::KeyId;
+use keyward_snapshot::{Reader, RowControl, SnapshotError};
+use keyward_state::{Batch, MemStore, RestorePlan, State, Store, Table, preview_restore};
+use parking_lot::Mutex;
+
+use super::TIMEOUT;
+use super::backup_job::{BackupStore, Job};
+use crate::cluster::{CrashKind, operator};
+use crate::faults::FaultSchedule;
+use crate::regions::callers::MultiRegionChange;
+use crate::regions::{MultiRegionSample, Regions, RegionsPlan};
+use crate::rng::{RngStream, SimRng};
+use crate::runtime::World;
+use crate::simulation::described_key;
+use crate::{Options, Outcome, sleep};
+
+/// The Region that is lost, and one that replicates keys to it.
+const LOST: usize = 0;
+const OTHER: usize = 1;
+const NODES: usize = 3;
+const CALLERS: u32 = 3;
+const RECOVERY_KEY: [u8; 32] = [7; 32];
+
+struct Disaster {
+    seed: u64,
+    regions: Arc<Regions>,
+    store: Arc<Mutex<BackupStore>>,
+    /// One ciphertext of each material that callers have received.
+    samples: Mutex<BTreeMap<String, MultiRegionSample>>,
+}
+
+/// Runs one seed.
+#[must_use]
+pub fn run(seed: u64, options: &Options) -> Outcome {
+    let (plan, world) = (RegionsPlan::calm(seed, [NODES, 1, 1]), World::new(seed, 0));
+    let regions =
+        Regions::new(seed, &plan, &world, FaultSchedule::without(options.without.clone()));
+    let (store, samples) = Default::default();
+    let disaster = Disaster { seed, regions: Arc::clone(&regions), store, samples };
+    regions.run_within(options.limits(), async move {
+        if let Err(why) = disaster.play().await {
+            disaster.regions.add_violation(why);
+        }
+    });
+    regions.outcome(seed)
+}
+
+fn recovery_key() -> RecoverySecret {
+    RecoverySecret::from_bytes(&RECOVERY_KEY).expect("a recovery key")
+}
+
+impl Disaster {
+    fn rng(&self, number: u32) -> SimRng {
+        SimRng::new(self.seed, RngStream::Fault(number))
+    }
+
+    async fn play(&self) -> Result<(), String> {
+        self.regions.set_up().await?;
+        let (cluster, mut rng) = (&self.regions.clusters[LOST], self.rng(0));
+        let jobs = (1..=1 + u32::from(rng.permille(400))).map(|number| {
+            Job {
+                cluster: Arc::clone(cluster),
+                store: Arc::clone(&self.store),
+                rng: self.rng(number),
+            }
+            .run()
+        });
+        let life = async {
+            self.enable_rule().await?;
+            let callers = join_all((0..CALLERS).map(|number| self.call(self.rng(10 + number))));
+            select(pin!(self.disturb(&mut rng)), callers).await;
+            Ok(())
+        };
+        if let Either::Left((Err(why), _)) = select(pin!(life), join_all(jobs)).await {
+            return Err(why);
+        }
+        if let Some(failure) = cluster.failures().first() {
+            return Err(format!("A NODE FAILED: {failure}"));
+        }
+        self.check_restore()
+    }
+
+    async fn enable_rule(&self) -> Result<(), String> {
+        let mut result = Ok(());
+        for _ in 0..20 {
+            let enabled = self.regions.clusters[LOST].operate(0, |kms| async move {
+                let (who, cluster, key) = (operator(), &kms.cluster, recovery_key().public_key());
+                kms.operate("SetRecoveryKey", &who, TIMEOUT, |call| {
+                    cluster.set_recovery_key(call, &key, None)
+                })
+                .await?;
+                kms.operate("SetBackupRule", &who, TIMEOUT, |call| {
+                    cluster.set_backup_rule(call, true, "")
+                })
+                .await
+            });
+            result = enabled.await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result.map_err(|why| format!("THE RULE STAYS OFF: {why}"))
+    }
+
+    /// Injects faults until the moment of the disaster.
+    async fn disturb(&self, rng: &mut SimRng) {
+        let cluster = &self.regions.clusters[LOST];
+        for _ in 0..2 + rng.below(14) {
+            let node = rng.index(NODES);
+            self.store.lock().is_down = rng.permille(250);
+            match rng.below(5) {
+                0 if cluster.running(node).is_some() => cluster.restart_soon(node, CrashKind::Kill),
+                1 => {
+                    let rotated = cluster.operate(node, |kms| async move {
+                        kms.operate("RotateDomainKey", &operator(), TIMEOUT, |call| {
+                            kms.cluster.rotate_domain_key(call)
+                        })
+                        .await
+                    });
+                    drop(rotated.await);
+                }
+                _ => {}
+            }
+            sleep(rng.between_ms(0, 2000)).await;
+        }
+    }
+
+    /// Changes and uses keys for ever. It lists them, and so also tries those whose creation has not ended.
+    async fn call(&self, mut rng: SimRng) {
+        let regions = &self.regions;
+        loop {
+            sleep(rng.between_ms(1, 80)).await;
+            let request = ListKeysRequest { limit: Some(1000), marker: None };
+            let Some(Response::ListKeys(listed)) = &regions.succeeds(LOST, request).await else {
+                continue;
+            };
+            let keys: Vec<KeyId> = listed.keys.iter().flat_map(|key| key.key_id.parse()).collect();
+            let used: BTreeSet<_> = self.samples.lock().values().map(|sample| sample.key).collect();
+            let unused: Vec<_> = keys.iter().copied().filter(|key| !used.contains(key)).collect();
+            match (rng.below(12), (!keys.is_empty()).then(|| rng.pick(&keys))) {
+                (0 | 1, _) | (_, None) => {
+                    drop(regions.succeeds(LOST, CreateKeyRequest::default()).await)
+                }
+                (2, _) => drop(self.replicate_new_key().await),
+                (3 | 4, Some(key)) => {
+                    let request =
+                        RotateKeyOnDemandRequest { key_id: key.to_string(), ..Default::default() };
+                    let rotated = regions
+                        .succeeds(if key.is_multi_region() { OTHER } else { LOST }, request)
+                        .await;
+                    regions.model.lock().counters.rotated += u64::from(rotated.is_some());
+                    self.encrypt(key).await;
+                }
+                (5, Some(key)) => drop(
+                    regions
+                        .change(LOST, &MultiRegionChange::SetEnabled(key, rng.permille(600)))
+                        .await,
+                ),
+                (6..=8, _) if !unused.is_empty() => self.encrypt(rng.pick(&unused)).await,
+                (_, Some(key)) => self.encrypt(key).await,
+            }
+        }
+    }
+
+    async fn replicate_new_key(&self) -> Option<Response> {
+        let request = CreateKeyRequest { multi_region: Some(true), ..Default::default() };
+        let key_id = described_key(&self.regions.succeeds(OTHER, request).await?)?.key_id.clone();
+        let replica_region = self.regions.name(LOST).to_string();
+        self.regions
+            .succeeds(OTHER, ReplicateKeyRequest { key_id, replica_region, ..Default::default() })
+            .await
+    }
+
+    async fn encrypt(&self, key: KeyId) {
+        let sample = self.regions.sample(LOST, key).await;
+        self.samples.lock().extend(sample);
+    }
+
+    /// Checks that every ciphertext decrypts, in an HSM that has none of the Region's roots.
+    fn check_restore(&self) -> Result<(), String> {
+        let (hsm, rows, state) =
+            self.restore().map_err(|why| format!("THE BACKUP DOES NOT RESTORE: {why}"))?;
+        for (material, sample) in &*self.samples.lock() {
+            let decrypt = || {
+                let blob = ParsedCiphertext::parse(&sample.blob).ok()?;
+                let id = state.key(&sample.key)?.material(&blob.material_id())?.id;
+                let token = SealedToken::from_bytes(rows.get(Table::Tokens, id.bytes()).ok()??);
+                let key = hsm.unseal(sample.key, id, &token).ok()?;
+                Some(
+                    hsm.decrypt(&key, &blob, &CanonicalContext::new([]).ok()?)
+                        .ok()?
+                        .into_unprotected(),
+                )
+            };
+            if decrypt().as_ref() != Some(&sample.plaintext) {
+                return Err(format!(
+                    "USED BEFORE IT WAS STORED: material {material} of {}",
+                    sample.key
+                ));
+            }
+            self.regions.model.lock().counters.decrypted_elsewhere += 1;
+        }
+        Ok(())
+    }
+
+    fn restore(&self) -> Result<(Arc<Hsm>, MemStore, State), Box<dyn Error>> {
+        // Opening draws no random numbers, so the seed still decides everything.
+        let entropy = Arc::new(OsEntropy);
+        let root = Arc::new(MemoryRoot::new(b"a new machine", entropy.clone(), true)?);
+        let arena = ArenaConfig { bytes: ARENA_BYTES_MIN, grows: false, allow_unlocked: true };
+        let hsm = Hsm::new(root, entropy, &HsmConfig { cache_max_entries: 64, arena })?;
+        let file = self.store.lock().fetch()?;
+        let mut reader = Reader::open(&file[..])?;
+        let headers = reader.part_headers().chain([reader.header()]);
+        for recovery in headers.filter_map(|header| header.recovery.as_ref()) {
+            hsm.open_recovered(&recovery_key(), &recovery.domain_keys()?)?;
+        }
+        reader.open_parts(&hsm)?;
+        let (opener, mut batch) =
+            (hsm.open_file_key(&reader.header().file_key()?)?, Batch::default());
+        reader.rows::<SnapshotError>(opener, &mut |table, key, value| {
+            batch.put(table, key, value.to_vec());
+            Ok(RowControl::Continue)
+        })?;
+        let rows = MemStore::default();
+        rows.write(batch, true)?;
+        let (state, _) = preview_restore(&State::load(&rows)?, &RestorePlan::default())?;
+        Ok((hsm, rows, state))
+    }
+}
