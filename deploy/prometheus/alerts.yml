@@ -381,6 +381,28 @@ groups:
             hand.
           manual: operate/scheduled-backups.md
 
+      - alert: KeywardBackupBlocksKeys
+        expr: max by (kms_region) (keyward_backup_lag_seconds * keyward_backup_rule_enabled * keyward_lease_serving) > 60
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.kms_region }} can neither create nor rotate keys, because no backup job follows it"
+          description: >-
+            Existing keys work, but new revocations are in no backup. Run `keyward backup status`, and read the errors
+            of the job.
+          manual: operate/continuous-backup.md#if-the-job-or-the-store-is-down
+
+      - alert: KeywardKeysWithoutBackup
+        expr: max by (kms_region) (keyward_backup_unstored_material_age_seconds * keyward_lease_serving) > 2 * 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Key material of {{ $labels.kms_region }} has been in no backup for {{ $value | humanizeDuration }}"
+          description: >-
+            If its machines are lost, so is all that this material has encrypted. Run `keyward backup run` now, and
+            then with `--follow`.
+          manual: operate/continuous-backup.md
+
       - alert: KeywardAuditCopyOld
         expr: |-
           time() - max by (kms_region) (keyward_backup_audit_timestamp_seconds) > 26 * 3600

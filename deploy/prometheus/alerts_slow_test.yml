@@ -52,6 +52,48 @@ tests:
         eval_time: 27h
         exp_samples: []
 
+  - name: KeywardBackupBlocksKeys
+    interval: 1m
+    input_series:
+      - series: keyward_lease_serving{kms_region="bad", instance="n1"}
+        values: 1x250
+      - series: keyward_lease_serving{kms_region="good", instance="n1"}
+        values: 1x250
+      - series: keyward_backup_lag_seconds{kms_region="bad", instance="n1"}
+        values: 0+60x250
+      - series: keyward_backup_lag_seconds{kms_region="good", instance="n1"}
+        values: 0+60x250
+      - series: keyward_backup_rule_enabled{kms_region="bad", instance="n1"}
+        values: 1x250
+      - series: keyward_backup_rule_enabled{kms_region="good", instance="n1"}
+        values: 0x250
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardBackupBlocksKeys", alertstate="firing", kms_region="bad"})
+        eval_time: 4h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardBackupBlocksKeys", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 4h
+        exp_samples: []
+
+  - name: KeywardKeysWithoutBackup
+    interval: 1m
+    input_series:
+      - series: keyward_lease_serving{kms_region="bad", instance="n1"}
+        values: 1x250
+      - series: keyward_lease_serving{kms_region="good", instance="n1"}
+        values: 1x250
+      - series: keyward_backup_unstored_material_age_seconds{kms_region="bad", instance="n1"}
+        values: 0+60x250
+      - series: keyward_backup_unstored_material_age_seconds{kms_region="good", instance="n1"}
+        values: 3600x250
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardKeysWithoutBackup", alertstate="firing", kms_region="bad"})
+        eval_time: 4h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardKeysWithoutBackup", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 4h
+        exp_samples: []
+
   - name: KeywardAuditCopyOld
     interval: 1m
     input_series:

@@ -18,7 +18,7 @@ from containers import Container, unique_name
 from programs import program
 from support import TIMEOUT_SECONDS, reserve_ports, run, wait_until
 
-CONTROLLERS = "statefulset,job,cronjob,disruption,serviceaccount,garbagecollector,pvc-protection"
+CONTROLLERS = "statefulset,deployment,replicaset,job,cronjob,disruption,serviceaccount,garbagecollector,pvc-protection"
 GROUPS = {"statefulsets": "apis/apps/v1", "jobs": "apis/batch/v1", "poddisruptionbudgets": "apis/policy/v1"}
 
 
@@ -314,15 +314,19 @@ class Kubelet:
     def start(self, pod):
         """Starts a pod with one container, and returns that."""
         self._connect(pod)
-        (spec,) = pod["spec"]["containers"]
-        container = self.running[pod["metadata"]["name"]] = self._start(pod, spec, self.sync_volumes(pod))
+        (spec,), volumes = pod["spec"]["containers"], self.sync_volumes(pod)
+        self._run_to_end(pod, pod["spec"].get("initContainers", []), volumes)
+        container = self.running[pod["metadata"]["name"]] = self._start(pod, spec, volumes)
         return container
 
     def complete(self, pod):
         """Runs the containers of a Job's pod one after the other, and returns their output."""
         self._connect(pod)
-        volumes, output = self.sync_volumes(pod), ""
-        for spec in pod["spec"]["initContainers"] + pod["spec"]["containers"]:
+        return self._run_to_end(pod, pod["spec"]["initContainers"] + pod["spec"]["containers"], self.sync_volumes(pod))
+
+    def _run_to_end(self, pod, specs, volumes):
+        output = ""
+        for spec in specs:
             container = self._start(pod, spec, volumes)
             status = container.process.wait(TIMEOUT_SECONDS)
             output += container.log.read_text()

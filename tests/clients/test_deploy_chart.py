@@ -112,6 +112,14 @@ class Release:
     def run_job(self, name):
         return self.kubelet.complete(self.namespace.pod_of_job(name))
 
+    def follow(self):
+        """Starts the pod that stores each change, and returns its name."""
+        (pod,) = wait_until(lambda: self.namespace.get("pods", "?labelSelector=keyward/follows")["items"])
+        container = self.kubelet.start(pod)
+        wait_until(lambda: "AuditRecords" in container.log.read_text())
+        assert self.keyward("backup", "status")["RuleEnabled"]
+        return pod["metadata"]["name"]
+
     def back_up(self, job):
         self.namespace.kubectl("create", "job", job, "--from=cronjob/keyward-backup")
         return self.run_job(job)
@@ -232,7 +240,7 @@ def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
     release.write("bootstrap.secret", namespace.secret("keyward-bootstrap")["bootstrap.secret"])
     release.write("operator.key", namespace.secret("keyward-operator")["operator.key"])
     release.claim("--recovery-key=recovery.key")
-    app = release.access_key()
+    app, follower = release.access_key(), release.follow()
     key = release.kms(app, NODES[0], "create_key")["KeyMetadata"]["KeyId"]
     blob = release.kms(app, NODES[1], "encrypt", KeyId=key, Plaintext=b"kept")["CiphertextBlob"]
 
@@ -265,8 +273,10 @@ def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
     release.back_up("scheduled")
     run(release.binary, "backup", "verify", "--from", kubelet.claim("keyward-backups") / REGION)
 
-    # All volumes are lost. The empty pods found nothing.
-    kubelet.stop(*NODES, "keyward-3")
+    # All volumes are lost, and no snapshot has this key. The empty pods found nothing.
+    key = release.kms(app, NODES[0], "create_key")["KeyMetadata"]["KeyId"]
+    blob = release.kms(app, NODES[1], "encrypt", KeyId=key, Plaintext=b"kept")["CiphertextBlob"]
+    kubelet.stop(follower, *NODES, "keyward-3")
     for name in [*NODES, "keyward-3"]:
         kubelet.lose_volume(name)
     release.upgrade("replicas=3")
@@ -291,6 +301,7 @@ def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
         release.invite(name)
     assert_served(*NODES)
     release.back_up("after-restore")
+    release.follow()
 
 
 @needs_root
@@ -306,6 +317,7 @@ def test_the_repairs_of_the_page_run_twice_and_lose_nothing_with_a_wrong_key(rel
     release.write("bootstrap.secret", namespace.secret("keyward-bootstrap")["bootstrap.secret"])
     release.write("operator.key", namespace.secret("keyward-operator")["operator.key"])
     release.claim("--recovery-key=recovery.key")
+    release.keyward("backup", "rule", "lift", "--reason=some keys shall be only on the volumes")
     release.upgrade("bootstrap.found=false")
     app, blobs = release.access_key(), []
 
@@ -404,7 +416,7 @@ def test_existing_secrets_a_passphrase_a_company_certificate_and_s3(release, nam
         "root": {"passphraseSecret": "root"},
         "certificateSecret": "company",
         "lockedMemory": "required",
-        "backup": {"keySecret": "prepared", "keepSnapshots": 2, "s3": {**s3, "allowHttp": True}},
+        "backup": {"keySecret": "prepared", "keepSnapshots": 2, "s3": {**s3, "allowHttp": True, "sse": "AES256"}},
         "settings": {"audit": {"keep_bytes": 100_000_000_000}, "observe": {"log_format": "json"}, "timers": "quick"},
         # As on platforms that assign the ids: only a supplementary group has access to the secrets.
         "podSecurityContext": {"runAsUser": 70001, "runAsGroup": 70002, "fsGroup": 70003},

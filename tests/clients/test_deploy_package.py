@@ -71,7 +71,7 @@ def test_lintian_finds_no_error(packages):
 
 def test_installing_starts_nothing_and_brings_all_files(machine):
     timers = ["keyward-backup.timer", "keyward-rehearsal.timer"]
-    for name in ["keyward.service", *timers, "keyward-kubernetes-plugin.service"]:
+    for name in ["keyward.service", *timers, "keyward-backup-follow.service", "keyward-kubernetes-plugin.service"]:
         assert machine.shell(f"systemctl is-active {name}").stdout == "inactive\n"
         assert machine.shell(f"systemctl is-enabled {name}").stdout == "disabled\n"
     assert machine.run("systemd-analyze verify --man=no /lib/systemd/system/keyward* 2>&1") == ""

@@ -252,10 +252,10 @@ def decrypts(aws, tmp_path):
 
 @pytest.fixture
 def backups(site, printed):
-    """Pauses the hourly backup, and returns a function that lists the files of the store."""
-    site.operator("systemctl stop keyward-backup.timer keyward-backup")
+    """Pauses the backup job, and returns a function that lists the files of the store."""
+    site.operator("systemctl stop keyward-backup-follow keyward-backup")
     yield lambda: site.operator("find /var/backups/keyward -type f | sort")
-    site.operator("systemctl start keyward-backup.timer")
+    site.operator("systemctl start keyward-backup-follow; until keyward backup status; do sleep 1; done")
 
 
 def findings(diagnosis):
@@ -272,7 +272,7 @@ def test_the_nodes_start_at_boot_and_have_neither_peers_nor_private_keys_of_othe
 
 
 def test_the_backup_is_scheduled_whole_and_opens_with_the_recovery_key(site, printed):
-    assert site.operator("systemctl is-active keyward-backup.timer") == "active"
+    assert site.operator("systemctl is-active keyward-backup-follow") == "active"
     assert re.findall(r"^node-(\d) +\d +intact", printed[5], re.MULTILINE) == ["1", "2", "3"]
     assert re.search(r"^OpenedWith +recovery key", printed[5], re.MULTILINE)
     assert re.search(r"^Restores +true", printed[5], re.MULTILINE)
@@ -361,7 +361,6 @@ def test_the_backup_and_the_recovery_key_replace_all_nodes(site, aws, tmp_path):
     checks = []
     for loss in ["first", "second"]:
         checks.append(encrypt_with_new_key(aws, tmp_path / loss))
-        site.operator("systemctl start keyward-backup")
         site.replace(*NODES)
         site.repair("All nodes")
         assert all(decrypts() for decrypts in checks)
@@ -381,7 +380,6 @@ def test_a_repair_that_is_pasted_again_leaves_the_working_region_alone(site, dec
 
 
 def test_a_restore_stops_at_a_failed_step_and_can_be_pasted_again(site, decrypts, backups):
-    site.operator("systemctl start keyward-backup")
     site.replace(*NODES)
     before = backups()
     site.operator("keyward cluster prepare other; mv region/recovery.key right.key; mv other/recovery.key region/")

@@ -61,6 +61,9 @@ storage:
 
 backup:
   enabled: true
+  # A Deployment stores each change. A Region that is founded with this and a recoveryKey has the backup rule: it uses a new
+  # key only once that is stored. Before you switch this off, run `keyward backup rule lift`.
+  follow: true
   schedule: "0 * * * *"
   # null: the default of `keyward backup run`.
   keepSnapshots: null
@@ -80,6 +83,9 @@ backup:
     credentialsSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
     caSecret: ""        # a Secret with ca.crt; default: the public authorities
     allowHttp: false
+    virtualHosted: false
+    sse: ""             # AES256 or aws:kms, if the policy of the bucket demands the header
+    sseKey: ""
   resources:
     requests: {cpu: 100m, memory: 128Mi}
 

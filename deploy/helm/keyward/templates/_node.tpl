@@ -35,6 +35,9 @@
 }}
 {{- if .Values.recoveryKey }}
 {{- $_ := set $settings.bootstrap "recovery_key" "/etc/keyward/founding/recovery.pub" }}
+{{- if and .Values.backup.enabled .Values.backup.follow }}
+{{- $_ := set $settings.bootstrap "backup_rule" true }}
+{{- end }}
 {{- end }}
 {{- if .Values.certificateSecret }}
 {{- $_ := set $settings.aws "certificate" "/etc/keyward/certificate/tls.crt" }}

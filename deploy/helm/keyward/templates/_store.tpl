@@ -9,6 +9,11 @@
 {{- if $s3.allowHttp }}
 - {name: KEYWARD_BACKUP_S3_ALLOW_HTTP, value: "true"}
 {{- end }}
+{{- range $key, $value := pick $s3 "sse" "sseKey" "virtualHosted" }}
+{{- if $value }}
+- {name: KEYWARD_BACKUP_S3_{{ snakecase $key | upper }}, value: {{ quote $value }}}
+{{- end }}
+{{- end }}
 {{- if $s3.caSecret }}
 - {name: KEYWARD_BACKUP_S3_CA, value: /etc/keyward/store-ca/ca.crt}
 {{- end }}

@@ -1,16 +1,29 @@
-{{- define "keyward.backupJob" -}}
+{{/* Takes the root context, and whether the pod follows the Region until it is stopped. */}}
+{{- define "keyward.backupPod" -}}
+{{- $follows := last . -}}
+{{- with first . -}}
 {{- $backup := .Values.backup -}}
 {{- $endpoint := print (include "keyward.host" .) ":" .Values.service.grpcPort -}}
-backoffLimit: 3
-# A job that hangs would keep all later ones from starting.
-activeDeadlineSeconds: 21600
 template:
   metadata:
     labels: {{- include "keyward.labels" . | nindent 6 }}
       app.kubernetes.io/component: backup
+      {{- if $follows }}
+      keyward/follows: "true"
+      {{- end }}
   spec:
     {{- include "keyward.pod" . | nindent 4 }}
-    restartPolicy: Never
+    restartPolicy: {{ $follows | ternary "Always" "Never" }}
+    {{- if and $backup.follow (not $backup.s3.url) }}
+    # Only one machine at a time can mount the volume.
+    affinity:
+      podAffinity:
+        requiredDuringSchedulingIgnoredDuringExecution:
+          - topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels: {{- include "keyward.labels" . | nindent 16 }}
+                app.kubernetes.io/component: backup
+    {{- end }}
     initContainers:
       # Waits for the Region, and fetches its CA file and the certificate for the job's key.
       - name: claim
@@ -30,7 +43,12 @@ template:
     containers:
       - name: backup
         {{- include "keyward.container" . | nindent 8 }}
+        {{- if $follows }}
+        # The CronJob takes the other snapshots. This pod claims only once, so it renews its certificate.
+        args: [backup, run, --follow, --every=1d]
+        {{- else }}
         args: [backup, run, --no-renew]
+        {{- end }}
         env:
           - {name: KEYWARD_ENDPOINTS, value: {{ quote $endpoint }}}
           - {name: KEYWARD_CA, value: /tmp/identity/ca.pem}
@@ -51,6 +69,14 @@ template:
       {{- include "keyward.secretVolume" (list "backup" ($backup.keySecret | default (print (include "keyward.name" .) "-backup")) "backup.key") | nindent 6 }}
       {{- include "keyward.storeVolumes" . | nindent 6 }}
 {{- end }}
+{{- end }}
+
+{{- define "keyward.backupJob" -}}
+backoffLimit: 3
+# A job that hangs would keep all later ones from starting.
+activeDeadlineSeconds: 21600
+{{ include "keyward.backupPod" (list . false) }}
+{{- end }}
 
 {{- $backup := .Values.backup }}
 {{- if $backup.enabled }}
@@ -63,6 +89,18 @@ spec:
   suspend: {{ not (empty .Values.restore.keySecret) }}
   jobTemplate:
     spec: {{- include "keyward.backupJob" . | nindent 6 }}
+{{- if $backup.follow }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{- include "keyward.metadata" (list . "-backup-follow") | nindent 2 }}
+spec:
+  replicas: {{ empty .Values.restore.keySecret | ternary 1 0 }}
+  selector:
+    matchLabels: {{- include "keyward.labels" . | nindent 6 }}
+      keyward/follows: "true"
+  {{- include "keyward.backupPod" (list . true) | nindent 2 }}
+{{- end }}
 {{- if and .Release.IsInstall .Values.bootstrap.found }}
 ---
 # Shows at once whether the store works. It also binds the volume, which `helm install --wait` waits for.
