@@ -167,6 +167,13 @@ BENCHMARKS = [
         "`keyward snapshot restore` with a recovery key. With a merge, half of the keys come from a later snapshot.",
         ["make", "bench-restore"],
     ),
+    Benchmark(
+        "follow",
+        "Continuous backup",
+        "Three nodes under the backup rule, against the same nodes without a job. The store is a directory, and the"
+        " client is Python's gRPC on the same machine.",
+        ["make", "bench-follow"],
+    ),
     region("start", "Start", "The time until `keyward dev up` is ready."),
     region("kills", "Node failures", "Three nodes, of which one stops."),
 ]

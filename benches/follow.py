@@ -1,0 +1,129 @@
+"""Measures what the backup rule costs, and what a following job needs. Fails if a target is missed.
+
+The same three nodes without a job, measured in the same run, are the baseline. The store is a directory.
+"""
+
+import argparse
+import concurrent.futures
+import os
+import statistics
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import figures
+from console import log, report, send_all
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/clients"))
+import backup_support  # type: ignore[import-not-found]
+import stubs  # type: ignore[import-not-found]
+import support  # type: ignore[import-not-found]
+
+CLIENTS, CALLS_EACH, SINGLE_CALLS, IDLE_CALLS, ENCRYPTIONS = 64, 50, 200, 5, 50_000
+# After this pause, CreateKey first tests whether the job runs.
+IDLE_SECONDS = 1.2
+KEYS = 100_000
+
+
+class Speed(NamedTuple):
+    latency_ms: float
+    idle_latency_ms: float
+    rate: float
+    encrypt_cpu: float
+
+
+def cpu_seconds(pids: list[str]) -> float:
+    ticks = (Path(f"/proc/{pid}/stat").read_text().rsplit(")")[-1].split()[11:13] for pid in pids)
+    return sum(int(user) + int(system) for user, system in ticks) / os.sysconf("SC_CLK_TCK")
+
+
+class Region:
+    def __init__(self, regions: Any) -> None:
+        self.kms = stubs.services.KeyServiceStub(stubs.channels(regions.env[support.REGION])[0])
+        self.nodes: list[str] = support.run("pgrep", "-f", "--", f"--config {regions.data}/").split()
+        self.keys: list[str] = []
+
+    def create(self, pause: float = 0) -> float:
+        """Returns the milliseconds of one CreateKey."""
+        time.sleep(pause)
+        began = time.monotonic()
+        response = self.kms.CreateKey(stubs.messages.CreateKeyRequest(), timeout=60, wait_for_ready=True)
+        self.keys.append(response.KeyMetadata.KeyId)
+        return (time.monotonic() - began) * 1000
+
+    def fill(self, count: int) -> None:
+        requests = [stubs.messages.CreateKeyRequest()] * (count - len(self.keys))
+        self.keys += [response.KeyMetadata.KeyId for response in send_all(self.kms.CreateKey.future, requests)]
+        log(f"{len(self.keys):,} keys")
+
+    def speed(self) -> Speed:
+        latency = statistics.median(self.create() for _ in range(SINGLE_CALLS))
+        idle_latency = statistics.median(self.create(IDLE_SECONDS) for _ in range(IDLE_CALLS))
+        began = time.monotonic()
+        with concurrent.futures.ThreadPoolExecutor(CLIENTS) as pool:
+            rate = len(list(pool.map(self.create, [0] * CLIENTS * CALLS_EACH))) / (time.monotonic() - began)
+        request, cpu = stubs.messages.EncryptRequest(KeyId=self.keys[0], Plaintext=bytes(32)), cpu_seconds(self.nodes)
+        calls = sum(1 for _ in send_all(self.kms.Encrypt.future, [request] * ENCRYPTIONS))
+        return Speed(latency, idle_latency, rate, (cpu_seconds(self.nodes) - cpu) / calls)
+
+    def change(self, job: Any, pid: int) -> tuple[float, float]:
+        """Returns the milliseconds of CPU time in nodes and job, and the stored bytes, for one new key."""
+        processes = [*self.nodes, str(pid)]
+        known, cpu = set(job.parts()), cpu_seconds(processes)
+        for _ in range(SINGLE_CALLS):
+            self.create()
+        used, stored = cpu_seconds(processes) - cpu, sum(part.stat().st_size for part in set(job.parts()) - known)
+        return used * 1000 / SINGLE_CALLS, stored / SINGLE_CALLS
+
+
+def peak_megabytes(pid: int) -> float:
+    return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) * 1024 / 1e6
+
+
+def measure(regions: Any, directory: Path, keys: int) -> list[bool]:
+    regions.keyward("quota", "budget", "set", f"--account={support.ACCOUNT}", "--limit=4GiB")
+    regions.keyward("recovery-key", "create", str(directory / "recovery.key"))
+    regions.keyward("recovery-key", "set", str(directory / "recovery.key.pub"))
+    region, job = Region(regions), backup_support.Job(regions, directory)
+    base = region.speed()
+    with job.following() as process:
+        regions.keyward("backup", "rule", "enable")
+        ruled = region.speed()
+        region.fill(keys // 10 - SINGLE_CALLS)
+        few = region.change(job, process.pid)
+        region.fill(keys - SINGLE_CALLS)
+        peak = peak_megabytes(process.pid)
+    with job.following() as process:
+        many, peak = region.change(job, process.pid), max(peak, peak_megabytes(process.pid))
+    met = []
+    for name, before, after in [("one after the other", base[0], ruled[0]), ("after a pause", base[1], ruled[1])]:
+        shown = f"{after:.1f} ms; without a job {before:.1f} ms"
+        met.append(report(f"CreateKey, {name}", shown, "100 ms more", after - before <= 100))
+    share, encrypt = ruled.rate / base.rate, ruled.encrypt_cpu / base.encrypt_cpu
+    met.append(report(f"CreateKey, {CLIENTS} clients", f"{ruled.rate:.0f}/s; {share:.2f} x", "0.5 x", share >= 0.5))
+    met.append(report("Encrypt, CPU time of the nodes", f"{encrypt:.2f} x", "1.1 x", encrypt <= 1.1))
+    for name, unit, before, after in zip(["CPU time", "stored"], ["ms", "bytes"], few, many, strict=True):
+        shown = f"{after:.0f} {unit}; {after / before:.2f} x that with a tenth of the keys"
+        met.append(report(f"a new key among {keys:,}, {name}", shown, "1.2 x", after / before <= 1.2))
+    return [*met, report("peak memory of the job", f"{peak:.0f} MB", "100 MB", peak < 100)]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, epilog="example: %(prog)s target/release/keyward")
+    parser.add_argument("keyward", help="the binary")
+    binary = os.path.abspath(parser.parse_args().keyward)
+    support.ignore_aws_configuration()
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        support.Regions(binary, "--nodes=3", names=[support.REGION], flag="--region") as regions,
+    ):
+        met = measure(regions, Path(directory), KEYS)
+    figures.finish()
+    if not all(met):
+        sys.exit("error: a limit is not met")
+
+
+if __name__ == "__main__":
+    main()
