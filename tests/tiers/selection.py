@@ -7,7 +7,7 @@ QUICK_PYTHON = {
     "surface/": "",
     "tiers/": "",
     # The newest stored data.
-    "upgrade/": "b3a7e88",
+    "upgrade/": "bce37ef",
 }
 
 # Rust tests, as filters of cargo-nextest. `test_tiers.py` checks that each test matches exactly one.

@@ -26,8 +26,9 @@ VERSIONS = {
     "dc87631": 7,
     "62cb4af": 8,
     "b3a7e88": 9,
+    "bce37ef": 10,
 }
-NEWEST_VERSION = 10
+NEWEST_VERSION = 11
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)

@@ -22,6 +22,7 @@ from stored_calls import save_calls
 from stored_objects import CREATED, OPENED, Objects
 from stored_objects_0_1 import Objects01
 from stored_objects_0_9 import Objects09
+from stored_objects_0_10 import Objects010
 from stored_regions import WRITTEN_IN, WRITTEN_PORT, Clock, Deployment
 from support import ROOT, ignore_aws_configuration
 
@@ -29,6 +30,7 @@ RELEASES = {
     "7133692": Objects,
     **dict.fromkeys(["ac50cd6", "66e5591", "9065a7b", "728f2db", "dc87631", "62cb4af"], Objects01),
     "b3a7e88": Objects09,
+    "bce37ef": Objects010,
 }
 HERE = Path(__file__).resolve().parent
 
