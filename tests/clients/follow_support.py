@@ -36,9 +36,9 @@ class Protected(Site):
         wait_until(lambda: self("backup status", status=None)["UnstoredChanges"] == 0)
         return datetime.datetime.now(datetime.UTC).isoformat()
 
-    def kms(self, attempts=10):
+    def kms(self, attempts=10, service="kms"):
         return boto3.session.Session().client(
-            "kms",
+            service,
             REGION,
             endpoint_url=self.env["AWS_ENDPOINT_URL_KMS"],
             aws_access_key_id=self.env["AWS_ACCESS_KEY_ID"],

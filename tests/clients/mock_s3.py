@@ -40,7 +40,7 @@ class MockS3(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         # Oldest first. None is a delete marker.
         self.versions: dict[str, list[bytes | None]] = {}
-        self.faults: dict[str, list[tuple[int, str] | str]] = {"GET": [], "PUT": [], "DELETE": []}
+        self.faults: dict[str, list[tuple[int, str] | str]] = {"GET": [], "HEAD": [], "PUT": [], "DELETE": []}
         self.headers: list[dict[str, str]] = []
         self.has_conditions = True
         # The bucket's policy denies a write without these headers.
@@ -73,9 +73,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.send_response(status)
             self.send_header("content-length", str(len(content)))
             self.end_headers()
-            self.wfile.write(content[: len(content) // 2] if fault == "cut" else content)
+            if self.command != "HEAD":
+                self.wfile.write(content[: len(content) // 2] if fault == "cut" else content)
 
-    do_GET = do_PUT = do_DELETE = serve
+    do_GET = do_HEAD = do_PUT = do_DELETE = serve
 
     def result(self, body: bytes) -> Response:
         url = urllib.parse.urlsplit(self.path)
@@ -88,7 +89,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return error(503, "SlowDown")
         if "prefix" in query:
             return 200, f"<Result>{fields(Name='bucket', MaxKeys=PAGE)}{self.page(query)}</Result>".encode()
-        if self.command == "GET":
+        if self.command in ["GET", "HEAD"]:
             content = self.server.versions.get(name, [None])[int(query.get("versionId", -1))]
             return error(404, "NoSuchKey") if content is None else (200, content)
         return self.put(name, body) if self.command == "PUT" else self.delete(name, query)

@@ -22,10 +22,12 @@ def lost(binary, tmp_path_factory):
     with protected(binary, files) as site, site.job.following():
         rotated, disabled, opened, deleted = keys = [site.new_key() for _ in range(4)]
         old = {key: site.encrypt(key) for key in keys}
-        for name in ["dismissed", "denied", "promoted"]:
+        for name in ["dismissed", "denied", "promoted", "untagged"]:
             site(f"principal create {IAM}:user/{name} --kind user --out {files}/{name}")
         site(f"alias create alias/main {rotated}")
         revoked = site(f"grant create {rotated} {IAM}:user/denied Decrypt")["GrantId"]
+        iam = site.kms(service="iam")
+        iam.tag_user(UserName="untagged", Tags=[{"Key": "team", "Value": "payments"}])
         before = site.until_stored()
 
         site("cluster rotate-domain-key")
@@ -42,6 +44,7 @@ def lost(binary, tmp_path_factory):
         site(f"grant revoke {rotated} {revoked}")
         granted = site(f"grant create {rotated} {IAM}:user/promoted Encrypt")["GrantId"]
         site(f"principal disable {IAM}:user/dismissed")
+        iam.untag_user(UserName="untagged", TagKeys=["team"])
         site("policy create nothing -", stdin=policy(statement("kms:*", Effect="Deny")))
         site("policy attach nothing user/denied")
         site("policy attach KeywardKeyAdministrator user/promoted")
@@ -72,6 +75,7 @@ def test_going_back_keeps_later_material_and_revocations(lost):
         assert all(decrypts(app, blob) for blob in lost.new)
         assert (report["KeysKeptDisabled"], report["DeletedLater"]) == ([lost.opened], [lost.deleted])
         assert state(app, lost.disabled) == state(app, lost.opened) == "Disabled"
+        assert "user/untagged" in str(report["EntitiesChangedLater"])
         assert "Everybody" not in app.run(f"key policy show {lost.opened}").stdout
         assert app("key describe alias/main")["KeyId"] == lost.rotated
         assert app(f"grant list {lost.rotated}")["Grants"] == []
@@ -90,6 +94,7 @@ def test_going_back_undoes_what_the_operator_names(lost):
     for wrong, message in [
         (f"--at {lost.before} --undo nobody", "had no key, access key"),
         (f"--at {lost.before} --undo {lost.deleted}", "with --resurrect"),
+        ("--at 2099-01-01", "is in the future"),
         ("--at 2020-01-01", "has no snapshot from 2020-01-01"),
     ]:
         with pytest.raises(AssertionError, match=message), lost.site.restored(wrong):
@@ -187,5 +192,24 @@ def test_a_part_reveals_old_disks_and_outlives_retention(binary, tmp_path):
         site.job("run", "--keep-snapshots=1")
     (kept,) = (snapshot["Name"] for snapshot in site.job("list")["Snapshots"] if snapshot["Kept"])
     site.job("fetch", "--name", kept, "--snapshot", "kept")
-    with site.restored("--merge kept") as (_, app):
+    with pytest.raises(AssertionError, match=f"{kept} ends an earlier history"), site.restored("--refuse-losses"):
+        pass
+    with site.restored("--merge kept") as (report, app):
+        assert all(decrypts(app, blob) for blob in blobs) and report["HistoriesNotMerged"] == []
+
+
+def test_a_job_confirms_nothing_into_a_store_that_has_lost_what_came_before(binary, tmp_path):
+    with protected(binary, tmp_path) as site, site.job.following():
+        site.enable_rule()
+        blobs, store = [site.encrypt(site.new_key())], site.job.store
+        volume = store.rename(tmp_path / "unmounted")
+        store.mkdir()
+        assert "backup" in site.fails("key create") and not site.works("backup status")
+        # The volume returns in an earlier state.
+        max(volume.glob("changes/*/*")).unlink()
+        shutil.rmtree(store)
+        volume.rename(store)
+        wait_until(lambda: site.works("backup status"))
+        blobs.append(site.encrypt(site.new_key()))
+    with site.restored() as (_, app):
         assert all(decrypts(app, blob) for blob in blobs)

@@ -1,6 +1,8 @@
 """Key material waits for its backup (docs/operate/continuous-backup.md)."""
 
+import base64
 import os
+import re
 
 import pytest
 from botocore.exceptions import ClientError
@@ -99,6 +101,21 @@ def test_a_key_that_missed_its_backup_is_disabled_until_the_retry_of_its_call(bi
         kms.meta.events.register_first("needs-retry.kms.CreateKey", repair)
         wait_until(fails_after_creating)
 
+        def disable(response, **_):
+            for key in re.findall(r"Key (\S+) was created and is disabled", str(response[1].get("Error"))):
+                site(f"key disable {key}")
+                disabled.add(key)
+
+        def is_disabled_before_the_retry():
+            kms.create_key()
+            store.rename(tmp_path / "away")
+            return kms.create_key()["KeyMetadata"]["KeyId"] in disabled
+
+        disabled = set()
+        kms.meta.events.register_first("needs-retry.kms.CreateKey", disable)
+        wait_until(is_disabled_before_the_retry)
+        assert not disabled & enabled_keys(kms)
+
 
 def test_a_replica_without_a_backup_holds_up_the_rotation_and_still_opens(binary, tmp_path):
     with protected(binary, tmp_path, names=(REGION, OTHER_REGION)) as site:
@@ -122,6 +139,8 @@ def test_a_replica_without_a_backup_holds_up_the_rotation_and_still_opens(binary
             once.get_public_key(KeyId=signer)
         with waits():
             once.encrypt(KeyId=late, Plaintext=b"secret")
+        of_late = base64.b64decode(primary(f"key encrypt {late}", stdin="secret")["CiphertextBlob"])
+        assert once.re_encrypt(CiphertextBlob=of_late, DestinationKeyId=key)["KeyId"].endswith(key)
         assert primary.material(key) == first and decrypts(primary, site.encrypt(key))
         with site.job.following():
             wait_until(lambda: site.material(key) != first)

@@ -10,6 +10,7 @@
 //! * `rule.rs`: the backup rule, and what is in no backup.
 
 mod chain;
+mod chain_ends;
 pub(crate) mod contents;
 mod follow;
 pub(crate) mod layout;
@@ -46,7 +47,7 @@ pub enum BackupCommand {
 
 The exit status is 0 only if everything was stored. If a node is down, the rest is stored, and nothing is deleted.")]
     Run(Box<run::RunArgs>),
-    /// List the snapshots and audit trails in a store
+    /// List the snapshots and audit trails in a store. Only `verify` finds missing or damaged objects
     #[command(after_help = "Example:\n  keyward backup list --from /mnt/backups/eu-west-1")]
     List(StoreArgs),
     /// Check the snapshots and audit trails in a store. Needs no Region

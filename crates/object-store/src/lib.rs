@@ -148,6 +148,19 @@ impl Store {
         })
     }
 
+    /// Returns whether an object exists.
+    pub fn has<'a>(&'a self, name: &'a str) -> Call<'a, bool> {
+        Box::pin(async move {
+            match &self.0 {
+                Backend::Directory(directory) => {
+                    let path = directory.path(name);
+                    path.try_exists().map_err(file_failure("find", &path))
+                }
+                Backend::Bucket(bucket) => bucket.has(name).await,
+            }
+        })
+    }
+
     /// Reads an object of at most `limit` bytes, if it exists.
     pub fn read<'a>(&'a self, name: &'a str, limit: u64) -> Call<'a, Option<Vec<u8>>> {
         Box::pin(async move {

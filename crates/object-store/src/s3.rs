@@ -93,6 +93,13 @@ impl Bucket {
         self.endpoint.send(&request, sink).await
     }
 
+    pub(crate) async fn has(&self, name: &str) -> Result<bool, Failure> {
+        match self.endpoint.send(&self.request(Method::HEAD, name), Sink::Memory(0)).await {
+            Err(error) if error.is_status(404) => Ok(false),
+            found => found.map(|_| true).map_err(|error| self.failure("find", name, &error)),
+        }
+    }
+
     pub(crate) async fn read(&self, name: &str, limit: u64) -> Result<Option<Vec<u8>>, Failure> {
         match self.get(name, Sink::Memory(limit)).await {
             Err(error) if error.is_code("NoSuchKey") => Ok(None),

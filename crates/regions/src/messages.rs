@@ -75,7 +75,7 @@ pub struct PullRequest {
     #[serde(with = "codec::Since::<10>")]
     pub history: HistoryId,
     /// Whether the material of a rotation, although applied, still waits for its backup there.
-    #[serde(with = "codec::Since::<10>")]
+    #[serde(with = "codec::Since::<11>")]
     pub awaits_backup: bool,
 }
 

@@ -51,7 +51,7 @@ pub struct Header {
     /// What opens the snapshot without a root, if the Region has a recovery key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
-    /// The place in the Region's journal. This and the next fields exist from Region version 10 on.
+    /// The place in the Region's journal. This and the next fields exist from Region version 11 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<JournalRange>,
     /// The certificates (DER) of the Region's authority, and then of its former ones. Empty in a part.

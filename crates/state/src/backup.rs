@@ -39,7 +39,7 @@ pub struct BackupRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
     /// When the job reported this.
-    #[serde(with = "codec::Requires::<10>")]
+    #[serde(with = "codec::Requires::<11>")]
     pub reported: Timestamp,
     /// When the oldest snapshot was taken.
     pub oldest: Timestamp,

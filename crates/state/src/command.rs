@@ -772,7 +772,7 @@ pub enum Command {
     /// A step in the replacement of the Region's secrets.
     Secrets(#[serde(with = "crate::codec::Requires::<10>")] Box<crate::SecretsCommand>),
     /// Concerns the backup rule, or what a job has stored.
-    Backup(#[serde(with = "crate::codec::Requires::<10>")] crate::BackupCommand),
+    Backup(#[serde(with = "crate::codec::Requires::<11>")] crate::BackupCommand),
 }
 
 impl Command {

@@ -21,7 +21,7 @@ pub(crate) const ENTRIES_KEPT: u64 = 16_384;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalPosition {
     /// The number of changes so far.
-    #[serde(with = "codec::Requires::<10>")]
+    #[serde(with = "codec::Requires::<11>")]
     pub number: u64,
     /// Follows from the random ids of these changes. A Region that has started from old disks uses a
     /// number again, but with another mark.
@@ -68,7 +68,7 @@ impl Backlog {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
     /// The backup rule: whether new material waits until a job has stored it.
-    #[serde(with = "codec::Requires::<10>")]
+    #[serde(with = "codec::Requires::<11>")]
     pub is_required: bool,
     /// The changes. Their total is the number of the last one.
     pub changes: Backlog,
@@ -86,12 +86,14 @@ pub struct Journal {
     pub awaited: u64,
     /// The numbers of keys and of tombstones, so that nobody has to count rows.
     pub(crate) counts: (u64, u64),
+    /// The last states that restores have taken or merged whole. The Region has their keys and revocations.
+    pub restored: Vec<JournalPosition>,
 }
 
 /// One change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JournalEntry {
-    #[serde(with = "codec::Requires::<10>")]
+    #[serde(with = "codec::Requires::<11>")]
     pub mark: u64,
     pub made: Timestamp,
     /// The total of [`Journal::materials`] after this change.
@@ -103,7 +105,7 @@ pub(crate) struct JournalEntry {
 /// Material that encrypts and signs nothing until a job has stored a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WaitingMaterial {
-    #[serde(with = "codec::Requires::<10>")]
+    #[serde(with = "codec::Requires::<11>")]
     pub key: KeyId,
     pub material: KeyMaterialId,
     pub change: u64,
@@ -178,7 +180,7 @@ impl Journal {
         Ok(read_row(rows, Table::Meta, META_JOURNAL)?.unwrap_or_default())
     }
 
-    /// Returns the position after the last change. Its number is zero before Region version 10.
+    /// Returns the position after the last change. Its number is zero before Region version 11.
     #[must_use]
     pub const fn head(&self) -> JournalPosition {
         JournalPosition { number: self.changes.total, mark: self.mark }

@@ -130,7 +130,7 @@ impl Table {
             Self::Receipts => RegionVersion::SAFE_RETRIES,
             Self::IssuerKeys => RegionVersion::WEB_IDENTITY,
             Self::KeyStores => RegionVersion::KEY_STORES,
-            Self::Journal | Self::WaitingMaterials => RegionVersion::HISTORIES,
+            Self::Journal | Self::WaitingMaterials => RegionVersion::JOURNAL,
             _ => RegionVersion::OLDEST,
         }
     }

@@ -28,11 +28,12 @@ impl RegionVersion {
     pub const WEB_IDENTITY: Self = Self(8);
     /// Added custom key stores, and roots in more kinds of device.
     pub const KEY_STORES: Self = Self(9);
-    /// Added what a Region remembers about its histories, the replacement of its secrets, and the
-    /// journal for continuous backups.
+    /// Added what a Region remembers about its histories, and the replacement of its secrets.
     pub const HISTORIES: Self = Self(10);
+    /// Added the journal for continuous backups.
+    pub const JOURNAL: Self = Self(11);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::HISTORIES;
+    pub const NEWEST: Self = Self::JOURNAL;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.

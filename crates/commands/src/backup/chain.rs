@@ -42,7 +42,7 @@ pub enum Gaps {
 pub struct Chain<'a> {
     store: &'a Store,
     pub snapshot: StoredSnapshot,
-    header: Header,
+    pub header: Header,
     file: File,
     parts: Vec<StoredPart>,
 }
@@ -67,6 +67,10 @@ impl<'a> Chain<'a> {
         if target.symlink_metadata().is_ok() {
             return Err(Failure::new(format!("{} already exists", target.display()))
                 .next("pass --snapshot a new file"));
+        }
+        if let Some(at) = choice.at.filter(|at| at.0 > RealEnv.wall_now_ms() + CLOCK_SKEW_MAX_MS) {
+            return Err(Failure::usage(format!("--at {} is in the future", format_time(at.0)))
+                .next("correct it, or omit it for the newest state"));
         }
         let is_in_time = |taken_ms| choice.at.is_none_or(|at| taken_ms <= at.0);
         let mut listed = layout::snapshots(store).await?;
@@ -118,8 +122,8 @@ impl<'a> Chain<'a> {
         let (file, joined) = self.draft(path, Gaps::Stop).await?;
         if let Some(gap) = joined.gap {
             return Err(Failure::new(gap).next(
-                "use another copy of the store, or --s3-versions. If the Region still runs, store a \
-                 new snapshot. Otherwise `keyward backup restore --accept-gaps` restores all that is left",
+                "use another copy of the store, or for a bucket --s3-versions. If the Region still runs, \
+                 store a new snapshot. Otherwise `keyward backup restore --accept-gaps` restores all that is left",
             ));
         }
         file.commit().map(|()| joined.header).map_err(file_failure("write", path))
@@ -267,7 +271,7 @@ pub async fn join(
         let (url, first) = (store.url(&part.name), reached(&header) + 1);
         let why = match unusable.iter().find(|(it, _)| it.name == part.name) {
             _ if !part.follows(&header) => {
-                format!("{url} is later, and from another history of the Region")
+                format!("{url} is from a later history of the Region, whose snapshot is missing")
             }
             Some((_, why)) if part.after < first => why.clone(),
             _ => format!(

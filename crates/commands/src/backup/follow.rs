@@ -1,6 +1,7 @@
 //! `keyward backup run --follow`. One loop makes the ordinary runs. Another one stores and confirms the
 //! parts, so that neither a large snapshot nor the audit trails delay a new key.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -8,10 +9,12 @@ use keyward_client::{Client, Retry};
 use keyward_console::output::{self, errln};
 use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_env::{Env, RealEnv};
+use keyward_object_store::Store;
 use keyward_proto::v1;
 use keyward_snapshot::{Header, Part};
 use tokio::sync::{Notify, watch};
 
+use super::chain_ends::{ChainEnds, newest_snapshot};
 use super::parts::StoredPart;
 use super::record::{confirm, message_of};
 use super::run::{RunArgs, run_once};
@@ -42,6 +45,8 @@ struct Job<'a> {
 struct Follower {
     /// Describes the last state that the store can restore.
     reached: Header,
+    /// `None` until the first check.
+    ends: Option<ChainEnds>,
     is_confirmed: bool,
     /// The parts since the last early snapshot, and their bytes.
     stored: (u64, usize),
@@ -69,7 +74,9 @@ impl Job<'_> {
     }
 
     async fn repeat_runs(&self, interval: Duration) -> Failure {
+        let has_stored = Cell::new(false);
         let offer = |header: &Header| {
+            has_stored.set(true);
             self.base.send_modify(|base| *base = base.take().or_else(|| Some(header.clone())));
         };
         let (mut is_first, mut pause) = (true, PAUSE);
@@ -81,9 +88,15 @@ impl Job<'_> {
                 self.until_base(true).await;
                 self.until_base(false).await;
             };
+            let run = async {
+                if has_stored.get() {
+                    self.check_store().await?;
+                }
+                run_once(self.connect, self.args, &offer).await
+            };
             // The next run continues an interrupted one.
             let result = tokio::select! {
-                result = run_once(self.connect, self.args, &offer) => result,
+                result = run => result,
                 () = needs_snapshot => Ok(()),
             };
             match result {
@@ -106,11 +119,22 @@ impl Job<'_> {
         }
     }
 
+    /// Fails if the store has lost its snapshots, or is down.
+    async fn check_store(&self) -> Result<(), Failure> {
+        let found = newest_snapshot(&self.args.open(self.connect)?).await;
+        if found.is_err() {
+            let authority = current_authority(&self.connect.operator()?).await?;
+            self.args.renew(self.connect, &authority).await?;
+        }
+        found.map(drop)
+    }
+
     async fn store_parts(&self) -> Infallible {
         loop {
             let Some(reached) = self.until_base(true).await else { continue };
             let mut follower = Follower {
                 reached,
+                ends: None,
                 is_confirmed: false,
                 stored: (0, 0),
                 failed_reads: 0,
@@ -135,6 +159,9 @@ impl Follower {
     /// Stores parts until they need a new snapshot. Reads all credentials again.
     async fn follow(&mut self, job: &Job<'_>) -> Result<(), Failure> {
         let (client, store) = (job.connect.operator()?, job.args.open(job.connect)?);
+        if !self.check_chain(&store, None).await? {
+            return Ok(());
+        }
         loop {
             let next = RealEnv.boot_now() + PACE;
             let Some(bytes) = self.confirm_and_read(&client).await? else { return Ok(()) };
@@ -146,7 +173,11 @@ impl Follower {
                     errln!("warning: a new snapshot replaces a part, because {why}");
                     return Ok(());
                 }
-                store.add(&StoredPart::object_name(&part)?, part.bytes()).await?;
+                let name = StoredPart::object_name(&part)?;
+                store.add(&name, part.bytes()).await?;
+                if !self.check_chain(&store, Some(name)).await? {
+                    return Ok(());
+                }
                 (self.reached, self.is_confirmed) = (reached, false);
                 self.stored = (self.stored.0 + 1, self.stored.1 + part.bytes().len());
             }
@@ -161,6 +192,20 @@ impl Follower {
                 RealEnv.sleep(rest).await;
             }
         }
+    }
+
+    /// Returns whether the store can still restore `reached`. `next` is a new part that continues it.
+    async fn check_chain(&mut self, store: &Store, next: Option<String>) -> Result<bool, Failure> {
+        let ends = match &mut self.ends {
+            Some(ends) => ends,
+            none => none.insert(ChainEnds::of_snapshot(&self.reached)?),
+        };
+        let is_whole = ends.check(store, &self.reached).await?;
+        if !is_whole {
+            errln!("warning: {} has lost changes, so a new snapshot is taken", store.url(""));
+        }
+        ends.last_part = next.or(ends.last_part.take());
+        Ok(is_whole)
     }
 
     /// Returns the next part, which is empty if nothing has changed. `None` if a snapshot is needed.

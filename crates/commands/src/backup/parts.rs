@@ -91,7 +91,9 @@ impl StoredPart {
             })?;
             match Self::object_name(&part)? {
                 name if name == self.name => Ok(part),
-                name => Err(Failure::new(format!("it was renamed: its content is that of {name}"))),
+                name => Err(Failure::new(format!(
+                    "it was renamed or replaced: its content is that of {name}"
+                ))),
             }
         };
         Ok(check())

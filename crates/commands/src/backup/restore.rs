@@ -1,5 +1,6 @@
 //! `keyward backup restore`: fetches a state from a store, and restores it.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::Args;
@@ -8,10 +9,11 @@ use keyward_console::{ConnectArgs, Failure};
 use keyward_model::Timestamp;
 use keyward_node::RestoreArgs;
 use keyward_object_store::Store;
+use keyward_state::JournalPosition;
 
-use super::StoreArgs;
 use super::chain::{Chain, Choice, Gaps};
 use super::layout::{self, Manifest};
+use super::{StoreArgs, parts, snapshots};
 use crate::snapshot::{download_directory, read_store};
 
 /// The options of `keyward backup restore`.
@@ -39,13 +41,18 @@ pub struct RestoreFromStore {
 
 pub async fn restore(connect: &ConnectArgs, mut args: RestoreFromStore) -> Result<(), Failure> {
     let (store, downloads) = (args.store.open(connect)?, download_directory()?);
-    args.fetch(&store, downloads.path()).await?;
-    let contents = read_store(&store, &args.restore.header()?, downloads.path()).await?;
+    let used = args.fetch(&store, downloads.path()).await?;
+    let mut contents = read_store(&store, &args.restore.header()?, downloads.path()).await?;
+    // Its later changes are those that the plan calls lost.
+    contents
+        .newest_snapshot
+        .take_if(|(name, _)| *name == used && args.restore.later.with_gaps.is_some());
     keyward_node::restore(connect, connect.output, &args.restore, Some(&contents)).await
 }
 
 impl RestoreFromStore {
-    async fn fetch(&mut self, store: &Store, directory: &Path) -> Result<(), Failure> {
+    /// Returns the name of the snapshot that the newest state begins with.
+    async fn fetch(&mut self, store: &Store, directory: &Path) -> Result<String, Failure> {
         let (mut file, later) = (directory.join("newest"), &mut self.restore.later);
         let chain =
             Chain::find(store, Choice { name: self.snapshot_name.as_deref(), at: None }, &file)
@@ -66,17 +73,36 @@ impl RestoreFromStore {
                 .await?;
         }
         self.restore.file = file;
-        // `read_store` warns of a manifest that cannot be read.
-        let kept = Manifest::read(store).await.ok().flatten().map(|it| it.kept).unwrap_or_default();
-        for other in layout::snapshots(store).await? {
-            if kept.contains(&other.object.name) && other.name() != chain.snapshot.name() {
-                errln!(
-                    "warning: {} is the end of an earlier history, and may have further keys. Unless it \
-                     was restored or merged before, fetch it with --name, and pass it as --merge",
-                    other.name()
-                );
-            }
-        }
-        Ok(())
+        self.restore.later.history_ends = history_ends(store, &chain.header.history).await?;
+        Ok(chain.snapshot.name().to_owned())
     }
+}
+
+/// Returns the last snapshot of each history but `current`, and where the parts after it end.
+async fn history_ends(
+    store: &Store,
+    current: &str,
+) -> Result<Vec<(String, JournalPosition)>, Failure> {
+    // `read_store` warns of a manifest that cannot be read.
+    let kept = Manifest::read(store).await.ok().flatten().map(|it| it.kept).unwrap_or_default();
+    let mut ends = BTreeMap::new();
+    for snapshot in
+        layout::snapshots(store).await?.iter().filter(|it| kept.contains(&it.object.name))
+    {
+        let (name, header) = (snapshot.name(), snapshots::read(store, snapshot).await?.ok());
+        match header.and_then(|(header, _)| Some((header.position()?, header.history))) {
+            Some((end, history)) => drop(ends.insert(history, (name.to_owned(), end))),
+            None => errln!(
+                "warning: {name} ends an earlier history, and is damaged or from before Region \
+                 version 11. Unless it was restored or merged, it may have further keys and revocations"
+            ),
+        }
+    }
+    ends.remove(current);
+    parts::scan(store, |part| match ends.get_mut(part.history()) {
+        Some((_, end)) if end.number < part.end.number => *end = part.end,
+        _ => {}
+    })
+    .await?;
+    Ok(ends.into_values().collect())
 }

@@ -45,6 +45,11 @@ impl RunArgs {
         open(connect, &self.to, &self.s3)
     }
 
+    /// Returns whether the credentials were renewed. An outage of the store must not prevent this.
+    pub async fn renew(&self, connect: &ConnectArgs, authority: &[u8]) -> Result<bool, Failure> {
+        Ok(!self.no_renew && keep_credentials_valid(connect, authority).await?)
+    }
+
     fn interval(&self) -> Option<Duration> {
         self.every.or(self.follow.then_some(Duration::from_secs(3600)))
     }
@@ -157,11 +162,7 @@ pub async fn run_once(
     let (store, mut report) = (args.open(connect)?, Report::default());
     let client = connect.operator()?;
     let authority = current_authority(&client).await?;
-    // This comes before the store, whose outage must not let the certificate expire.
-    let renewal = match args.no_renew {
-        true => Ok(false),
-        false => keep_credentials_valid(connect, &authority).await,
-    };
+    let renewal = args.renew(connect, &authority).await;
     let timeout = Duration::from_secs(connect.timeout);
     let _lock = store.begin_writing(timeout).await?;
     let known = Manifest::read(&store).await?;

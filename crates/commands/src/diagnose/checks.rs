@@ -126,8 +126,7 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
             backup(c, last.as_ref(), now, limits.backup_hours)
         }));
         // An earlier Region has no journal, and the check of its version advises the upgrade.
-        if status.is_none_or(|it| Versions(it).region() >= RegionVersion::HISTORIES.number().into())
-        {
+        if status.is_none_or(|it| Versions(it).region() >= RegionVersion::JOURNAL.number().into()) {
             findings.extend(Check::run("backup-rule", &facts.unstored, backup_rule));
         }
     } else {

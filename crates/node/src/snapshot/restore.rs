@@ -83,6 +83,8 @@ pub struct LaterBackup {
     pub undo: Vec<String>,
     /// The newest state without some lost parts, and a description of what is lost.
     pub with_gaps: Option<(PathBuf, String)>,
+    /// The name of the last snapshot of each earlier history, and where its parts end.
+    pub history_ends: Vec<(String, keyward_state::JournalPosition)>,
 }
 
 /// What a backup store has of the Region.
@@ -112,15 +114,19 @@ pub async fn restore(
     let (plan, offline_hsm) = Plan::make(connect, args, store).await?;
     let report = Report { format, args, store, plan: &plan };
     report.print_plan();
+    if let (true, Some((_, why))) = (args.refuse_losses, &args.later.with_gaps) {
+        return Err(Failure::new(format!("changes are lost: {why}"))
+            .next("use an intact copy of the store, or restore without --refuse-losses"));
+    }
+    if let (true, Some(name)) = (args.refuse_losses, plan.unmerged_histories(args).next()) {
+        return Err(Failure::new(format!("{name} ends an earlier history that was never merged"))
+            .next("fetch it with `keyward backup fetch --name`, and pass the file as --merge"));
+    }
     if args.refuse_losses && (plan.loses_keys() || plan.newer_snapshot.is_some()) {
         return Err(match plan.newer_snapshot {
             Some(name) => RestoreError::NewerSnapshot(name).into(),
             None => RestoreError::LosesKeys.into(),
         });
-    }
-    if let (true, Some((_, why))) = (args.refuse_losses, &args.later.with_gaps) {
-        return Err(Failure::new(format!("changes are lost: {why}"))
-            .next("use an intact copy of the store, or restore without --refuse-losses"));
     }
     if args.refuse_losses && !plan.audit.damaged.is_empty() {
         let why = plan.audit.damaged.into_values().collect::<Vec<_>>().join("; ");

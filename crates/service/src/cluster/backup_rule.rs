@@ -22,7 +22,7 @@ impl<E: Env> Cluster<E> {
         is_required: bool,
         reason: &str,
     ) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::HISTORIES, "the backup rule")?;
+        call.state.version().require(RegionVersion::JOURNAL, "the backup rule")?;
         if !is_required || !reason.is_empty() {
             check_text("Reason", reason.trim())?;
         }
@@ -43,7 +43,8 @@ impl<E: Env> Cluster<E> {
         let last = self.host.state_after_change(call.deadline).await?.journal.changes.total;
         let stored = self.host.await_backup(call.deadline, |it| it.journal.changes.stored >= last);
         stored.await.map_err(|_| {
-            let why = "the rule is on, but no job has confirmed that: see `keyward backup status`";
+            let why = "the rule is on, but no job has confirmed that. Keys of the last seconds may \
+                       be in use without a backup: see `keyward backup status`";
             invalid_state(why.to_owned())
         })
     }
@@ -53,7 +54,7 @@ impl<E: Env> Cluster<E> {
         &self,
         call: OperatorCall,
     ) -> Result<(Arc<Journal>, Option<&'static str>), KmsError> {
-        call.state.version().require(RegionVersion::HISTORIES, "the status of backups")?;
+        call.state.version().require(RegionVersion::JOURNAL, "the status of backups")?;
         let blocked = match (call.state.journal.is_required, &call.state.recovery_key) {
             (false, _) => None,
             (true, None) => Some("the Region has no recovery key"),
@@ -69,7 +70,7 @@ impl<E: Env> Cluster<E> {
         call: OperatorCall,
         position: JournalPosition,
     ) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::HISTORIES, "confirming a backup")?;
+        call.state.version().require(RegionVersion::JOURNAL, "confirming a backup")?;
         let confirmation = match self.look_up(&call, position).await? {
             Lookup::Passed(confirmation) => confirmation,
             // The store is far behind, and the next snapshot confirms more.

@@ -92,7 +92,7 @@ impl<E: Env> Cluster<E> {
         store: &str,
         (oldest, kept_ms): (Timestamp, Option<i64>),
     ) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::HISTORIES, "recording a retention")?;
+        call.state.version().require(RegionVersion::JOURNAL, "recording a retention")?;
         check_text("Store", store)?;
         if oldest.0 <= 0 || kept_ms.is_some_and(|ms| !(1..=KEPT_MS_MAX).contains(&ms)) {
             return Err(KmsError::validation(

@@ -120,7 +120,7 @@ fn write_snapshot(
     let summary = sealing.check(RegionSummary::read(rows)?)?;
     let recovery = sealing.recovery(&summary)?;
     let mut header = Header { audit, recovery, ..sealing.header(&summary, position)? };
-    if summary.region.version >= RegionVersion::HISTORIES {
+    if summary.region.version >= RegionVersion::JOURNAL {
         let (head, facts) = (summary.journal.head(), &summary.region);
         header.journal = Some(JournalRange { after: head.number, marks: vec![head.mark] });
         let former = state.former_authorities.get(&facts.region_id).into_iter().flatten();

@@ -18,15 +18,20 @@ const fn only_opens(operation: Operation) -> bool {
     )
 }
 
-impl CallContext<'_> {
-    /// Returns whether the call must wait before it uses the current material of a key.
-    #[inline]
-    pub(super) fn awaits_backup(&self, key: &Key) -> bool {
-        self.state.awaits_backup(key.id, &key.current_material().id) && !only_opens(self.operation)
-    }
-}
-
 impl<E: Env> Keys<E> {
+    /// Waits until the call may use the current material of a key.
+    pub(super) async fn await_current_material(
+        &self,
+        ctx: &CallContext<'_>,
+        key: &Key,
+    ) -> Result<(), KmsError> {
+        let material = key.current_material().id;
+        if ctx.state.awaits_backup(key.id, &material) && !only_opens(ctx.operation) {
+            Box::pin(self.host.await_material(ctx.deadline, key.id, material)).await?;
+        }
+        Ok(())
+    }
+
     /// Completes CreateKey, or a retry of it, once the key is in a backup. If that takes too long, the
     /// key is disabled until a retry succeeds.
     pub(super) async fn await_new_key(

@@ -102,7 +102,10 @@ impl<E: Env> Keys<E> {
         }
         let in_token = permitted.key.store.as_ref().and_then(|stored| stored.public_key.as_deref());
         let public_key = match in_token.or(permitted.key.public_key_of_deleted_material()) {
-            Some(public_key) => public_key.to_vec(),
+            Some(public_key) => {
+                self.await_current_material(ctx, &permitted.key).await?;
+                public_key.to_vec()
+            }
             None if permitted.key.needs_import() => {
                 return Err(KmsError::new(
                     ErrorCode::KMSInvalidStateException,
@@ -164,6 +167,7 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         permitted: &PermittedKey,
     ) -> Result<Arc<BackingKey>, KmsError> {
+        self.await_current_material(ctx, &permitted.key).await?;
         self.backing_key(ctx, &permitted.key, permitted.key.current_material()).await
     }
 

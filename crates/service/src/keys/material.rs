@@ -19,9 +19,6 @@ impl<E: Env> Keys<E> {
         key: &Key,
         material: &Material,
     ) -> Result<Arc<BackingKey>, KmsError> {
-        if ctx.awaits_backup(key) && material.id == key.current_material().id {
-            Box::pin(self.host.await_material(ctx.deadline, key.id, material.id)).await?;
-        }
         let cached = match key.key_type.is_symmetric_encryption() {
             true => self.host.hsm.cached_key(&material.id),
             false => self.host.hsm.cached_parsed_key(&material.id),

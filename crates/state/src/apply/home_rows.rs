@@ -43,6 +43,9 @@ impl State {
             || (lost.boundary.is_some() && lost.boundary != now.boundary)
             || (lost.service_scope.is_some() && lost.service_scope != now.service_scope)
             || (now.trust.is_some() && lost.trust != now.trust)
+            || (self.version() >= crate::RegionVersion::JOURNAL
+                && now.principal_arn().is_some()
+                && (lost.tags != now.tags || lost.session_seconds_max < now.session_seconds_max))
     }
 
     /// Returns the principals whose permissions depend on an entity.

@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use keyward_model::limits::RETRY_WINDOW_MS;
 use keyward_model::{ErrorCode, KeyId, KeyState, KmsError, Timestamp};
 
 use super::{DONE, Tx};
 use crate::codec;
 use crate::command::Outcome;
 use crate::journal::{
-    BackupCommand, Confirmation, ENTRIES_KEPT, Journal, JournalEntry, WaitingMaterial,
+    BackupCommand, Confirmation, ENTRIES_KEPT, Journal, JournalEntry, JournalPosition,
+    WaitingMaterial,
 };
 use crate::multi_region::HistoryId;
 use crate::receipt::{CallId, Receipt, Subject};
@@ -21,6 +23,9 @@ use crate::state::{
 use crate::store::{Change, Table};
 use crate::usage::META_USAGE;
 use crate::version::RegionVersion;
+
+/// The length of [`Journal::restored`].
+const RESTORED_MAX: usize = 32;
 
 /// When a changed row goes to the backup store.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,7 +85,7 @@ impl Tx<'_> {
     /// Adds an entry, if a backup needs what has changed since `before`. `id` is random.
     pub(super) fn record_change(&mut self, before: &Before, id: [u8; 16]) {
         let facts = self.state.region.as_ref();
-        let Some(facts) = facts.filter(|it| it.version >= RegionVersion::HISTORIES) else { return };
+        let Some(facts) = facts.filter(|it| it.version >= RegionVersion::JOURNAL) else { return };
         let written = self.batch.changes[before.rows..].iter().map(|change| match change {
             Change::Put(table, key, _) | Change::Delete(table, key) => {
                 (*table, key, urgency(*table, key))
@@ -142,7 +147,7 @@ impl Tx<'_> {
 
     /// Counts the materials that a key gains, in whatever way, and lets them wait under the rule.
     pub(super) fn note_new_materials(&mut self, before: Option<&Key>, key: &Key) {
-        if self.state.version() < RegionVersion::HISTORIES
+        if self.state.version() < RegionVersion::JOURNAL
             || before
                 .is_some_and(|it| (&it.materials, &it.imports) == (&key.materials, &key.imports))
         {
@@ -169,7 +174,7 @@ impl Tx<'_> {
     }
 
     pub(super) fn run_backup_command(&mut self, command: &BackupCommand) -> Outcome {
-        self.state.version().require(RegionVersion::HISTORIES, "continuous backup")?;
+        self.state.version().require(RegionVersion::JOURNAL, "continuous backup")?;
         match command {
             BackupCommand::SetRule(true) if self.state.recovery_key.is_none() => {
                 return Err(KmsError::new(
@@ -222,7 +227,7 @@ impl Tx<'_> {
 
     /// Begins the journal of a restored Region. All that it has so far comes from a backup.
     pub(super) fn restore_journal(&mut self, is_required: bool) {
-        if self.state.version() >= RegionVersion::HISTORIES {
+        if self.state.version() >= RegionVersion::JOURNAL {
             let Journal { changes, materials, .. } = *self.state.journal;
             let next = Timestamp(0);
             self.confirm(&Confirmation {
@@ -231,6 +236,18 @@ impl Tx<'_> {
                 next,
             });
             self.set_backup_rule(is_required);
+        }
+    }
+
+    /// Notes that a restore has brought back all of these states. `record_change` writes the row.
+    pub(super) fn note_restored(&mut self, positions: impl Iterator<Item = JournalPosition>) {
+        if self.state.version() >= RegionVersion::JOURNAL {
+            let restored = &mut Arc::make_mut(&mut self.state.journal).restored;
+            for position in positions {
+                restored.retain(|known| *known != position);
+                restored.push(position);
+            }
+            restored.drain(..restored.len().saturating_sub(RESTORED_MAX));
         }
     }
 
@@ -251,6 +268,21 @@ impl Tx<'_> {
             && let Some(key) = self.state.key(&id).filter(|key| key.state == KeyState::Disabled)
         {
             self.put_key(Key { state: KeyState::Enabled, ..Key::clone(key) });
+        }
+    }
+
+    /// Keeps a retry of CreateKey from enabling a key whose state somebody has set since.
+    pub(super) fn end_suspension(&mut self, key: &Key) {
+        let is_recent = self.now.0 - key.created.0 <= RETRY_WINDOW_MS;
+        if key.state != KeyState::Disabled || !is_recent || self.state.journal.awaited == 0 {
+            return;
+        }
+        let creation = self.state.receipts.of_payer(key.account).find(|call| {
+            let subject = self.state.receipt(call, self.now).map(|receipt| &receipt.subject);
+            matches!(subject, Some(Subject::Key(created)) if created.id == key.id)
+        });
+        if let Some(call) = creation {
+            self.switch_receipt(&call, KeyState::Enabled);
         }
     }
 

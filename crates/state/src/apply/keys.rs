@@ -48,6 +48,12 @@ impl Tx<'_> {
     /// Changes a key if its state allows the operation.
     fn edit(&mut self, operation: Operation, id: KeyId, change: impl FnOnce(&mut Key)) -> Outcome {
         let mut key = Key::clone(&*self.key_for(operation, id)?);
+        if matches!(
+            operation,
+            Operation::EnableKey | Operation::DisableKey | Operation::ScheduleKeyDeletion
+        ) {
+            self.end_suspension(&key);
+        }
         change(&mut key);
         self.put_key(key);
         DONE

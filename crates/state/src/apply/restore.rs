@@ -64,6 +64,8 @@ pub struct RestorePlan {
     /// Other states of the Region, from any time and any history. Their keys are merged, and what
     /// they have revoked stays revoked.
     pub later: Vec<State>,
+    /// The position of the one among them that lacks some of its changes.
+    pub incomplete: Option<crate::JournalPosition>,
     /// The tokens of their materials that the backup lacks. Each is known to open.
     pub tokens: BTreeMap<(KeyId, KeyMaterialId), SealedToken>,
     /// Their custom key stores that the backup lacks. Each credential is known to open.
@@ -174,6 +176,11 @@ impl Tx<'_> {
             let parent = Some((backup.history_id(), backup.time));
             self.put_history_start(HistoryStart { parent, ..HistoryStart::clone(&start) });
         }
+        let is_whole = ended.merged.lost_keys.is_empty() && ended.merged.lost_materials.is_empty();
+        let journals =
+            plan.later.iter().filter(|_| is_whole).chain([&backup]).map(|it| &it.journal);
+        let positions = journals.flat_map(|it| it.restored.iter().copied().chain([it.head()]));
+        self.note_restored(positions.filter(|position| Some(*position) != plan.incomplete));
         self.record_change(&unchanged, plan.history);
         Ok(ended)
     }

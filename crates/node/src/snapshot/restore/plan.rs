@@ -100,6 +100,9 @@ impl Plan {
                 RestorePlan::from_sources(state, &sources.contents, &resurrect, &opens);
             RealEnv.entropy().fill(&mut changes.history);
             changes.began = Timestamp(RealEnv.wall_now_ms() + state.clock_offset_ms);
+            changes.incomplete = (sources.states().zip(&sources.origins))
+                .find(|(_, origin)| matches!(origin, Origin::Incomplete { .. }))
+                .map(|(state, _)| state.journal.head());
             changes.node = first.node;
             changes.lost = backup.position.members.clone();
             changes.rehearsal = first.rehearsal.clone();
@@ -126,6 +129,15 @@ impl Plan {
             })
         };
         Ok((RealEnv.blocking(work_out).await?, offline_hsm))
+    }
+
+    /// Returns the last snapshot of each earlier history whose changes the result may lack.
+    pub fn unmerged_histories<'a>(
+        &'a self,
+        args: &'a RestoreArgs,
+    ) -> impl Iterator<Item = &'a str> {
+        let ends = args.later.history_ends.iter();
+        ends.filter(|(_, end)| !self.result.journal.restored.contains(end)).map(|(name, _)| &**name)
     }
 
     /// Returns whether keys or key material are known to be lost.

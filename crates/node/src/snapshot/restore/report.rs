@@ -88,6 +88,7 @@ impl Report<'_> {
             ("Reached", json!(format_time(header.taken_ms))),
             ("AgeSeconds", json!(RealEnv.wall_now_ms().saturating_sub(header.taken_ms) / 1000)),
             ("NewerSnapshot", json!(newer_snapshot)),
+            ("HistoriesNotMerged", json!(Vec::from_iter(self.plan.unmerged_histories(self.args)))),
             ("StoreChecked", json!(self.store_check())),
             ("AuditChecked", json!(self.audit_check())),
             ("Keys", json!(result.key_count())),

@@ -28,6 +28,12 @@ pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
              restore` instead."
         ));
     }
+    warnings.extend(plan.unmerged_histories(args).map(|name| {
+        format!(
+            "KEYS AND REVOCATIONS MAY BE LOST: {name} ends an earlier history that was never merged. \
+             Fetch it with `keyward backup fetch --name`, and pass the file as --merge."
+        )
+    }));
     let merged = &plan.ended.merged;
     let causes: BTreeSet<_> =
         merged.lost_keys.values().chain(merged.lost_materials.values()).collect();
@@ -68,7 +74,8 @@ pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
 fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let Plan { header, first, result, ended, .. } = plan;
     let times = plan.changes.later.iter().map(|state| state.time);
-    let known_until = times.filter(|time| *time >= result.time).max();
+    let has_gaps = args.later.with_gaps.is_some();
+    let known_until = times.filter(|time| *time >= result.time && !has_gaps).max();
     let source = match known_until {
         Some(_) => {
             if args.tombstones.is_empty() {
@@ -77,6 +84,7 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
                 "the last change that --merge shows"
             }
         }
+        None if has_gaps => "later parts are lost",
         None => "the backup; --merge names nothing as new as it",
     };
     let unknown = format!(
@@ -113,13 +121,15 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
             "What was deleted, revoked or disabled after --at stays so. A key whose policy or tags were \
              changed since has the earlier ones, and is disabled. An IAM entity in EntitiesChangedLater \
              is as it was last, with all that it has gained. --undo NAME takes back every later change \
-             of one of these.",
+             of one of these. The later keys in KeysMerged keep their last policy, grants and aliases, \
+             so check them.",
         ),
         (
             !ended.merged.closed_keys.is_empty(),
             "The keys in KeysKeptDisabled are disabled, because two histories disagree about their \
-             state, policy or tags, or because their newest material, state or policy is lost. Check each \
-             one before you enable it, and rotate those that are also in KeyMaterialsLost.",
+             state, policy or tags, because their newest material, state or policy is lost, or because \
+             --at has taken back a change. Check each one \
+             before you enable it, and rotate those that are also in KeyMaterialsLost.",
         ),
         (
             ended.has_exposed_secrets,

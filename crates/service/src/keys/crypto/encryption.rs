@@ -152,6 +152,7 @@ impl<E: Env> Keys<E> {
         plaintext: &[u8],
     ) -> Result<Vec<u8>, KmsError> {
         let key = &cipher.key.permitted.key;
+        self.await_current_material(ctx, key).await?;
         let backing_key = self.backing_key(ctx, key, key.current_material()).await?;
         self.host.hsm.encrypt(&backing_key, plaintext, &cipher.context).map_err(|e| hsm_error(&e))
     }

@@ -35,6 +35,7 @@ impl RestoreSource {
 }
 
 fn go_back(state: &mut State, then: &State, undo: &[String]) -> Result<BTreeSet<KeyId>, KmsError> {
+    Arc::make_mut(&mut state.journal).is_required |= then.journal.is_required;
     let batch = &mut Batch::default();
     let mut tx = Tx { now: state.time, state, batch };
     let mut undone = BTreeSet::new();
@@ -108,6 +109,8 @@ impl Tx<'_> {
             (false, true) => KeyState::Disabled,
             _ => new.state,
         };
+        // An import enables a key, so one without material cannot be kept disabled.
+        let old = if new.needs_import() && !is_undone { &*new } else { old };
         let Key { policy, tags, description, .. } = old.clone();
         self.state.index_key(Arc::new(Key {
             state,
