@@ -8,7 +8,6 @@ use serde_json::Value;
 /// Every crate of the workspace and its layer, as in ARCHITECTURE.md.
 const LAYERS: &[(&str, u32)] = &[
     ("keyward-features", 0),
-    ("base2histogram", 0),
     ("keyward-model", 1),
     ("keyward-env", 1),
     ("keyward-input", 1),

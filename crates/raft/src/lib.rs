@@ -41,6 +41,8 @@ mod region_time;
 mod restore;
 mod rocks;
 mod state_machine;
+#[cfg(test)]
+mod storage_suite;
 mod types;
 pub mod wire;
 

@@ -8,8 +8,7 @@ use keyward_model::{NodeId, PeerAction};
 use keyward_state::{DiskCounter, Envelope, Outcome, codec};
 use openraft::impls::BasicNode;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
@@ -212,8 +211,7 @@ pub enum PeerResponse<E: Env> {
     /// Response to `Append`.
     Append {
         /// openraft's response.
-        #[serde(with = "wire")]
-        response: AppendEntriesResponse<TypeConfig<E>>,
+        response: wire::form::AppendResponse,
         /// The counter of the follower's disk, read after the entries were synced.
         disk: DiskCounter,
     },

@@ -20,7 +20,7 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::impls::BasicNode;
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
@@ -31,6 +31,8 @@ use crate::disk::DiskVerifier;
 use crate::lease::LeaseManager;
 use crate::messages::{PeerRequest, PeerResponse, Transport, TransportError};
 use crate::types::{LeaderId, SnapshotData, TypeConfig, Vote};
+use crate::wire::AppendRange;
+use crate::wire::form::AppendResponse;
 
 /// Size of a snapshot chunk.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -132,7 +134,7 @@ impl<E: Env> PeerClient<E> {
                 return;
             };
             if let Ok(PeerResponse::Append { response, .. }) = &response
-                && !matches!(response, AppendEntriesResponse::HigherVote(_))
+                && !matches!(response, AppendResponse::HigherVote(_))
             {
                 leases.on_ack(leader, target, env.boot_now(), env.boot_now());
             }
@@ -180,8 +182,8 @@ impl<E: Env> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig<E>>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig<E>>, RPCError<TypeConfig<E>>> {
-        let leader = *rpc.vote.leader_id();
+    ) -> Result<AppendResult<TypeConfig<E>>, RPCError<TypeConfig<E>>> {
+        let (leader, range) = (*rpc.vote.leader_id(), AppendRange::of(&rpc));
         let committed = rpc.leader_commit.map_or(0, |id| id.index);
         let append = PeerRequest::Append { rpc, disk: self.disks.synced_counter() };
         let mut sent = self.env.boot_now();
@@ -204,10 +206,10 @@ impl<E: Env> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
                     self.verify_disk(disk, committed, option.hard_ttl()).await?;
                 }
                 self.disks.record_counters([(self.target, disk)]);
-                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                if !matches!(response, AppendResponse::HigherVote(_)) {
                     self.leases.on_ack(leader, self.target, sent, self.env.boot_now());
                 }
-                Ok(response)
+                range.result(response).map_err(network_error)
             }
             _ => Err(unexpected_response()),
         }
@@ -219,7 +221,11 @@ impl<E: Env> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig<E>>, RPCError<TypeConfig<E>>> {
         let candidate = *rpc.vote.leader_id();
-        if !self.leases.may_vote_for(candidate, rpc.leadership_transfer, self.env.boot_now()) {
+        if !self.leases.may_vote_for(
+            candidate,
+            rpc.leadership_transfer_from.is_some(),
+            self.env.boot_now(),
+        ) {
             return Err(network_error("this node follows a leader"));
         }
         match self.call(&PeerRequest::Vote(rpc), option.hard_ttl()).await? {

@@ -20,7 +20,7 @@ pub type LeaderId = leader_id_adv::LeaderId<u64, NodeId>;
 pub type LogId = openraft::LogId<LeaderId>;
 
 /// A membership, and the id of the log entry that contains it.
-pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, BasicNode>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
 
 /// A membership: the voters (two sets during joint consensus), and the addresses of all nodes.
 pub type Membership = openraft::Membership<NodeId, BasicNode>;
@@ -74,7 +74,9 @@ impl<E: Env> openraft::RaftTypeConfig for TypeConfig<E> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::impls::Vote<LeaderId>;
-    type Payload = EntryPayload<Proposal, NodeId, BasicNode>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::impls::ChangeMembers<NodeId, BasicNode>;
+    type Payload = EntryPayload<Proposal, Membership>;
     type Entry = Entry<LeaderId, Self::Payload>;
     type AsyncRuntime = E::Runtime;
     type Responder<T>

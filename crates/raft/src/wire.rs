@@ -12,7 +12,7 @@ use keyward_state::Envelope;
 use keyward_state::codec::{self, CodecError};
 use openraft::impls::{BasicNode, Entry, EntryPayload};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
 use serde::de::DeserializeOwned;
@@ -57,19 +57,19 @@ pub(crate) fn decode<T: Wire>(bytes: &[u8]) -> Result<T, CodecError> {
 pub mod form {
     use super::{Arc, BTreeMap, BTreeSet, Deserialize, Envelope, NodeId, Serialize};
 
-    #[derive(Debug, Serialize, Deserialize)]
+    #[derive(Clone, Debug, Serialize, Deserialize)]
     pub struct LeaderId {
         pub term: u64,
         pub node_id: NodeId,
     }
 
-    #[derive(Debug, Serialize, Deserialize)]
+    #[derive(Clone, Debug, Serialize, Deserialize)]
     pub struct LogId {
         pub leader_id: LeaderId,
         pub index: u64,
     }
 
-    #[derive(Debug, Serialize, Deserialize)]
+    #[derive(Clone, Debug, Serialize, Deserialize)]
     pub struct Vote {
         pub leader_id: LeaderId,
         pub committed: bool,
@@ -108,7 +108,7 @@ pub mod form {
         pub leader_commit: Option<LogId>,
     }
 
-    #[derive(Debug, Serialize, Deserialize)]
+    #[derive(Clone, Debug, Serialize, Deserialize)]
     pub enum AppendResponse {
         Success,
         PartialSuccess(Option<LogId>),
@@ -155,7 +155,7 @@ macro_rules! same_fields {
     )+};
 }
 
-type Payload = EntryPayload<Proposal, NodeId, BasicNode>;
+type Payload = EntryPayload<Proposal, Membership>;
 
 same_fields! {
     impl for LeaderId as LeaderId { term, node_id }
@@ -165,7 +165,6 @@ same_fields! {
     impl<E> for AppendEntriesRequest<TypeConfig<E>> as AppendRequest {
         vote, prev_log_id, entries, leader_commit
     }
-    impl<E> for VoteRequest<TypeConfig<E>> as VoteRequest { vote, last_log_id, leadership_transfer }
     impl<E> for VoteResponse<TypeConfig<E>> as VoteResponse { vote, vote_granted, last_log_id }
 }
 
@@ -274,24 +273,71 @@ impl Wire for Payload {
     }
 }
 
-impl<E: Env> Wire for AppendEntriesResponse<TypeConfig<E>> {
-    type Form = form::AppendResponse;
+/// The entry before those of an append, and the last one. A response refers to them.
+#[derive(Clone, Copy)]
+pub(crate) struct AppendRange {
+    previous: Option<LogId>,
+    last: Option<LogId>,
+}
 
-    fn to_form(&self) -> Self::Form {
-        match self {
-            Self::Success => form::AppendResponse::Success,
-            Self::PartialSuccess(id) => form::AppendResponse::PartialSuccess(id.to_form()),
-            Self::Conflict => form::AppendResponse::Conflict,
-            Self::HigherVote(vote) => form::AppendResponse::HigherVote(vote.to_form()),
+impl AppendRange {
+    pub(crate) fn of<E: Env>(rpc: &AppendEntriesRequest<TypeConfig<E>>) -> Self {
+        let last = rpc.entries.last().map(|entry| entry.log_id);
+        Self { previous: rpc.prev_log_id, last: last.or(rpc.prev_log_id) }
+    }
+
+    pub(crate) fn response<E: Env>(
+        self,
+        result: &AppendResult<TypeConfig<E>>,
+    ) -> form::AppendResponse {
+        match result {
+            Ok(matched) if *matched == self.last => form::AppendResponse::Success,
+            Ok(matched) => form::AppendResponse::PartialSuccess(matched.to_form()),
+            Err(AppendError::Conflict { .. }) => form::AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => form::AppendResponse::HigherVote(vote.to_form()),
         }
     }
 
+    /// Fails if the response does not fit the append.
+    pub(crate) fn result<E: Env>(
+        self,
+        response: form::AppendResponse,
+    ) -> Result<AppendResult<TypeConfig<E>>, String> {
+        Ok(match response {
+            form::AppendResponse::Success => Ok(self.last),
+            form::AppendResponse::PartialSuccess(id) => match Wire::from_form(id)? {
+                matched if (self.previous..=self.last).contains(&matched) => Ok(matched),
+                _ => return Err("the node has acknowledged an entry that was not sent".to_owned()),
+            },
+            form::AppendResponse::Conflict => {
+                let log_id = self.previous.ok_or("the beginning of a log cannot conflict")?;
+                Err(AppendError::Conflict { log_id, hint: None })
+            }
+            form::AppendResponse::HigherVote(vote) => {
+                Err(AppendError::HigherVote(Wire::from_form(vote)?))
+            }
+        })
+    }
+}
+
+impl<E: Env> Wire for VoteRequest<TypeConfig<E>> {
+    type Form = form::VoteRequest;
+
+    fn to_form(&self) -> Self::Form {
+        form::VoteRequest {
+            vote: self.vote.to_form(),
+            last_log_id: self.last_log_id.to_form(),
+            leadership_transfer: self.leadership_transfer_from.is_some(),
+        }
+    }
+
+    /// The form does not name the leader of a transfer. `Node::vote` replaces this stand-in.
     fn from_form(form: Self::Form) -> Result<Self, String> {
-        Ok(match form {
-            form::AppendResponse::Success => Self::Success,
-            form::AppendResponse::PartialSuccess(id) => Self::PartialSuccess(Wire::from_form(id)?),
-            form::AppendResponse::Conflict => Self::Conflict,
-            form::AppendResponse::HigherVote(vote) => Self::HigherVote(Wire::from_form(vote)?),
+        let (vote, last_log_id) = Wire::from_form((form.vote, form.last_log_id))?;
+        Ok(Self {
+            vote,
+            last_log_id,
+            leadership_transfer_from: form.leadership_transfer.then_some(vote),
         })
     }
 }

@@ -20,6 +20,7 @@ mod join;
 mod limits;
 mod state;
 mod time;
+mod watch;
 mod world;
 
 use std::future::Future;
@@ -27,7 +28,6 @@ use std::io;
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, OptionalSend};
-use openraft_rt_sim::SimWatch;
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
@@ -53,8 +53,7 @@ impl AsyncRuntime for SimRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
     type ThreadLocalRng = ChaCha8Rng;
     type Mpsc = TokioMpsc;
-    // tokio's own `watch` wakes waiters in an order that the seed does not decide.
-    type Watch = SimWatch;
+    type Watch = watch::OrderedWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 

@@ -119,7 +119,7 @@ pub(super) fn raft_config(
         max_in_snapshot_log_to_keep: snapshots.logs_to_keep,
         purge_batch_size: snapshots.logs_to_keep.clamp(1, 256),
         install_snapshot_timeout: 120_000,
-        backoff: "100ms".to_owned(),
+        backoff: Some("100ms".to_owned()),
         ..Config::default()
     };
     config.validate().map(Arc::new).map_err(|e| StartError::Raft(e.to_string()))

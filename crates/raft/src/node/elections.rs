@@ -40,14 +40,19 @@ impl<E: Env> Node<E> {
 
     /// Handles a candidate's request for this node's vote. Reachability was checked in the
     /// pre-vote, which only a leadership transfer skips.
-    pub(super) async fn vote(&self, rpc: VoteRequest<TypeConfig<E>>) -> PeerResponse<E> {
-        let (candidate, leadership_transfer) = (*rpc.vote.leader_id(), rpc.leadership_transfer);
+    pub(super) async fn vote(&self, mut rpc: VoteRequest<TypeConfig<E>>) -> PeerResponse<E> {
+        let (candidate, leadership_transfer) =
+            (*rpc.vote.leader_id(), rpc.leadership_transfer_from.is_some());
         if leadership_transfer && !self.reaches(candidate.node_id).await {
             return unreachable(candidate.node_id);
         }
         if !self.leases.may_vote_for(candidate, leadership_transfer, self.env.boot_now()) {
             return PeerResponse::Failed("this node follows a leader".to_owned());
         }
+        // A transfer counts for whichever leader this node follows, since its winner exempts nobody.
+        let followed = self.log.saved_vote().filter(|_| leadership_transfer);
+        rpc.leadership_transfer_from =
+            followed.map(|it| crate::types::Vote::new_committed(it.term, it.node_id));
         match self.raft.vote(rpc).await {
             Ok(response) => PeerResponse::Vote(response),
             Err(error) => PeerResponse::Failed(error.to_string()),

@@ -6,7 +6,6 @@
 //! `docs/decisions/0009-detecting-stale-disks.md` says why that is safe.
 
 use keyward_state::RegionVersion;
-use openraft::raft::AppendEntriesResponse;
 
 use super::versions::sets_version;
 use super::*;
@@ -67,7 +66,7 @@ impl<E: Env> Node<E> {
             if !self.log.contains(last) {
                 rpc.prev_log_id.filter(|previous| self.log.contains(*previous))?;
                 let appended = self.raft.append_entries(rpc).await.ok()?;
-                matches!(appended, AppendEntriesResponse::Success).then_some(())?;
+                (appended == Ok(Some(last))).then_some(())?;
                 tracing::info!(from = member.node, index = last.index, "fetched log entries");
             }
             after = last.index;

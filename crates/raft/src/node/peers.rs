@@ -190,13 +190,14 @@ impl<E: Env> Node<E> {
             PeerRequest::Append { rpc, disk } => {
                 self.note_leader_contact();
                 self.disks.record_counters([(from, disk)]);
-                let appended = self.raft.append_entries(rpc).await;
+                let range = crate::wire::AppendRange::of(&rpc);
+                let appended = self.raft.append_entries(rpc).await.map(|it| range.response(&it));
                 // Read the counter after the sync of these entries: a leader that counts this
                 // acknowledgement must know the counter of the disk behind it.
                 let disk = self.disks.synced_counter();
                 or_failed(appended, |response| PeerResponse::Append { response, disk })
             }
-            // Rule 6: openraft forgets in a restart when it heard from a leader. So this node
+            // Rule 6: a node forgets in a restart when it heard from a leader. So this node
             // neither votes nor starts an election for one leader lease.
             PeerRequest::Vote(_) | PeerRequest::PreVote(_) | PeerRequest::TransferLeader(_)
                 if self.abstains() =>

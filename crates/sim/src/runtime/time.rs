@@ -60,6 +60,14 @@ impl openraft_rt::Instant for SimInstant {
     fn now() -> Self {
         executor::with(|world| Self(world.monotonic_here().1))
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration.as_nanos().try_into().ok()?).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration.as_nanos().try_into().ok()?).map(Self)
+    }
 }
 
 /// Completes when its clock reaches the deadline.
