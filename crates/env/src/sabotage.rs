@@ -124,6 +124,8 @@ bugs! {
     /// A node that forwarded a change to a leader waits for the response although that leader has
     /// been replaced.
     WaitsForLostLeader "waits-for-lost-leader"
+    /// An append can have any size, and must arrive within one heartbeat.
+    UnlimitedAppends "unlimited-appends"
     /// Nodes do not fetch a longer log from a node that cannot be elected.
     LogNotFetched "log-not-fetched"
     /// After a start, a node elects a candidate although it knows of a longer log.

@@ -65,6 +65,23 @@ const GROUP_MAX: usize = 256;
 /// entries that the node still needs. With this limit it only grows on disk.
 const ENTRIES_IN_MEMORY_MAX: usize = 20_000;
 
+/// The size of an append, unless one entry is larger. Heartbeats wait behind it, at 1 Mbit/s for half a second.
+const APPEND_BYTES_MAX: usize = 64 * 1024;
+
+/// Keeps the first entries that fit into `bytes`, and at least one.
+fn limit_bytes<E: Env>(
+    entries: impl Iterator<Item = LogEntry<E>>,
+    bytes: usize,
+) -> Vec<LogEntry<E>> {
+    let mut total = 0;
+    let fits = |entry: &LogEntry<E>| {
+        let is_first = total == 0;
+        total += wire::encode(entry).len();
+        is_first || total <= bytes || on(Bug::UnlimitedAppends)
+    };
+    entries.take_while(fits).collect()
+}
+
 /// The part of the log that is in memory.
 struct LogCache<E: Env> {
     /// The latest entries, without a gap up to the last one.
@@ -271,7 +288,7 @@ impl<E: Env> LogStore<E> {
         })
     }
 
-    /// Returns up to `limit` entries after index `after`, or the oldest ones in memory. The request
+    /// Returns `limit` bytes of entries after index `after`, or the oldest ones in memory. The request
     /// is one that the author of the last entry could have sent, since its log began with this one.
     pub(crate) fn entries_after(
         &self,
@@ -289,7 +306,7 @@ impl<E: Env> LogStore<E> {
         Some(AppendEntriesRequest {
             vote: Vote::new_committed(author.term, author.node_id),
             prev_log_id: Some(previous),
-            entries: entries.take(limit).cloned().collect(),
+            entries: limit_bytes::<E>(entries.cloned(), limit),
             leader_commit: None,
         })
     }
@@ -537,6 +554,19 @@ impl<E: Env> RaftLogReader<TypeConfig<E>> for LogStore<E> {
             .await?;
         entries.extend(in_memory);
         Ok(entries)
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> io::Result<Vec<LogEntry<E>>> {
+        let entries = self.try_get_log_entries(start..end).await?;
+        Ok(if entries.len() > 1 {
+            limit_bytes::<E>(entries.into_iter(), APPEND_BYTES_MAX)
+        } else {
+            entries
+        })
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -35,7 +35,7 @@ use crate::wire::AppendRange;
 use crate::wire::form::AppendResponse;
 
 /// Size of a snapshot chunk.
-const CHUNK_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 128 * 1024;
 /// How long sending one chunk may take.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the receiver may take to install a snapshot. The request is repeated every
@@ -43,6 +43,11 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before a node that could not be reached is called again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The time that a byte of an append may take. That is half a megabit a second.
+const BYTE_TIME: Duration = Duration::from_micros(16);
+/// The most heartbeats that the round trip of an append, and its sync, may take.
+const PATIENCE_MAX: u32 = 4;
 
 /// Creates a [`PeerClient`] for each target node.
 pub(crate) struct NetworkFactory<E: Env> {
@@ -66,6 +71,7 @@ impl<E: Env> RaftNetworkFactory<TypeConfig<E>> for NetworkFactory<E> {
             transfers: Arc::clone(&self.transfers),
             target,
             node: node.clone(),
+            patience: 1,
         }
     }
 }
@@ -79,6 +85,8 @@ pub(crate) struct PeerClient<E: Env> {
     transfers: Arc<AtomicU64>,
     target: NodeId,
     node: BasicNode,
+    /// How many heartbeats the next append may take, besides the time for its bytes.
+    patience: u32,
 }
 
 fn unreachable<C: openraft::RaftTypeConfig>(error: &TransportError) -> RPCError<C> {
@@ -111,6 +119,28 @@ impl<E: Env> PeerClient<E> {
     ) -> Result<PeerResponse<E>, RPCError<TypeConfig<E>>> {
         let body = codec::encode(request);
         let called = self.transport.call(self.target, &self.node, body, timeout).await;
+        decode_response(&called.map_err(transport_error)?)
+    }
+
+    /// Sends an append, with a deadline that fits its size and the link. A heartbeat has a fixed one,
+    /// because the next heartbeat waits for it.
+    async fn send_append(
+        &mut self,
+        append: &PeerRequest<E>,
+        heartbeat: Duration,
+    ) -> Result<PeerResponse<E>, RPCError<TypeConfig<E>>> {
+        let has_entries =
+            matches!(append, PeerRequest::Append { rpc, .. } if !rpc.entries.is_empty());
+        if !has_entries || on(Bug::UnlimitedAppends) {
+            return self.call(append, heartbeat).await;
+        }
+        let (body, sent) = (codec::encode(append), self.env.boot_now());
+        let timeout =
+            heartbeat * self.patience + BYTE_TIME * u32::try_from(body.len()).unwrap_or(u32::MAX);
+        let called = self.transport.call(self.target, &self.node, body, timeout).await;
+        let took = self.env.boot_now().saturating_sub(sent);
+        self.patience =
+            (1..PATIENCE_MAX).find(|it| heartbeat * *it > 2 * took).unwrap_or(PATIENCE_MAX);
         decode_response(&called.map_err(transport_error)?)
     }
 }
@@ -190,12 +220,12 @@ impl<E: Env> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
         let mut response = if on(Bug::PipelinedAppends) {
             self.call_pipelined(leader, &append, option.hard_ttl()).await?
         } else {
-            self.call(&append, option.hard_ttl()).await?
+            self.send_append(&append, option.hard_ttl()).await?
         };
         if let PeerResponse::Unverified { disk } = response {
-            self.verify_disk(disk, committed, option.hard_ttl()).await?;
+            self.verify_disk(disk, committed, option.hard_ttl() * self.patience).await?;
             sent = self.env.boot_now();
-            response = self.call(&append, option.hard_ttl()).await?;
+            response = self.send_append(&append, option.hard_ttl()).await?;
         }
         match response {
             PeerResponse::Append { response, disk } => {
@@ -203,7 +233,7 @@ impl<E: Env> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
                 // accepted a stale disk, and this node may be the only one that knows a higher
                 // counter.
                 if self.disks.check(self.target, disk).is_err() {
-                    self.verify_disk(disk, committed, option.hard_ttl()).await?;
+                    self.verify_disk(disk, committed, option.hard_ttl() * self.patience).await?;
                 }
                 self.disks.record_counters([(self.target, disk)]);
                 if !matches!(response, AppendResponse::HigherVote(_)) {

@@ -1,5 +1,5 @@
-//! The network between simulated nodes. It delays, loses and duplicates messages, and cuts links in
-//! one or both directions.
+//! The network between simulated nodes. It delays, loses and duplicates messages, limits the
+//! bandwidth of links, and cuts them in one or both directions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,6 +48,13 @@ struct Endpoint {
     handler: RequestHandler,
 }
 
+/// One direction of a slow link. Its messages queue behind each other.
+struct Bottleneck {
+    bytes_a_second: u64,
+    busy_until: Duration,
+    carried: u64,
+}
+
 struct LinkState {
     rng: SimRng,
     conditions: NetworkConditions,
@@ -59,6 +66,7 @@ struct LinkState {
     /// Responses of the first node to the second take this much longer.
     response_delays: BTreeMap<(NodeId, NodeId), Duration>,
     endpoints: Vec<Endpoint>,
+    bottlenecks: BTreeMap<(NodeId, NodeId), Bottleneck>,
     delivered: u64,
 }
 
@@ -80,6 +88,7 @@ impl SimNetwork {
             blocked_appends: BTreeSet::new(),
             response_delays: BTreeMap::new(),
             endpoints: Vec::new(),
+            bottlenecks: BTreeMap::new(),
             delivered: 0,
         };
         Arc::new(Self { world, links: Mutex::new(links) })
@@ -110,6 +119,28 @@ impl SimNetwork {
         self.links.lock().response_delays.insert((from, to), delay);
     }
 
+    /// Limits the bandwidth from one node to another.
+    pub fn limit_bandwidth(&self, from: NodeId, to: NodeId, bytes_a_second: u64) {
+        let link = Bottleneck { bytes_a_second, busy_until: Duration::ZERO, carried: 0 };
+        self.links.lock().bottlenecks.insert((from, to), link);
+    }
+
+    /// Returns the bytes that were sent over links with a limited bandwidth.
+    #[must_use]
+    pub fn carried(&self) -> u64 {
+        self.links.lock().bottlenecks.values().map(|link| link.carried).sum()
+    }
+
+    /// Returns how long it takes until the last byte of a message has left.
+    fn queue(&self, links: &mut LinkState, ends: (NodeId, NodeId), bytes: usize) -> Duration {
+        let Some(link) = links.bottlenecks.get_mut(&ends) else { return Duration::ZERO };
+        let (now, bytes) = (self.world.now(), bytes as u64);
+        link.carried += bytes;
+        link.busy_until = link.busy_until.max(now)
+            + Duration::from_micros(bytes * 1_000_000 / link.bytes_a_second);
+        link.busy_until - now
+    }
+
     /// Restores all links.
     pub fn heal(&self) {
         let links = &mut *self.links.lock();
@@ -117,6 +148,7 @@ impl SimNetwork {
         links.blocked_connections.clear();
         links.blocked_appends.clear();
         links.response_delays.clear();
+        links.bottlenecks.clear();
     }
 
     /// Returns the number of delivered messages.
@@ -160,6 +192,7 @@ impl SimNetwork {
             return;
         }
         let Some(delay) = Self::draw_delay(&mut links, from, to) else { return };
+        let delay = delay + self.queue(&mut links, (from, to), body.len());
         let process = links
             .endpoints
             .iter()
@@ -219,6 +252,8 @@ impl SimNetwork {
     ) {
         let delay = Self::draw_delay(&mut self.links.lock(), from, to);
         if let Some(delay) = delay {
+            let bytes = response.as_ref().map_or(0, Vec::len);
+            let delay = delay + self.queue(&mut self.links.lock(), (from, to), bytes);
             let extra =
                 self.links.lock().response_delays.get(&(from, to)).copied().unwrap_or_default();
             self.world.after(delay + extra, move || drop(responder.send(response)));

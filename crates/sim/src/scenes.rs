@@ -59,6 +59,8 @@ pub enum Scene {
     EarlyFence,
     /// A change is forwarded to a leader that has just been isolated.
     LostLeader,
+    /// A follower catches up over a slow link.
+    SlowLink,
     /// The leader crashes when a removal is half done, and the next one as soon as it has completed
     /// the removal.
     HalfRemoved,
@@ -132,11 +134,12 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 43] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
         Self::LostLeader,
+        Self::SlowLink,
         Self::HalfRemoved,
         Self::UncommittedRemoval,
         Self::StaleDisk,
@@ -185,6 +188,7 @@ impl Scene {
             Self::MissedLeader => "missed-leader",
             Self::EarlyFence => "early-fence",
             Self::LostLeader => "lost-leader",
+            Self::SlowLink => "slow-link",
             Self::HalfRemoved => "half-removed",
             Self::UncommittedRemoval => "uncommitted-removal",
             Self::StaleDisk => "stale-disk",
@@ -263,6 +267,7 @@ impl Scene {
             Self::StoreLogins | Self::OrphanedKeys => {
                 Plan { deletions: Deletions::ClockAdvanced, ..plan }
             }
+            Self::SlowLink => Plan { snapshots: SnapshotConfig::default(), ..plan },
             Self::LongestLogBeforeUpgrade => Plan { upgrade: true, ..plan },
             _ => plan,
         }
@@ -282,6 +287,7 @@ impl Scene {
             (Self::MissedLeader, _) => context.a_missed_leader().await,
             (Self::EarlyFence, _) => context.a_fence_before_the_vote().await,
             (Self::LostLeader, _) => context.a_lost_leader().await,
+            (Self::SlowLink, _) => context.a_slow_link().await,
             (Self::HalfRemoved, _) => context.a_removal_half_done().await,
             (Self::UncommittedRemoval, _) => context.an_uncommitted_removal().await,
             (Self::StaleDisk, _) => context.a_stale_disk_that_waits().await,

@@ -15,8 +15,8 @@ use crate::types::LogId;
 const FETCH_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a voter may take to respond.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
-/// The most entries in one response.
-const ENTRIES_MAX: usize = 32;
+/// The size of a response, unless one entry is larger.
+const BYTES_MAX: usize = 32 * 1024;
 
 impl<E: Env> Node<E> {
     /// Asks the other voters for longer logs whenever this node has no leader.
@@ -78,7 +78,7 @@ impl<E: Env> Node<E> {
     pub(super) fn offer_log(&self, after: u64, last_log: Option<LogId>) -> PeerResponse<E> {
         let never_followed = self.leader_contact_ns.load(Ordering::Relaxed) == 0;
         let offers = never_followed && !self.has_leader() && self.log.last_id() > last_log;
-        match offers.then(|| self.log.entries_after(after, ENTRIES_MAX)).flatten() {
+        match offers.then(|| self.log.entries_after(after, BYTES_MAX)).flatten() {
             Some(rpc) => PeerResponse::Log((), rpc),
             None => PeerResponse::Failed("this node offers no entries".to_owned()),
         }

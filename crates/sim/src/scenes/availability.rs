@@ -3,6 +3,9 @@
 
 use std::time::Duration;
 
+use keyward_model::{KeyId, Timestamp};
+use keyward_state::{Command, Envelope};
+
 use super::{POLL_INTERVAL, SceneContext, TRANSFER_TIMEOUT};
 use crate::faults::{OFFSETS_MS, must_serve, prepare_stops, stop_node, stop_nodes};
 use crate::final_checks::must_heal;
@@ -14,6 +17,8 @@ const KNOWN_SILENT_AFTER: Duration = Duration::from_secs(3);
 const STOP_ROUNDS: usize = 2;
 /// How many leaders are stopped in a row.
 const STOPPED_LEADERS: usize = 5;
+/// What a follower has missed: the number of entries, and the bytes of each.
+const BACKLOG: (u8, u16) = (60, 16_000);
 
 impl SceneContext {
     /// The followers cannot connect to the leader, which still reaches them. They get no leases
@@ -37,6 +42,42 @@ impl SceneContext {
         drop(self.remove(leader, self.sim.cluster.id(healthy))?);
         let fault = || format!("the removal of machine {healthy} was requested");
         must_serve(&self.sim, &[leader, healthy], 2, fault).await;
+        Some(())
+    }
+
+    /// A follower has missed a megabyte, and gets it at 2 to 10 Mbit/s, with up to 150 ms more for a
+    /// round trip. Little may be sent twice.
+    pub(super) async fn a_slow_link(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (slow, _) = self.others(leader)?;
+        self.isolate(slow);
+        let cluster = &self.sim.cluster;
+        let running = cluster.running(leader)?;
+        let fill = async move {
+            for number in 0..BACKLOG.0 {
+                // No such key exists, so only the log grows.
+                let (key, description) =
+                    (KeyId::from_random([0; 16]), "d".repeat(BACKLOG.1.into()));
+                let command = Command::SetDescription { key, description };
+                let envelope =
+                    Envelope { id: [number; 16], time: Timestamp(0), command, call: None };
+                drop(running.kms.node().propose(envelope, super::STEP_TIMEOUT).await.ok()?);
+            }
+            Some(())
+        };
+        cluster.world.spawn_in(running.process, fill).await.ok()??;
+        let (network, from, to) = (&cluster.network, cluster.id(leader), cluster.id(slow));
+        network.heal();
+        network.limit_bandwidth(from, to, self.rng.pick(&[250_000, 1_250_000]));
+        network.delay_responses(to, from, Duration::from_millis(self.rng.pick(&[50, 150])));
+        let last = self.last_log(leader)?;
+        let has_all = self.until(|_| self.last_log(slow).filter(|it| *it >= last)).await.is_some();
+        let (sent, backlog) = (network.carried(), u64::from(BACKLOG.0) * u64::from(BACKLOG.1));
+        if !has_all || 2 * sent > 3 * backlog {
+            let what = format!("{sent} bytes were sent for {backlog}; caught up: {has_all}");
+            self.sim.model.lock().add_violation(format!("NO PROGRESS ON A SLOW LINK: {what}"));
+        }
+        network.heal();
         Some(())
     }
 

@@ -182,6 +182,7 @@ const FOUND: &[Case] = &[
     staged(Bug::DifferentTimers, Scene::MinorityFollower, "STALE"),
     staged(Bug::NoPings, Scene::SlowDisk, "A SLOW DISK STOPS THE LEADER"),
     staged(Bug::FenceBeforeVote, Scene::EarlyFence, "STALE"),
+    staged(Bug::UnlimitedAppends, Scene::SlowLink, "NO PROGRESS ON A SLOW LINK"),
     staged(Bug::WaitsForLostLeader, Scene::LostLeader, "A CHANGE WAITS FOR A LOST LEADER"),
     staged(Bug::VoteAfterRestart, Scene::RestartedVoter, "STALE"),
     staged(Bug::NoWaitForFollowedLeader, Scene::MissedLeader, "STALE"),
