@@ -182,18 +182,26 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Tells the other members this node's address, if the membership has an old one.
+    /// Tells the other members this node's address, if the membership has an old one. A node that no
+    /// leader reaches does so too, because it may have missed the entry with a wrong address.
     pub(super) fn announce_new_address(self: &Arc<Self>) {
         let members = self.members();
         let me = self.id();
         let known = members.iter().find(|member| member.node == me);
-        if known.is_none_or(|known| known.address == self.config.address)
+        let is_moved = known.is_some_and(|known| known.address != self.config.address);
+        if !(is_moved || known.is_some() && !self.has_leader())
             || self.announcing_address.swap(true, Ordering::SeqCst)
         {
             return;
         }
         let this = Arc::clone(self);
         self.env.spawn(async move {
+            if !is_moved {
+                let patience = Duration::from_millis(this.config.timers.lease_ttl_ms);
+                if this.wait_for(patience, |_| this.has_leader() || this.is_stopped()).await {
+                    return this.announcing_address.store(false, Ordering::SeqCst);
+                }
+            }
             let address = this.config.address.clone();
             let request = PeerRequest::AddressChanged { node: me, address: address.clone() };
             let mut is_registered = this.leases.leader_term().is_some()
