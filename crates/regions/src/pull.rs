@@ -2,10 +2,12 @@
 
 mod comparison;
 mod known_bugs;
+mod look_ahead;
+mod materials;
 mod secrets;
 mod serve;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,8 +63,8 @@ pub trait RegionTransport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, String>>;
 
-    /// Like [`RegionTransport::call`], for the messages of [`forward`](crate::forward). Many of
-    /// them are in flight at once, so a transport over a real network must limit each response to
+    /// Like [`RegionTransport::call`], for key material and the messages of [`forward`](crate::forward).
+    /// Many of them are in flight at once, so a transport over a real network must limit each response to
     /// [`FORWARDED_BYTES_MAX`](crate::FORWARDED_BYTES_MAX).
     fn forward(
         &self,
@@ -167,6 +169,7 @@ struct Puller<L: LocalRegion> {
     /// The authority of this Region that the other Region has accepted.
     announced: Vec<u8>,
     scan: FeedScan,
+    ahead: look_ahead::LookAhead,
     renewal: RenewalPass,
     pass: Option<comparison::Pass>,
 }
@@ -184,6 +187,17 @@ struct FeedScan {
     applied: Cursor,
 }
 
+/// The changes of a page that have passed their checks.
+struct ValidChanges {
+    principals: Vec<keyward_state::ForeignPrincipal>,
+    authorities: Vec<keyward_state::OutsideAuthority>,
+    entities: Vec<keyward_state::Entity>,
+    views: Vec<KeyView>,
+    access_keys: Vec<AccessKeyUpdate>,
+    /// Why the first other change is invalid.
+    invalid: Option<KmsError>,
+}
+
 /// Pulls the feed of `region` while this node leads and the link exists.
 pub async fn pull<L: LocalRegion>(
     local: Arc<L>,
@@ -199,6 +213,7 @@ pub async fn pull<L: LocalRegion>(
         endpoint_until,
         announced: Vec::new(),
         scan: FeedScan::default(),
+        ahead: look_ahead::LookAhead::default(),
         renewal: RenewalPass::default(),
         pass: None,
     };
@@ -270,10 +285,12 @@ impl<L: LocalRegion> Puller<L> {
         PullRequest { applied, after, wait_ms, limit: PAGE_CHANGES_MAX, history, awaits_backup }
     }
 
-    /// Requests a page of changes and applies it.
-    async fn pull_once(&mut self, peer: &Arc<PeerRegion>) -> Result<(), PullError> {
-        let applied = peer.cursor;
-        let after = self.scan.after;
+    /// Requests a page of changes. Returns it with the version of the link.
+    async fn read_page(
+        &mut self,
+        peer: &Arc<PeerRegion>,
+        after: Option<Cursor>,
+    ) -> Result<(FeedPage, RegionVersion), PullError> {
         let request = RegionRequest::Pull(self.pull_request(peer, after));
         let (own, timeout) = (self.local.state().version(), LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT);
         let (page, version) = match self.call_up_to(own, peer, &request, timeout).await? {
@@ -291,6 +308,14 @@ impl<L: LocalRegion> Puller<L> {
                  allowed"
             )));
         }
+        Ok((page, version))
+    }
+
+    /// Requests a page of changes and applies it.
+    async fn pull_once(&mut self, peer: &Arc<PeerRegion>) -> Result<(), PullError> {
+        let applied = peer.cursor;
+        let after = self.scan.after;
+        let (page, version) = self.read_page(peer, after).await?;
         // If the Region's authority was replaced since the request, a removed node may have
         // responded.
         let state = self.local.state();
@@ -320,7 +345,10 @@ impl<L: LocalRegion> Puller<L> {
         };
         let mut applied_page = Ok(());
         if page.end != applied || after.is_some() || version != peer.version || peer.is_lost {
-            if !self.wait_for_delay(received, &page).await {
+            // After a look ahead, the page may be outdated.
+            if version == peer.version && self.look_ahead(peer, &page).await?
+                || !self.wait_for_delay(received, &page).await
+            {
                 return Ok(());
             }
             if on(Bug::EarlyAcknowledgement) {
@@ -367,6 +395,31 @@ impl<L: LocalRegion> Puller<L> {
         true
     }
 
+    fn valid_changes(&self, state: &State, page: &FeedPage) -> ValidChanges {
+        let mut invalid = None;
+        let mut is_valid = |check: Result<(), KmsError>| {
+            let error = check.err();
+            let is_valid = error.is_none();
+            invalid = invalid.take().or(error);
+            is_valid
+        };
+        let mut principals = sabotage_received_principals(state, &page.principals);
+        principals.retain(|one| is_valid(state.check_principal(&self.region, one)));
+        let mut authorities = page.authorities.clone();
+        authorities.retain(|one| is_valid(state.check_authority(&self.region, one)));
+        let mut entities = page.entities.clone();
+        entities.retain(|one| is_valid(state.check_entity(&self.region, one)));
+        let mut views = sabotage_received_views(state, &page.views).into_owned();
+        views.retain(|view| is_valid(state.check_view(&self.region, view)));
+        let access_keys: Vec<_> = page
+            .access_keys
+            .iter()
+            .filter(|view| is_valid(state.check_access_key(&self.region, view)))
+            .map(|view| AccessKeyUpdate { view: view.clone(), secret: None, signing_scopes: None })
+            .collect();
+        ValidChanges { principals, authorities, entities, views, access_keys, invalid }
+    }
+
     /// Applies a page of changes. If a key cannot be applied, the other changes still are.
     ///
     /// Invalid changes are omitted and not requested again. They come from a malicious Region,
@@ -379,36 +432,22 @@ impl<L: LocalRegion> Puller<L> {
         version: RegionVersion,
     ) -> Result<(), PullError> {
         let state = self.local.state();
-        let mut invalid = None;
-        let mut is_valid = |check: Result<(), KmsError>| {
-            let error = check.err();
-            let is_valid = error.is_none();
-            invalid = invalid.take().or(error);
-            is_valid
-        };
-        let mut principals = sabotage_received_principals(&state, &page.principals);
-        principals.retain(|one| is_valid(state.check_principal(&self.region, one)));
-        let mut authorities = page.authorities.clone();
-        authorities.retain(|one| is_valid(state.check_authority(&self.region, one)));
-        let mut entities = page.entities.clone();
-        entities.retain(|one| is_valid(state.check_entity(&self.region, one)));
-        let mut views = sabotage_received_views(&state, &page.views).into_owned();
-        views.retain(|view| is_valid(state.check_view(&self.region, view)));
-        let mut access_keys: Vec<_> = page
-            .access_keys
-            .iter()
-            .filter(|view| is_valid(state.check_access_key(&self.region, view)))
-            .map(|view| AccessKeyUpdate { view: view.clone(), secret: None, signing_scopes: None })
-            .collect();
+        let ValidChanges { principals, authorities, entities, mut views, mut access_keys, invalid } =
+            self.valid_changes(&state, page);
         let mut updates = Vec::with_capacity(views.len());
         // A missing secret must not delay the disabling of another access key.
         let fetched = self.fetch_secrets(&state, peer, page.is_narrow, &mut access_keys).await;
         let mut rejection = fetched.err().map(|error| format!("secrets of access keys: {error}"));
-        for mut view in views {
-            if !on(Bug::LostKeyReturnsOpen) {
-                state.close_if_unknown(&mut view);
-            }
-            match self.fetch_missing_materials(&state, peer, page, &view).await {
+        for view in views.iter_mut().filter(|_| !on(Bug::LostKeyReturnsOpen)) {
+            state.close_if_unknown(view);
+        }
+        let mut fetched = self.fetch_at_once(&state, peer, page, &views).await;
+        for view in views {
+            let tokens = match fetched.remove(&view.key) {
+                Some(tokens) => Ok(tokens),
+                None => self.fetch_missing_materials(&state, peer, page, &view).await,
+            };
+            match tokens {
                 Ok(tokens) => updates.push(KeyUpdate { view, tokens }),
                 Err(PullError::Rejected(reason)) => {
                     rejection.get_or_insert(format!("{}: {reason}", view.key));
@@ -461,46 +500,6 @@ impl<L: LocalRegion> Puller<L> {
             }
             None => Ok(()),
         }
-    }
-
-    /// Fetches the materials of a key that this Region lacks, and imports them.
-    async fn fetch_missing_materials(
-        &mut self,
-        state: &State,
-        peer: &Arc<PeerRegion>,
-        page: &FeedPage,
-        view: &KeyView,
-    ) -> Result<Vec<(KeyMaterialId, SealedToken)>, PullError> {
-        let mut tokens = BTreeMap::new();
-        let requested = state.materials_to_request(&peer.region, view);
-        for materials in requested.chunks(MATERIALS_PER_REQUEST) {
-            tokens.extend(self.fetch_materials(peer, page, view, materials).await?);
-        }
-        Ok(tokens.into_iter().collect())
-    }
-
-    async fn fetch_materials(
-        &mut self,
-        peer: &Arc<PeerRegion>,
-        page: &FeedPage,
-        view: &KeyView,
-        materials: &[KeyMaterialId],
-    ) -> Result<Vec<(KeyMaterialId, SealedToken)>, PullError> {
-        let Some(shared) = &view.shared else { return Ok(Vec::new()) };
-        let request = RegionRequest::Materials {
-            key: view.key,
-            materials: materials.to_vec(),
-            version: shared.version.clone(),
-        };
-        let mut sealed = match self.call(peer, &request, RESPONSE_TIMEOUT).await? {
-            RegionResponse::Materials(sealed) => sealed,
-            _ => return Err(unexpected()),
-        };
-        sealed.retain(|one| materials.contains(&one.material));
-        sealed.truncate(materials.len());
-        let import = self.local.import_materials(peer, page, view, sealed);
-        // Material that does not open, as before a new peer bundle, must not delay other changes.
-        import.await.map_err(|error| PullError::Rejected(error.to_string()))
     }
 
     /// Sends a request in the version of the link.

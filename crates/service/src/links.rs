@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 
 use crate::access::call::OperatorCall;
 use crate::certificates::Certificates;
+use crate::compute::queues::Pool;
 use crate::host::Host;
 use crate::messages::{AppRequest, AppResponse, LeaderCommand, LinkReport};
 use crate::quota::Quotas;
@@ -61,6 +62,8 @@ pub struct RegionLinks<E: Env> {
     delays: OnceLock<RegionDelays>,
     /// The Regions from which a task of this node pulls changes.
     pulling: Mutex<BTreeSet<Region>>,
+    /// Seals and opens key material, for each Region one at a time.
+    transfers: Pool<Region>,
     /// The authority that issued the certificate that this node presents to other Regions.
     shown_authority: Mutex<Vec<u8>>,
     /// Whether this node may use multi-Region keys. That is so once it knows that the Region's
@@ -162,6 +165,7 @@ impl<E: Env> RegionLinks<E> {
             forwarded_handler: OnceLock::new(),
             delays: OnceLock::new(),
             pulling: Mutex::default(),
+            transfers: Pool::one_at_a_time(),
             shown_authority: Mutex::default(),
             admitted: AtomicBool::new(false),
         })
@@ -198,6 +202,20 @@ impl<E: Env> RegionLinks<E> {
             }
             self.host.env().sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Seals or opens material off the async threads. Each takes milliseconds, and many arrive at once.
+    async fn transfer<T: Send + 'static>(
+        &self,
+        peer: &Region,
+        work: impl FnOnce(&keyward_hsm::Hsm) -> T + Send + 'static,
+    ) -> T {
+        let (turns, hsm) = (self.transfers.enter(peer.clone()).await, Arc::clone(&self.host.hsm));
+        let work = move || {
+            let _turns = turns;
+            work(&hsm)
+        };
+        self.host.env().blocking(work).await
     }
 
     /// Checks that this node may use the key.

@@ -12,8 +12,8 @@ use super::{LONG_POLL_TIMEOUT, LocalRegion, PAGE_CHANGES_MAX};
 use crate::link::is_followed;
 use crate::messages::{FeedPage, PullRequest, RegionResponse, encode};
 
-/// A page ends with the change that makes it at least this large, in bytes.
-const PAGE_BYTES: usize = 1024 * 1024;
+/// A page ends with the change that makes it at least this large, in bytes. At 1 Mbit/s, that is a second.
+const PAGE_BYTES: usize = 128 * 1024;
 
 /// Returns the next page of the feed, as the Region `reader` may see it.
 fn feed_page(state: &State, reader: &Region, request: &PullRequest, now_ms: i64) -> FeedPage {

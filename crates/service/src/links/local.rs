@@ -135,19 +135,12 @@ impl<E: Env> LocalRegion for RegionLinks<E> {
                     material,
                     version: &shared.version,
                 };
-                let token = self
-                    .host
-                    .hsm
-                    .import_material(
-                        &own,
-                        &peer.public_key,
-                        view.key,
-                        material,
-                        &message,
-                        &context.bytes(),
-                        domain,
-                    )
-                    .map_err(|e| transfer_error(peer, &e))?;
+                let (own, from, key, context) =
+                    (own.clone(), peer.public_key.clone(), view.key, context.bytes());
+                let token = self.transfer(&peer.region, move |hsm| {
+                    hsm.import_material(&own, &from, key, material, &message, &context, domain)
+                });
+                let token = token.await.map_err(|e| transfer_error(peer, &e))?;
                 tokens.push((material, token));
             }
             if on(Bug::TokensMixedUp)

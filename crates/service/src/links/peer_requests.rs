@@ -210,11 +210,12 @@ impl<E: Env> RegionLinks<E> {
                 material: *material,
                 version,
             };
-            let message = self
-                .host
-                .hsm
-                .export_material(&own, &peer.public_key, key, *material, &token, &context.bytes())
-                .map_err(|e| hsm_error(&e))?;
+            let (own, to, id, context) =
+                (own.clone(), peer.public_key.clone(), *material, context.bytes());
+            let message = self.transfer(&peer.region, move |hsm| {
+                hsm.export_material(&own, &to, key, id, &token, &context)
+            });
+            let message = message.await.map_err(|e| hsm_error(&e))?;
             sealed.push(SealedMaterial { material: *material, message });
         }
         let ids: Vec<String> = materials.iter().map(ToString::to_string).collect();
