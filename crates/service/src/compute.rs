@@ -1,6 +1,7 @@
 //! Runs slow cryptography off the async threads, so that it delays neither other calls nor Raft's
 //! heartbeats. `decisions` does the same for costly policies. In `queues`, accounts take turns.
 
+mod backlog;
 pub(crate) mod decisions;
 pub(crate) mod queues;
 mod rsa_stock;
@@ -10,8 +11,9 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_hsm::{HsmError, PlainMaterial};
-use keyward_model::{AccountId, KeyFamily, KeySpec};
+use keyward_model::{AccountId, KeyFamily, KeySpec, KmsError};
 
+use backlog::Backlog;
 use queues::Pool;
 use rsa_stock::Stock;
 
@@ -19,10 +21,19 @@ const RSA_SPECS: [KeySpec; 3] = [KeySpec::Rsa2048, KeySpec::Rsa3072, KeySpec::Rs
 
 type Generated = Result<PlainMaterial, HsmError>;
 
+/// Who waits for an operation, and until when.
+#[derive(Clone, Copy)]
+pub(crate) struct Order {
+    pub(crate) payer: AccountId,
+    pub(crate) operation: &'static str,
+    pub(crate) deadline: Duration,
+}
+
 /// The queues for slow cryptography. A call that ends while it waits leaves its queue.
 pub(crate) struct Compute {
     /// One thread for each processor. An account can use all, while no other account waits.
     processors: Pool,
+    backlog: Backlog,
     /// One stock for each of [`RSA_SPECS`].
     rsa_keys: [Arc<Stock<Generated>>; RSA_SPECS.len()],
 }
@@ -42,41 +53,46 @@ impl Compute {
     pub(crate) fn new(env: &impl Env) -> Self {
         Self {
             processors: Pool::new(processors(), processors()),
+            backlog: Backlog::new(processors()),
             rsa_keys: RSA_SPECS.map(|spec| Stock::new(generator(env, spec))),
         }
     }
 
-    /// Runs one operation with a key of this spec.
+    /// Runs one operation with a key of this spec, unless it would wait too long for a processor.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         env: &impl Env,
-        payer: AccountId,
+        Order { payer, operation, deadline }: Order,
         spec: KeySpec,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> T {
+    ) -> Result<T, KmsError> {
         if is_fast(spec) {
-            return work();
+            return Ok(work());
         }
-        let turns = self.processors.enter(payer).await;
-        env.blocking(move || {
+        let kind = (operation, spec.name());
+        let _admitted = self.backlog.admit(payer, kind, deadline.saturating_sub(env.boot_now()))?;
+        let (turns, began) = (self.processors.enter(payer).await, env.boot_now());
+        let work = move || {
             let _turns = turns;
             work()
-        })
-        .await
+        };
+        let result = env.blocking(work).await;
+        self.backlog.measure(kind, env.boot_now().saturating_sub(began));
+        Ok(result)
     }
 
     /// Generates the material of an asymmetric or HMAC key. An RSA key comes from the stock, and is
-    /// `None` if there is none within `timeout`.
+    /// `None` if there is none in time.
     pub(crate) async fn generate(
         &self,
         env: &impl Env,
-        payer: AccountId,
+        order: Order,
         spec: KeySpec,
-        timeout: Duration,
-    ) -> Option<Generated> {
+    ) -> Result<Option<Generated>, KmsError> {
+        let left = order.deadline.saturating_sub(env.boot_now());
         match RSA_SPECS.iter().position(|rsa| *rsa == spec) {
-            Some(size) => env.timeout(timeout, self.rsa_keys[size].take(env, payer)).await,
-            None => Some(self.run(env, payer, spec, generator(env, spec)).await),
+            Some(size) => Ok(env.timeout(left, self.rsa_keys[size].take(env, order.payer)).await),
+            None => self.run(env, order, spec, generator(env, spec)).await.map(Some),
         }
     }
 

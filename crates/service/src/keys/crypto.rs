@@ -18,6 +18,7 @@ use keyward_model::{Algorithm, ErrorCode, KeySpec, KeyUsage, KmsError};
 use super::Keys;
 use super::context::{CallContext, PermittedKey};
 use super::metadata::algorithms;
+use crate::compute::Order;
 use crate::errors::{hsm_error, internal_error};
 use crate::resolve;
 
@@ -86,6 +87,10 @@ impl<'a> KeyAlgorithm<'a> {
     }
 }
 
+fn order_of(ctx: &CallContext<'_>) -> Order {
+    Order { payer: ctx.requester.payer(), operation: ctx.operation.name(), deadline: ctx.deadline }
+}
+
 impl<E: Env> Keys<E> {
     pub(crate) async fn get_public_key(
         &self,
@@ -138,8 +143,8 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         spec: KeySpec,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> impl Future<Output = T> + Send {
-        self.compute.run(self.host.env(), ctx.requester.payer(), spec, work)
+    ) -> impl Future<Output = Result<T, KmsError>> + Send {
+        self.compute.run(self.host.env(), order_of(ctx), spec, work)
     }
 
     /// Generates the material of an asymmetric or HMAC key.
@@ -148,8 +153,7 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         spec: KeySpec,
     ) -> Result<PlainMaterial, KmsError> {
-        let (payer, timeout) = (ctx.requester.payer(), self.host.remaining(ctx.deadline));
-        match self.compute.generate(self.host.env(), payer, spec, timeout).await {
+        match self.compute.generate(self.host.env(), order_of(ctx), spec).await? {
             Some(material) => material.map_err(|e| hsm_error(&e)),
             None => Err(KmsError::new(
                 keyward_model::ErrorCode::DependencyTimeoutException,
@@ -183,7 +187,7 @@ impl<E: Env> Keys<E> {
             let backing_key = self.current_key(ctx, key.permitted).await?;
             let (hsm, algorithm) = (Arc::clone(&self.host.hsm), key.algorithm);
             let work = move || hsm.operations(&backing_key).map(|key| operation(key, algorithm));
-            let result = self.compute(ctx, key.spec(), work).await;
+            let result = self.compute(ctx, key.spec(), work).await?;
             result.map_err(|e| hsm_error(&e))?.map_err(|e| key.error(e))
         })
     }

@@ -45,7 +45,7 @@ impl<E: Env> Keys<E> {
         let (hsm, id) = (Arc::clone(&self.host.hsm), key.id);
         let create =
             move || hsm.import_parameters(domain_key, id, wrapping_key, algorithm, valid_to);
-        let parameters = self.compute(ctx, wrapping_spec, create).await;
+        let parameters = self.compute(ctx, wrapping_spec, create).await?;
         let parameters = parameters.map_err(|e| hsm_error(&e))?;
         Ok(GetParametersForImportResponse {
             key_id: arn.as_str().to_owned(),
@@ -99,7 +99,7 @@ impl<E: Env> Keys<E> {
             hsm.evict(&material);
             Ok(hsm.operations(&unsealed)?.public_key().ok_or(HsmError::WrongKeySpec)?.to_vec())
         };
-        self.compute(ctx, key.key_type.spec, read).await.map_err(|e| hsm_error(&e))
+        self.compute(ctx, key.key_type.spec, read).await?.map_err(|e| hsm_error(&e))
     }
 
     /// Returns the id of the material in a request, and the material sealed for this Region.
@@ -127,7 +127,7 @@ impl<E: Env> Keys<E> {
         let (wrapped, now) = (request.encrypted_key_material.clone(), self.host.node.region_now());
         let unwrap = move || hsm.unwrap_import(domain_key, id, spec, &token, &wrapped, now);
         // Every wrapping key is an RSA key.
-        let unwrapped = self.compute(ctx, KeySpec::Rsa4096, unwrap).await;
+        let unwrapped = self.compute(ctx, KeySpec::Rsa4096, unwrap).await?;
         unwrapped.map_err(|error| import_error(&error, spec))
     }
 

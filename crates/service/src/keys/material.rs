@@ -75,6 +75,6 @@ impl<E: Env> Keys<E> {
             }
             has_spec.then_some(unsealed).ok_or(HsmError::WrongKeySpec)
         };
-        self.compute(ctx, spec, unseal).await.map_err(|e| hsm_error(&e))
+        self.compute(ctx, spec, unseal).await?.map_err(|e| hsm_error(&e))
     }
 }

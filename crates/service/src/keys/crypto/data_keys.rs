@@ -126,6 +126,6 @@ impl<E: Env> Keys<E> {
     ) -> Result<(Vec<u8>, SecretVec), KmsError> {
         let material = self.generate(ctx, spec).await?;
         let pair = self.compute(ctx, spec, move || material.into_data_key_pair());
-        pair.await.map_err(|e| hsm_error(&e))
+        pair.await?.map_err(|e| hsm_error(&e))
     }
 }

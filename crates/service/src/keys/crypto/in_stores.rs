@@ -123,7 +123,7 @@ impl<E: Env> Keys<E> {
                     .map_err(|_| CryptoError::InvalidKeyMaterial)?
                     .verify(algorithm, message_type, &message, &signature)
             };
-        Box::pin(async move { self.compute(ctx, spec, verify).await.map_err(|e| key.error(e)) })
+        Box::pin(async move { self.compute(ctx, spec, verify).await?.map_err(|e| key.error(e)) })
     }
 
     /// Returns random bytes from the token of a store of the caller's account.
