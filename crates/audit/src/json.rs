@@ -35,6 +35,8 @@ pub enum Value<'a> {
     Labels(&'a [Option<Arc<str>>]),
     /// A list of any values.
     List(&'a [Value<'a>]),
+    /// What [`crate::Record::excerpt`] has returned, perhaps on another node.
+    Excerpt(&'a str),
 }
 
 /// A member of an object: its name, in lower camel case as CloudTrail writes it, and its value.
@@ -180,6 +182,10 @@ pub(crate) fn value(out: &mut Vec<u8>, value: &Value<'_>) {
         Value::Object(pairs) => object(out, pairs),
         Value::Labels(labels) => list(out, labels.iter().flatten(), |out, one| text(out, one)),
         Value::List(items) => list(out, items, self::value),
+        // Parsed, so that no node can put anything but one value into another's trail.
+        Value::Excerpt(json) => {
+            serialize(out, &serde_json::from_str::<serde_json::Value>(json).ok())
+        }
         Value::Date(time) => date_in_words(out, time),
     }
 }

@@ -239,6 +239,35 @@ impl<'a> Record<'a> {
         out.extend_from_slice(b",\"eventCategory\":\"Management\"");
     }
 
+    /// Returns who has called what, as a JSON object with short parameters.
+    #[must_use]
+    pub fn excerpt(&self) -> String {
+        let mut out = Vec::with_capacity(1024);
+        out.extend_from_slice(b"{\"operation\":");
+        json::text(&mut out, self.name);
+        if let UserIdentity::Principal(actor) = self.identity {
+            json::name(&mut out, "caller");
+            actor.write_identity(&mut out, self.principal_id);
+        }
+        if let Some(address) = self.client.and_then(|client| client.ip) {
+            json::member(&mut out, "address", &address.to_string());
+        }
+        if let Some(id) = &self.request_id {
+            json::name(&mut out, "requestId");
+            json::uuid(&mut out, id);
+        }
+        json::name(&mut out, "parameters");
+        shorten::parameters(
+            &mut out,
+            self.parameters.unwrap_or_default(),
+            UNAUTHORIZED_PARAMETERS_BYTES_MAX,
+        );
+        json::name(&mut out, "keys");
+        json::serialize(&mut out, self.key_arns);
+        out.push(b'}');
+        String::from_utf8_lossy(&out).into_owned()
+    }
+
     /// Returns the name of the error, as AWS's protocol of the service has it.
     pub(crate) fn error_name(&self) -> Option<&'static str> {
         let failure = self.failure?;

@@ -83,7 +83,7 @@ impl Shortener {
                 self.object(out, &[("tagKey", key.into()), ("tagValue", value.into())]);
             }),
             Value::List(items) => self.list(out, *b"[]", items, |out, one| self.value(out, one)),
-            Value::Absent | Value::Int(_) | Value::Bool(_) | Value::Date(_) => {
+            Value::Absent | Value::Int(_) | Value::Bool(_) | Value::Date(_) | Value::Excerpt(_) => {
                 json::value(out, value);
             }
         }

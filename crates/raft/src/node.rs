@@ -547,7 +547,10 @@ impl<E: Env> Node<E> {
             let offset_ms = self.visible.load().clock_offset_ms;
             envelope.time = Timestamp(self.env.wall_now_ms() + offset_ms).max(envelope.time);
         }
+        let is_announcement =
+            envelope.author.is_some() && matches!(envelope.command, Command::ChangeNothing { .. });
         let unfenced = matches!(envelope.command, Command::CommitAuditHead(_))
+            || is_announcement
             || on(Bug::NoFence)
             || (on(Bug::RotationInOneStep)
                 && matches!(envelope.command, Command::IntroduceMaterial { .. }))

@@ -1,5 +1,6 @@
 //! Writes this node's audit trail.
 
+pub(crate) mod authors;
 pub(crate) mod budgets;
 pub(crate) mod events;
 pub(crate) mod unreported;
@@ -58,6 +59,7 @@ pub struct Audit {
     pub(crate) strangers: LogLimit,
     pub(crate) spending: Spending,
     pub(crate) unreported: Unreported,
+    pub(crate) unrecorded: authors::Unrecorded,
 }
 
 /// Returns whether a change with this error, or without one, may have taken effect.
@@ -86,6 +88,7 @@ impl Audit {
             strangers: LogLimit::new(),
             spending: Spending::default(),
             unreported: Unreported::default(),
+            unrecorded: Arc::default(),
         }
     }
 

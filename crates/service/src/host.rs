@@ -16,6 +16,7 @@ use keyward_state::{
     CallAttempt, Command, CommandId, Envelope, RegionVersion, Reply, State, codec,
 };
 
+use crate::audit::authors::Authorship;
 use crate::audit::events::CommandEvent;
 use crate::audit::{Audit, may_have_changed};
 use crate::compute::decisions::CostlyDecisions;
@@ -89,7 +90,16 @@ impl<E: Env> Host<E> {
         command: Command,
     ) -> Result<Reply, KmsError> {
         self.begin_feed_run(deadline).await?;
-        self.commit(deadline, id, call, command).await
+        self.commit(deadline, id, (call, Authorship::of(&command)), command).await
+    }
+
+    /// Puts the author of the running call into the state, before a change that is no command of this node.
+    pub(crate) async fn announce_change(&self, deadline: Duration) -> Result<(), KmsError> {
+        let Some(authorship) = Authorship::pending() else { return Ok(()) };
+        let command = Command::ChangeNothing { reply: Reply::Done };
+        let announced =
+            self.commit(deadline, self.random(), (None, Some(authorship)), command).await;
+        announced.map(drop).map_err(|_| no_change())
     }
 
     /// Begins a run of the feed before this node's first change since its start. Its disk may be an
@@ -104,7 +114,8 @@ impl<E: Env> Host<E> {
         }
         drop(state);
         let command_id = u128::from(id).to_be_bytes();
-        let begun = self.commit(deadline, command_id, None, Command::BeginFeedRun { id }).await;
+        let begun =
+            self.commit(deadline, command_id, (None, None), Command::BeginFeedRun { id }).await;
         begun.map(drop).map_err(|_| no_change())
     }
 
@@ -112,12 +123,13 @@ impl<E: Env> Host<E> {
         &self,
         deadline: Duration,
         id: CommandId,
-        call: Option<Box<CallAttempt>>,
+        (call, authorship): (Option<Box<CallAttempt>>, Option<Arc<Authorship>>),
         command: Command,
     ) -> Result<Reply, KmsError> {
+        let author = authorship.as_ref().map(|it| Arc::clone(&it.author));
         let events = CommandEvent::of(&command);
         // The leader sets the time.
-        let envelope = Envelope { id, time: Timestamp(0), command, call };
+        let envelope = Envelope { id, time: Timestamp(0), command, call, author };
         let left = deadline.saturating_sub(self.node.env().boot_now());
         let outcome = match self.node.propose(envelope, left).await {
             Ok(outcome) => outcome,
@@ -127,6 +139,9 @@ impl<E: Env> Host<E> {
                  check before you try again",
             )),
         };
+        if let (Some(authorship), Ok(_)) = (authorship, &outcome) {
+            authorship.note_applied();
+        }
         self.record_command_events(&events, outcome.as_ref().err());
         outcome
     }

@@ -24,12 +24,13 @@ use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::limits::CALL_TIMEOUT_MAX;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
-use keyward_state::{Receipt, State};
+use keyward_state::{Receipt, RegionVersion, State};
 
 use crate::access::authenticate::{Identity, authenticate};
 use crate::access::authorize::Requester;
 use crate::access::call::{Caller, InvocationId};
 use crate::audit::Trace;
+use crate::audit::authors::authored;
 use crate::errors::not_initialized;
 use crate::host::invocation::{Invocation, made_earlier, within};
 use crate::identities::approvals::GuardedCall;
@@ -249,8 +250,12 @@ async fn under_lease<E: Env, K: Kind<E>>(
                 );
                 attempt.is_holder_key = within(attempt.invocation, used.as_mut()).await?;
             }
-            // 11. Handler.
-            within(attempt.invocation, pin!(call.execute(attempt, permit))).await
+            // 11. Handler. Its change names its author.
+            let has_author =
+                changes && lease.is_some() && state.version() >= RegionVersion::JOURNAL;
+            let author = if has_author { progress.author(kms, call) } else { None };
+            let handler = pin!(call.execute(attempt, permit));
+            within(attempt.invocation, pin!(authored(author, handler))).await
         }
         .await;
         // 12. Lease again. A delayed call must not return what an expired lease has allowed, and the

@@ -1,5 +1,6 @@
 //! The audit trails of the Region's nodes: their committed heads, service events and queries.
 
+mod authors;
 pub(crate) mod commits;
 pub(crate) mod events;
 pub(crate) mod queries;
@@ -21,6 +22,7 @@ pub struct Trails<E: Env> {
     /// `None` until the node has compared its files with the committed heads.
     chain: Mutex<Option<ChainProgress>>,
     recorded_changes: Mutex<RecordedChanges>,
+    authors: Mutex<authors::RecordedAuthors>,
 }
 
 impl<E: Env> Trails<E> {
@@ -29,6 +31,7 @@ impl<E: Env> Trails<E> {
             host: Arc::clone(host),
             searches: Arc::clone(searches),
             chain: Mutex::default(),
+            authors: Mutex::default(),
             recorded_changes: Mutex::new(RecordedChanges::at_start(&host.node)),
         })
     }

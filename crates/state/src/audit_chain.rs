@@ -43,6 +43,9 @@ pub struct AuditCommit {
     /// head. Counts only in the first commit of a run.
     #[serde(with = "codec::Since::<6>")]
     pub adopted_calls: Option<(Timestamp, Timestamp)>,
+    /// The last [`crate::AuthoredChange`] that the records up to this one cover.
+    #[serde(with = "codec::Since::<11>")]
+    pub recorded_changes: u64,
 }
 
 /// A committed head.
@@ -66,6 +69,9 @@ pub struct AuditChain {
     pub first: u64,
     /// The heads, in the order of their commits.
     pub heads: Vec<AuditHead>,
+    /// The highest [`AuditCommit::recorded_changes`].
+    #[serde(with = "codec::Since::<11>")]
+    pub recorded_changes: u64,
 }
 
 impl AuditChain {
@@ -116,6 +122,8 @@ impl Tx<'_> {
         let node = commit.node;
         let mut chain = self.state.audit_chains.get(&node).cloned().unwrap_or_default();
         Arc::make_mut(&mut chain).add(commit, self.now)?;
+        let recorded = commit.recorded_changes.min(self.state.last_authored());
+        Arc::make_mut(&mut chain).recorded_changes = recorded.max(chain.recorded_changes);
         self.note_losses(commit);
         self.batch.put(Table::AuditChains, node.to_be_bytes(), codec::encode(&(node, &chain)));
         if Arc::make_mut(&mut self.state.audit_chains).insert(node, chain).is_none() {
@@ -126,6 +134,7 @@ impl Tx<'_> {
                 Arc::make_mut(&mut self.state.audit_chains).remove(&node);
             }
         }
+        self.remove_recorded_authors();
         DONE
     }
 }

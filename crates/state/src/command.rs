@@ -51,6 +51,9 @@ pub struct Envelope {
     /// The attempt that proposes the command, if its client may retry the call.
     #[serde(with = "crate::codec::Since::<6>")]
     pub call: Option<Box<CallAttempt>>,
+    /// The call whose change this is.
+    #[serde(with = "crate::codec::Since::<11>")]
+    pub author: Option<std::sync::Arc<crate::Author>>,
 }
 
 /// A change of the state. A command contains the randomness and sealed material that it needs, so
@@ -776,6 +779,19 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns the key that a command of CreateKey creates.
+    #[must_use]
+    pub fn new_key(&self) -> Option<KeyId> {
+        match self {
+            Self::CreateKey { key, .. } | Self::CreateExternalKey { key, .. } => Some(*key),
+            Self::KeyStore(command) => match &**command {
+                crate::KeyStoreCommand::CreateKey(new) => Some(new.key),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
     /// Returns whether the command only leads up to the change of a call. It leaves no receipt.
     #[must_use]
     pub fn is_preliminary(&self) -> bool {

@@ -16,6 +16,7 @@
 //! * `history.rs` has what a Region remembers about its returns to older state. `closed_keys.rs`
 //!   and `home_rows.rs` deal with what linked Regions still have afterwards.
 //! * `journal.rs` numbers the changes for continuous backups, and `backup.rs` has the jobs' reports.
+//! * `authors.rs` says who has made a change, until the audit trails do.
 //! * `secrets.rs` has the replacement of the Region's secrets.
 //! * `receipt.rs` has what the state remembers of a call for its retries.
 //! * `codec.rs` encodes rows and commands, with the schemas that `version.rs` names. `frozen.rs`
@@ -26,6 +27,7 @@ mod access;
 mod access_key;
 mod apply;
 mod audit_chain;
+mod authors;
 mod backup;
 mod budget;
 mod certificate_family;
@@ -76,6 +78,7 @@ pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use apply::restore::*;
 pub use apply::{EndedAccess, EndedRow, TOMBSTONE_KEPT_DAYS, apply};
 pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
+pub use authors::{Author, AuthoredChange};
 pub use backup::{BackupRecord, InBackups, Retention};
 pub use budget::{BudgetScope, BudgetUse};
 pub use certificate_family::CertificateFamily;

@@ -161,6 +161,7 @@ pub struct State {
     /// The end of the journal, and the backup rule.
     pub journal: Arc<crate::Journal>,
     pub(crate) waiting: RedBlackTreeMapSync<(KeyId, KeyMaterialId), WaitingMaterial>,
+    pub(crate) authored: RedBlackTreeMapSync<u64, crate::AuthoredChange>,
     /// What each backup store keeps, by its path or URL.
     pub(crate) retentions: Arc<BTreeMap<String, crate::Retention>>,
     /// The audit chains of members and former members.
@@ -261,6 +262,7 @@ impl Default for State {
             last_backup: None,
             journal: Arc::default(),
             waiting: RedBlackTreeMapSync::new_sync(),
+            authored: RedBlackTreeMapSync::new_sync(),
             retentions: Arc::default(),
             audit_chains: Arc::default(),
             principals: NamedRows::new(),

@@ -76,6 +76,8 @@ pub enum Table {
     Journal,
     /// State: key materials that wait for their backup.
     WaitingMaterials,
+    /// State: who has made the changes that too few audit trails have.
+    Authors,
     /// Log: entries by index.
     Log,
     /// Log: vote, committed index, purged index.
@@ -84,7 +86,7 @@ pub enum Table {
 
 impl Table {
     /// The tables of the state store.
-    pub const STATE: [Self; 33] = [
+    pub const STATE: [Self; 34] = [
         Self::Meta,
         Self::Keys,
         Self::Tokens,
@@ -118,6 +120,7 @@ impl Table {
         Self::KeyStores,
         Self::Journal,
         Self::WaitingMaterials,
+        Self::Authors,
     ];
     /// The tables of the log store.
     pub const LOG: [Self; 2] = [Self::Log, Self::LogMeta];
@@ -130,7 +133,7 @@ impl Table {
             Self::Receipts => RegionVersion::SAFE_RETRIES,
             Self::IssuerKeys => RegionVersion::WEB_IDENTITY,
             Self::KeyStores => RegionVersion::KEY_STORES,
-            Self::Journal | Self::WaitingMaterials => RegionVersion::JOURNAL,
+            Self::Journal | Self::WaitingMaterials | Self::Authors => RegionVersion::JOURNAL,
             _ => RegionVersion::OLDEST,
         }
     }
@@ -172,6 +175,7 @@ impl Table {
             Self::KeyStores => "key_stores",
             Self::Journal => "journal",
             Self::WaitingMaterials => "waiting_materials",
+            Self::Authors => "authors",
             Self::Log => "log",
             Self::LogMeta => "log_meta",
         }

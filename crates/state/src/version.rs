@@ -30,7 +30,7 @@ impl RegionVersion {
     pub const KEY_STORES: Self = Self(9);
     /// Added what a Region remembers about its histories, and the replacement of its secrets.
     pub const HISTORIES: Self = Self(10);
-    /// Added the journal for continuous backups.
+    /// Added the journal for continuous backups, the authors of changes, and the findings of nodes.
     pub const JOURNAL: Self = Self(11);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::JOURNAL;

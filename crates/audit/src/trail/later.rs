@@ -82,6 +82,12 @@ impl Trail {
         Ok(())
     }
 
+    /// Returns whether records wait in memory.
+    #[must_use]
+    pub fn has_deferred(&self) -> bool {
+        !self.0.deferred.lock().lines.is_empty()
+    }
+
     /// Appends deferred records and all summaries now, as far as the trail accepts them. Closing
     /// the trail does so too.
     pub fn append_waiting(&self) {

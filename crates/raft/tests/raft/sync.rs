@@ -81,6 +81,7 @@ fn envelope(id: u8) -> Envelope {
         time: Timestamp(0),
         command: Command::CancelDeletion { key },
         call: None,
+        author: None,
     }
 }
 

@@ -93,6 +93,7 @@ impl<E: Env> Cluster<E> {
         node: NodeId,
         command: RootCommand,
     ) -> Result<RootResponse, KmsError> {
+        self.host.announce_change(call.deadline).await?;
         if node == self.host.node.id() {
             return self.execute_root_command(command).await;
         }

@@ -32,6 +32,10 @@ impl<E: Env> Host<E> {
         command: LeaderCommand,
         deadline: Duration,
     ) -> Result<LeaderResponse, KmsError> {
+        // A transfer changes no state, and must not wait for a leader whose disk hangs.
+        if !matches!(command, LeaderCommand::Transfer { .. }) {
+            self.announce_change(deadline).await?;
+        }
         let done_before = self.is_already_done(&command);
         let mut lost_leader = None;
         loop {

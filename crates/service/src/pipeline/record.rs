@@ -4,16 +4,18 @@
 //!
 //! Each account has budgets for its records: see [`Coverage`].
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use keyward_audit::{AppendFuture, AuditError, EventSource, Pair, Record, Trail, UserIdentity};
 use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
+use keyward_state::Author;
 
 use super::Kind;
 use crate::access::authenticate::{Identity, authenticate};
 use crate::access::call::Caller;
+use crate::audit::authors::Authorship;
 use crate::audit::{Trace, audit_failed, may_have_changed};
 use crate::kms::Kms;
 
@@ -58,6 +60,8 @@ pub(crate) struct Progress {
     needs_no_budget: AtomicBool,
     /// The unique id of the caller's principal. A copy, so that it needs no allocation.
     principal_id: OnceLock<[u8; PRINCIPAL_ID_BYTES]>,
+    /// Ends after the record is written.
+    authorship: OnceLock<Arc<Authorship>>,
 }
 
 impl Progress {
@@ -72,6 +76,28 @@ impl Progress {
     fn identified<'a>(&'a self, record: &Record<'a>) -> Record<'a> {
         let id = self.principal_id.get().and_then(|id| str::from_utf8(id).ok());
         Record { principal_id: record.principal_id.or(id), ..*record }
+    }
+
+    /// Describes a permitted change for the trails of the other nodes.
+    pub(crate) fn author<E: Env>(
+        &self,
+        kms: &Kms<E>,
+        call: &impl Kind<E>,
+    ) -> Option<&Arc<Authorship>> {
+        let (audit, node) = (&kms.host.audit, kms.host.node.id());
+        audit.trail.as_ref()?;
+        call.record(kms, Err(&KmsError::unknown_outcome("")), &mut |record| {
+            self.authorship.get_or_init(|| {
+                let author = Author {
+                    node,
+                    id: audit.next_request_id(),
+                    call: self.identified(record).excerpt(),
+                };
+                Authorship::new(author, &audit.unrecorded)
+            });
+            None
+        });
+        self.authorship.get()
     }
 
     /// Notes that the call has passed authorization. Only from here on can it change something.

@@ -134,7 +134,9 @@ impl<E: Env> Trails<E> {
     pub(crate) async fn commit_last_audit_head(&self) {
         let Some(trail) = &self.host.audit.trail else { return };
         trail.append_waiting();
-        if self.uncommitted_records() == 0 && !self.has_news_of_usage() {
+        let has_authors =
+            self.host.node.state().authored_after(self.committed_changes()).next().is_some();
+        if self.uncommitted_records() == 0 && !has_authors && !self.has_news_of_usage() {
             return;
         }
         let (env, flushed) = (self.host.env(), Arc::clone(trail));
@@ -145,6 +147,12 @@ impl<E: Env> Trails<E> {
         if !matches!(env.timeout(STOP_TIMEOUT, commit).await, Some(Ok(()))) {
             tracing::info!("the next start of this node commits its last audit records");
         }
+    }
+
+    /// Returns the last authored change that this node's committed records cover.
+    pub(super) fn committed_changes(&self) -> u64 {
+        let node = &self.host.node;
+        node.state().audit_chains.get(&node.id()).map_or(0, |chain| chain.recorded_changes)
     }
 
     /// Returns whether the Region has an outdated view of the calls that this node has not sent.
@@ -200,7 +208,10 @@ impl<E: Env> Trails<E> {
         let checkpoint @ TrailCheckpoint { head, keep_from } = trail.checkpoint();
         let Some(progress) = self.chain.lock().clone() else { return Ok(()) };
         let ChainProgress { oldest, unmatched, committed, adopted_calls, .. } = progress;
-        let is_known = head == committed.head && keep_from <= committed.keep_from;
+        let recorded_changes = self.authors.lock().covered_by(head.sequence);
+        let is_known = head == committed.head
+            && keep_from <= committed.keep_from
+            && recorded_changes <= self.committed_changes();
         if head.sequence == 0 || (is_known && !self.has_news_of_usage()) {
             return Ok(());
         }
@@ -215,6 +226,7 @@ impl<E: Env> Trails<E> {
             unmatched,
             unsent_since: self.host.audit.unreported.since().filter(|_| notes_losses),
             adopted_calls: adopted_calls.filter(|_| notes_losses),
+            recorded_changes,
         };
         self.host.change(self.host.boot_now() + timeout, Command::CommitAuditHead(commit)).await?;
         if let Some(progress) = &mut *self.chain.lock() {

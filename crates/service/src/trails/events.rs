@@ -32,6 +32,7 @@ impl<E: Env> Trails<E> {
         if self.host.audit.check().is_err() {
             return;
         }
+        self.record_authors();
         let mut recorded = self.recorded_changes.lock();
         let (state, members, now) =
             (self.host.node.state(), self.host.node.members(), self.host.node.wall_now());

@@ -45,6 +45,7 @@ fn urgency(table: Table, key: &[u8]) -> Urgency {
             | Table::Receipts
             | Table::Journal
             | Table::WaitingMaterials
+            | Table::Authors
             | Table::RecentUsage
             | Table::AuditChains,
             _,

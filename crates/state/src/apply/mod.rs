@@ -100,6 +100,7 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
         None => tx.run_within_budgets(&envelope.command),
     };
     tx.record_change(&unchanged, envelope.id);
+    tx.note_author(envelope, &outcome);
     tx.record_outcome(envelope, &outcome, recorded_at);
     outcome
 }

@@ -145,7 +145,8 @@ mod tests {
 
     /// Applies a command, and checks that a store with the same rows loads the same quotas.
     fn run(state: &mut State, number: u8, time: i64, command: Command) -> Outcome {
-        let envelope = Envelope { id: [number; 16], time: Timestamp(time), command, call: None };
+        let envelope =
+            Envelope { id: [number; 16], time: Timestamp(time), command, call: None, author: None };
         let before = state.clone();
         let mut batch = Batch::default();
         let outcome = apply(state, &mut batch, &envelope);

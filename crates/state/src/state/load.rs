@@ -97,6 +97,11 @@ impl State {
         if let Some(bytes) = store.get(Table::Meta, super::META_RETENTIONS)? {
             state.retentions = row(Table::Meta, &bytes)?;
         }
+        store.scan(Table::Authors, &mut |_, bytes| {
+            let change: crate::AuthoredChange = row(Table::Authors, bytes)?;
+            state.authored.insert_mut(change.number, change);
+            Ok(())
+        })?;
         store.scan(Table::WaitingMaterials, &mut |_, bytes| {
             let waiting: WaitingMaterial = row(Table::WaitingMaterials, bytes)?;
             state.waiting.insert_mut((waiting.key, waiting.material), waiting);

@@ -144,7 +144,7 @@ impl Region {
             Box::new(CallAttempt { id, payer, request_id: [0; 16], session_token: None })
         });
         let (envelope, mut batch) =
-            (Envelope { id, time: self.now, command, call }, Batch::default());
+            (Envelope { id, time: self.now, command, call, author: None }, Batch::default());
         let outcome = apply(&mut self.state, &mut batch, &envelope);
         self.save(batch);
         outcome

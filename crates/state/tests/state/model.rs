@@ -109,7 +109,7 @@ impl TestRegion {
         id[..8].copy_from_slice(&self.commands.to_be_bytes());
         let time = 1_000_000 * i64::try_from(self.commands).expect("few") + self.waited_ms;
         let time = Timestamp(time);
-        self.run_as(Envelope { id, time, command, call: None })
+        self.run_as(Envelope { id, time, command, call: None, author: None })
     }
 
     fn run_as(&mut self, envelope: Envelope) -> Outcome {
@@ -476,8 +476,13 @@ proptest! {
 fn a_retry_gets_the_first_outcome_and_changes_nothing() {
     let mut region = TestRegion::new();
     region.create(1).expect("created");
-    let envelope =
-        |command| Envelope { id: [77; 16], time: Timestamp(5_000_000_000), command, call: None };
+    let envelope = |command| Envelope {
+        id: [77; 16],
+        time: Timestamp(5_000_000_000),
+        command,
+        call: None,
+        author: None,
+    };
     let rotate = envelope(Command::IntroduceMaterial {
         key: key(1),
         material: material(500),
@@ -518,6 +523,7 @@ fn a_jump_of_region_time_expires_no_outcome() {
         time: Timestamp(5_000_000_000),
         command: create.clone(),
         call: None,
+        author: None,
     };
     let first = region.run_as(created.clone());
     assert!(first.is_ok());
@@ -527,6 +533,7 @@ fn a_jump_of_region_time_expires_no_outcome() {
         time: Timestamp(5_000_001_000),
         command: Command::AdvanceClock { milliseconds: week },
         call: None,
+        author: None,
     };
     let before = region.state.time.0 - region.state.clock_offset_ms;
     let offset = region.run_as(moved.clone());
@@ -537,7 +544,13 @@ fn a_jump_of_region_time_expires_no_outcome() {
     for (id, time) in (79u8..).zip(times) {
         let command = Command::SetDescription { key: key(1), description: id.to_string() };
         region
-            .run_as(Envelope { id: [id; 16], time: Timestamp(time), command, call: None })
+            .run_as(Envelope {
+                id: [id; 16],
+                time: Timestamp(time),
+                command,
+                call: None,
+                author: None,
+            })
             .expect("done");
         assert_eq!(region.run_as(created.clone()), first, "a second key");
         assert_eq!(region.run_as(moved.clone()), offset, "moved twice");
@@ -554,6 +567,7 @@ fn outcomes_expire_after_ten_minutes_and_time_never_goes_backwards() {
         time: Timestamp(10_000_000_000 + minutes * 60_000),
         command: Command::SetDescription { key: key(1), description: id.to_string() },
         call: None,
+        author: None,
     };
     for minute in 0..=10 {
         region.run_as(at(101 + minute, i64::from(minute))).expect("done");

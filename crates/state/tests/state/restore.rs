@@ -39,6 +39,7 @@ fn run(state: &mut State, store: &MemStore, number: u8, command: Command) {
         time: Timestamp(1000 * i64::from(number)),
         command,
         call: None,
+        author: None,
     };
     let mut batch = Batch::default();
     apply(state, &mut batch, &envelope).expect("done");
@@ -181,7 +182,13 @@ fn a_recovery_key_is_not_set_for_an_authority_that_was_replaced_meanwhile() {
         5,
         Command::ReplaceAuthority { former, certificate, private_key: token() },
     );
-    let late = Envelope { id: [6; 16], time: Timestamp(6000), command: set(vec![1]), call: None };
+    let late = Envelope {
+        id: [6; 16],
+        time: Timestamp(6000),
+        command: set(vec![1]),
+        call: None,
+        author: None,
+    };
     apply(&mut state.clone(), &mut Batch::default(), &late).expect_err("rejected");
 
     run(&mut state, &store, 7, set(vec![2]));

@@ -23,7 +23,13 @@ fn account() -> AccountId {
 }
 
 fn envelope(second: u8, command: Command) -> Envelope {
-    Envelope { id: [second; 16], time: Timestamp(1000 * i64::from(second)), command, call: None }
+    Envelope {
+        id: [second; 16],
+        time: Timestamp(1000 * i64::from(second)),
+        command,
+        call: None,
+        author: None,
+    }
 }
 
 fn create(key: KeyId, number: u8) -> Command {

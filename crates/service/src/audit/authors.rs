@@ -1,0 +1,70 @@
+//! Passes the author of a change from the pipeline to the command that the handler proposes, so that no
+//! handler can forget it.
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use keyward_state::{Author, BackupCommand, Command};
+use parking_lot::Mutex;
+
+tokio::task_local! {
+    static CURRENT: Arc<Authorship>;
+}
+
+/// The ids of this node's authors whose calls have not written their own records yet.
+pub(crate) type Unrecorded = Arc<Mutex<BTreeSet<[u8; 16]>>>;
+
+/// A permitted change, until its call has written its record.
+pub(crate) struct Authorship {
+    pub(crate) author: Arc<Author>,
+    is_applied: AtomicBool,
+    unrecorded: Unrecorded,
+}
+
+impl Authorship {
+    pub(crate) fn new(author: Author, unrecorded: &Unrecorded) -> Arc<Self> {
+        unrecorded.lock().insert(author.id);
+        Arc::new(Self {
+            author: Arc::new(author),
+            is_applied: false.into(),
+            unrecorded: Arc::clone(unrecorded),
+        })
+    }
+
+    /// Returns that of the running call, unless the state has its author already.
+    pub(crate) fn pending() -> Option<Arc<Self>> {
+        CURRENT.try_with(Arc::clone).ok().filter(|it| !it.is_applied.load(Ordering::Relaxed))
+    }
+
+    /// Like [`Self::pending`], unless the command only keeps the Region's books.
+    pub(crate) fn of(command: &Command) -> Option<Arc<Self>> {
+        match command {
+            Command::ChangeNothing { .. }
+            | Command::Backup(BackupCommand::Probe | BackupCommand::Confirm(_)) => None,
+            _ => Self::pending().filter(|_| !command.is_preliminary()),
+        }
+    }
+
+    pub(crate) fn note_applied(&self) {
+        self.is_applied.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Authorship {
+    fn drop(&mut self) {
+        self.unrecorded.lock().remove(&self.author.id);
+    }
+}
+
+/// Runs the handler of a call.
+pub(crate) fn authored<'a, T>(
+    authorship: Option<&'a Arc<Authorship>>,
+    mut handler: Pin<&'a mut (impl Future<Output = T> + Send)>,
+) -> impl Future<Output = T> + Send {
+    std::future::poll_fn(move |cx| match authorship {
+        Some(it) => CURRENT.sync_scope(Arc::clone(it), || handler.as_mut().poll(cx)),
+        None => handler.as_mut().poll(cx),
+    })
+}
