@@ -55,7 +55,12 @@ struct SegmentInfo {
 }
 
 /// Decides which segments to remove. This is a pure function. It never removes the last segment.
-fn plan_removal(segments: &[SegmentInfo], retention: Retention, now: Timestamp) -> Option<Removal> {
+/// Records before `released` may go, whatever the retention.
+fn plan_removal(
+    segments: &[SegmentInfo],
+    (retention, released): (Retention, u64),
+    now: Timestamp,
+) -> Option<Removal> {
     let total: u64 = segments.iter().map(|segment| segment.bytes).sum();
     let oldest_kept = retention.days.map(|days| {
         let kept_ms = i64::from(days) * Timestamp::DAY_MS;
@@ -70,7 +75,7 @@ fn plan_removal(segments: &[SegmentInfo], retention: Retention, now: Timestamp) 
         // segment has no known beginning.
         let ends = segments[at + 1..].iter().find_map(|later| later.begins.as_ref());
         let too_old = oldest_kept.as_ref().zip(ends).is_some_and(|(kept, ends)| ends < kept);
-        if !too_large && !too_old {
+        if !too_large && !too_old && pair[1].first > released {
             break;
         }
         firsts.push(pair[0].first);
@@ -82,8 +87,11 @@ fn plan_removal(segments: &[SegmentInfo], retention: Retention, now: Timestamp) 
 
 /// The archiver task.
 pub(crate) async fn run_archiver<E: Env>(env: E, inner: Arc<TrailInner>) {
-    let has_work = inner.config.compress || inner.config.retention != Retention::default();
-    while has_work && !inner.is_closed() {
+    while !inner.is_closed() {
+        if !inner.config.compress && inner.removable() == Default::default() {
+            inner.archive.notified().await;
+            continue;
+        }
         match run_blocking(&env, &inner, archive).await {
             Ok(true) => continue,
             Ok(false) => {}
@@ -107,10 +115,10 @@ fn archive(inner: &Arc<TrailInner>) -> Result<bool, AuditError> {
             *inner.removal.lock() = None;
             return Ok(true);
         }
-        None if inner.config.retention != Retention::default() => {
+        None if inner.removable() != Default::default() => {
             let segments: Result<Vec<_>, _> =
                 firsts.map(|first| inspect_segment(inner, first)).collect();
-            if let Some(removal) = plan_removal(&segments?, inner.config.retention, inner.now()) {
+            if let Some(removal) = plan_removal(&segments?, inner.removable(), inner.now()) {
                 return record_removal(inner, &removal).map(|()| true);
             }
         }
@@ -175,6 +183,25 @@ mod tests {
     use super::*;
 
     const DAY: i64 = Timestamp::DAY_MS;
+
+    fn plan_removal(
+        segments: &[SegmentInfo],
+        retention: Retention,
+        now: Timestamp,
+    ) -> Option<Removal> {
+        super::plan_removal(segments, (retention, 0), now)
+    }
+
+    #[test]
+    fn only_a_segment_whose_records_are_all_released_is_removed() {
+        let last = |released| {
+            super::plan_removal(&segments(), (Retention::default(), released), Timestamp(0))
+        };
+        assert_eq!(
+            [10, 11, 20, 99].map(|it| last(it).map(|it| it.last)),
+            [None, Some(10), Some(10), Some(30)]
+        );
+    }
 
     fn segments() -> Vec<SegmentInfo> {
         (0..4u8)

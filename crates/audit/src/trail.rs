@@ -122,6 +122,8 @@ pub(crate) struct TrailInner {
     pub(crate) removal: Mutex<Option<PendingRemoval>>,
     /// The oldest record that must exist, as the node has committed it. Zero while it is unknown.
     kept_from: AtomicU64,
+    /// See [`Trail::release_before`].
+    released: AtomicU64,
     /// The sequence number of this run's first record.
     opened_at: u64,
     /// The times in closed segments, by their ranges of sequence numbers.
@@ -211,6 +213,7 @@ impl Trail {
             archive: Notify::new(),
             removal: Mutex::default(),
             kept_from: AtomicU64::new(0),
+            released: AtomicU64::new(0),
             opened_at: head.sequence,
             time_ranges: Mutex::default(),
             freed: Notify::new(),
@@ -428,6 +431,10 @@ impl TrailInner {
 
     pub(crate) fn kept_from(&self) -> u64 {
         self.kept_from.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn removable(&self) -> (crate::Retention, u64) {
+        (self.config.retention, self.released.load(Ordering::Acquire))
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -247,6 +247,12 @@ pub struct AuditSection {
     pub keep_bytes: Option<u64>,
     /// The minimum retention of a record, in days. Unlimited by default.
     pub keep_days: Option<u32>,
+    /// Removes the segments that a backup job has copied, once they are this many days old. By default,
+    /// they stay.
+    pub keep_backed_up_days: Option<u32>,
+    /// With less free space on the trail's disk, the node serves only operators and backup jobs. Defaults
+    /// to 512 MiB, but at most a quarter of the disk.
+    pub reserve_bytes: Option<u64>,
     /// Each account's budget for the records of calls that are rejected or need no permission, in
     /// bytes. Further calls are summarized. Each second refills a thousandth.
     pub budget_bytes: u64,
@@ -256,7 +262,7 @@ pub struct AuditSection {
     /// The bytes of a record that this budget does not count, for calls of KMS and requests to
     /// services.
     pub free_record_bytes: u64,
-    /// Whether closed segments are compressed with gzip.
+    /// Whether closed segments are compressed with gzip. The configurations that commands create turn this on.
     pub compress: bool,
 }
 
@@ -269,6 +275,8 @@ impl Default for AuditSection {
             segment_bytes: SEGMENT_BYTES_DEFAULT,
             keep_bytes: None,
             keep_days: None,
+            keep_backed_up_days: None,
+            reserve_bytes: None,
             budget_bytes: BUDGET_BYTES_DEFAULT,
             permitted_budget_bytes: permitted.bytes,
             free_record_bytes: permitted.free_record_bytes,

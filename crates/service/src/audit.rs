@@ -6,7 +6,7 @@ pub(crate) mod events;
 pub(crate) mod unreported;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_audit::{AuditError, ClientDetails, Health, Pair, Record, Trail, Value};
@@ -18,6 +18,9 @@ use unreported::Unreported;
 
 /// Maximum time to close the audit trail when the node stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+const IN_RESERVE: &str = "only the reserve for operators and backups is left of its disk: enlarge the disk, or \
+                          lower audit.keep_bytes and restart the node";
 
 /// The origin and the id of a call.
 #[derive(Clone, Debug, Default)]
@@ -55,6 +58,8 @@ pub struct Audit {
     /// The upper half of all request ids. Random for each start of the node.
     pub(crate) boot: [u8; 8],
     requests: AtomicU64,
+    /// See [`Self::set_in_reserve`].
+    is_in_reserve: AtomicBool,
     /// Limits the records of requests that reach a service without a valid signature.
     pub(crate) strangers: LogLimit,
     pub(crate) spending: Spending,
@@ -85,6 +90,7 @@ impl Audit {
             region,
             boot,
             requests: AtomicU64::new(0),
+            is_in_reserve: AtomicBool::new(false),
             strangers: LogLimit::new(),
             spending: Spending::default(),
             unreported: Unreported::default(),
@@ -111,7 +117,9 @@ impl Audit {
     #[must_use]
     pub fn failing(&self) -> Option<String> {
         match self.trail.as_ref()?.health() {
-            Health::Healthy => None,
+            Health::Healthy => {
+                self.is_in_reserve.load(Ordering::Relaxed).then(|| IN_RESERVE.to_owned())
+            }
             Health::Failing { reason, .. } => Some(reason.to_string()),
         }
     }
@@ -145,6 +153,22 @@ impl Audit {
             Some(trail) => trail.check().map_err(|error| audit_failed(&error, false)),
             None => Ok(()),
         }
+    }
+
+    /// Says whether the trail's disk is nearly full. The rest lets the node start, take part in
+    /// consensus, and serve operators and backup jobs.
+    pub fn set_in_reserve(&self, is_in_reserve: bool) {
+        self.is_in_reserve.store(is_in_reserve, Ordering::Relaxed);
+    }
+
+    /// Like [`Self::check`], for a call that may not use the reserve.
+    pub(crate) fn check_with_reserve(&self) -> Result<(), KmsError> {
+        if self.is_in_reserve.load(Ordering::Relaxed) {
+            let why =
+                format!("this node cannot write its audit trail: {IN_RESERVE}; try another node");
+            return Err(KmsError::new(ErrorCode::DependencyTimeoutException, why));
+        }
+        self.check()
     }
 
     /// Records something that Keyward did without a call. If the trail cannot take the record now,

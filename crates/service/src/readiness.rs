@@ -108,7 +108,9 @@ impl<E: Env> Kms<E> {
             return Err(NotReady::NoRegion);
         }
         let audit = &self.host.audit;
-        audit.check().map_err(|error| NotReady::Audit(audit.failing().unwrap_or(error.to_string())))
+        audit
+            .check_with_reserve()
+            .map_err(|error| NotReady::Audit(audit.failing().unwrap_or(error.to_string())))
     }
 
     fn root_errors(&self) -> String {

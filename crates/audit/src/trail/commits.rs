@@ -42,6 +42,13 @@ impl Trail {
         }
     }
 
+    /// Begins the removal of the records before `first`, because another place has them.
+    pub fn release_before(&self, first: u64) {
+        if self.0.released.fetch_max(first, Ordering::AcqRel) < first {
+            self.0.archive.notify_one();
+        }
+    }
+
     /// Writes and syncs all records that were appended so far, unless the trail is failing. Blocks
     /// on the disk.
     pub fn flush(&self) {

@@ -120,7 +120,7 @@ fn config_text(
         },
         root: RootSpec::File(FileOptions { path: "root.key".into() }),
         hsm: HsmSection::default(),
-        audit: AuditSection::default(),
+        audit: AuditSection { compress: true, ..AuditSection::default() },
         aws: AwsSection { listen: args.aws, ..AwsSection::default() },
         proxy: Default::default(),
         web_identity: Default::default(),

@@ -8,6 +8,7 @@ mod links;
 mod members;
 mod root_cycle;
 mod roots;
+mod space;
 mod trail;
 
 use std::sync::Arc;
@@ -31,6 +32,7 @@ pub fn start(kms: &Arc<Kms<RealEnv>>, config: &Config, metrics: Option<&Metrics>
     // These can take seconds.
     RealEnv.spawn(root_cycle::watch(Arc::clone(kms), config.hsm.watch().probe_interval));
     RealEnv.spawn(members::watch(Arc::clone(kms), metrics.cloned()));
+    RealEnv.spawn(space::watch(Arc::clone(kms), config.clone()));
     RealEnv.spawn(certificates::watch(Arc::clone(kms)));
 }
 

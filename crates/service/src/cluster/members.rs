@@ -271,7 +271,7 @@ impl<E: Env> Cluster<E> {
     /// Transfers leadership if this node cannot write its audit trail: it serves no calls then, so
     /// it must not lead.
     pub(crate) async fn step_down_without_audit(&self) {
-        let Some(why) = self.host.audit.failing() else { return };
+        let Err(why) = self.host.audit.check() else { return };
         let others =
             self.host.node.members().iter().any(|m| m.voter && m.node != self.host.node.id());
         if self.host.node.leads() && others {

@@ -123,7 +123,19 @@ impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
     /// Fails if the call could not be recorded.
     pub(crate) fn begin(kms: &'a Kms<E>, call: &'a K) -> Result<Self, KmsError> {
         let (progress, recorded) = Default::default();
-        kms.host.audit.check().map(|()| Self { kms, call, progress, recorded })
+        let checked = kms.host.audit.check_with_reserve().or_else(|error| {
+            let (super::Properties { name, caller, .. }, state) =
+                (call.properties(), kms.host.node.state());
+            let repairs = |caller| {
+                authenticate(&state, caller, kms.host.now())
+                    .is_ok_and(|it| it.is_operator() || it.is_backup())
+            };
+            match matches!(name, super::CallName::Rpc(_)) && caller.is_none_or(repairs) {
+                true => kms.host.audit.check(),
+                false => Err(error),
+            }
+        });
+        checked.map(|()| Self { kms, call, progress, recorded })
     }
 
     /// Writes the record, and then returns the result.
@@ -265,6 +277,9 @@ impl<E: Env> Kms<E> {
     ) -> KmsError {
         self.count_failed_authentication(request.caller, request.trace, &error);
         let Some(trail) = &self.host.audit.trail else { return error };
+        if self.host.audit.check_with_reserve().is_err() {
+            return self.count_rejection(&request, error);
+        }
         let record = self.rejection_record(&request, &error);
         let append = |trail: &Trail| trail.append_within_budget(&record);
         let written = trail.append_and_wait(self.host.env(), append).await;

@@ -24,6 +24,7 @@
     "names" $names)
   "root" $root
   "hsm" (dict "allow_unlocked" (eq .Values.lockedMemory "preferred"))
+  "audit" (dict "compress" true)
   "aws" (dict "listen" "0.0.0.0:7443")
   "observe" (dict "listen" "0.0.0.0:7200")
   "bootstrap" (dict
