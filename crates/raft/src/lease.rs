@@ -611,6 +611,7 @@ impl LeaseManager {
             fence: if on(Bug::NoFenceInGrant) { 0 } else { self.cell.applied() },
             duration_ns: nanos(duration),
             region_ms,
+            time_lead_ms: 0,
             counters: Vec::new(),
         })
     }

@@ -202,6 +202,9 @@ pub struct Grant {
     pub region_ms: Option<i64>,
     /// The counters of all nodes, as the leader knows them.
     pub counters: Vec<(NodeId, DiskCounter)>,
+    /// See [`crate::Node::time_lead_ms`].
+    #[serde(with = "codec::Since::<11>")]
+    pub time_lead_ms: i64,
 }
 
 /// The response to a [`PeerRequest`].

@@ -641,6 +641,13 @@ impl<E: Env> Node<E> {
         }))
     }
 
+    /// Returns how far Region time is ahead of the clocks of a majority, if that is more than a few
+    /// seconds. Otherwise returns zero.
+    #[must_use]
+    pub fn time_lead_ms(&self) -> i64 {
+        self.time.lead_ms.load(Ordering::Relaxed)
+    }
+
     /// Returns whether this node has learned Region time since its start. Until then it has only
     /// its own wall clock.
     #[must_use]
@@ -649,8 +656,8 @@ impl<E: Env> Node<E> {
     }
 
     /// Returns the median of the voters' wall clocks, if this node leads. The clock of a joining
-    /// node is compared with this median, and not with Region time: one slow clock may have held
-    /// Region time back, and it catches up only under the next leader.
+    /// node is compared with this median, and not with Region time: one slow clock may hold
+    /// Region time back.
     #[must_use]
     pub fn median_clock(&self) -> Option<Timestamp> {
         self.leader_clocks().and_then(|clocks| self.time.median(&clocks)).map(Timestamp)

@@ -3,7 +3,7 @@
 //!
 //! * Region time advances only up to the **median** of the voters' wall clocks, which lease
 //!   requests contain. With an even number of clocks, the earlier of the two middle ones counts.
-//! * Within a term it advances **no faster than the boot clock** (`CLOCK_BOOTTIME`, which counts
+//! * Within a term it advances **no further than the boot clock** (`CLOCK_BOOTTIME`, which counts
 //!   suspended time), whatever the wall clocks do.
 //! * A new leader **anchors** Region time: it sets it to the median, as soon as it knows the clocks
 //!   of a majority. So Region time is right again after a week without power. Before it is
@@ -47,6 +47,8 @@ struct TermClocks {
     readings: BTreeMap<NodeId, ClockReading>,
     /// The latest Region time of this term, or `None` before it is anchored.
     last: Option<i64>,
+    /// Region time minus the boot clock, when it was anchored.
+    anchor: i64,
 }
 
 /// What a leader needs to compute Region time from the voters' clocks.
@@ -67,6 +69,9 @@ pub(crate) struct LeaderClocks {
 pub(crate) struct RegionTime {
     /// Region time minus the boot clock, in milliseconds.
     offset_from_boot_ms: AtomicI64,
+    /// How far Region time is ahead of the clocks of a majority. Zero unless they agree, and the
+    /// difference is more than [`CLOCK_OFFSET_MAX_MS`].
+    pub(crate) lead_ms: AtomicI64,
     inner: Mutex<TermClocks>,
 }
 
@@ -76,7 +81,11 @@ fn millis(time: Duration) -> i64 {
 
 impl Default for RegionTime {
     fn default() -> Self {
-        Self { offset_from_boot_ms: AtomicI64::new(UNKNOWN), inner: Mutex::default() }
+        Self {
+            offset_from_boot_ms: AtomicI64::new(UNKNOWN),
+            lead_ms: AtomicI64::new(0),
+            inner: Mutex::default(),
+        }
     }
 }
 
@@ -145,15 +154,22 @@ impl RegionTime {
         let median = inner.median(clocks);
         let time = match (inner.last, median) {
             (None, None) => return None,
-            (None, Some(median)) => median.max(floor),
-            // Region time follows the boot clock, and stands still while it is ahead of the median.
-            (Some(last), median) => {
-                let next = self.now(clocks.now).unwrap_or(last);
-                next.min(median.unwrap_or(next)).max(last)
+            (None, Some(median)) => {
+                inner.anchor = median.max(floor) - millis(clocks.now);
+                median.max(floor)
             }
+            // Region time follows the boot clock, and stands still while it is ahead of the median.
+            // It makes up for that once the clocks are right again.
+            (Some(last), Some(median)) => median.min(inner.anchor + millis(clocks.now)).max(last),
+            (Some(last), None) => self.now(clocks.now).unwrap_or(last).max(last),
         };
         inner.last = Some(time);
         self.offset_from_boot_ms.store(time - millis(clocks.now), Ordering::Relaxed);
+        drop(inner);
+        let lead = median.map_or(0, |median| time.saturating_sub(median));
+        let differs =
+            lead.saturating_abs() > CLOCK_OFFSET_MAX_MS && !self.right_clocks(clocks).is_empty();
+        self.lead_ms.store(if differs { lead } else { 0 }, Ordering::Relaxed);
         Some(time)
     }
 
@@ -281,6 +297,8 @@ mod tests {
         record(&time, 1, 3, -HOUR, 2000);
         assert_eq!(time.advance(&clocks(1, -HOUR, 2000), 0), Some(1000));
         assert_eq!(time.advance(&clocks(1, -HOUR + 5000, 7000), 0), Some(1000));
+        record(&time, 1, 2, 8000, 8000);
+        assert_eq!(time.advance(&clocks(1, 8000, 8000), 0), Some(8000));
     }
 
     #[test]

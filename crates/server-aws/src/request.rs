@@ -320,8 +320,13 @@ impl Client {
             // A forwarded request is never forwarded again.
             _ => None,
         };
-        let service =
-            signed.check(other_region.as_ref().unwrap_or(region), kms.node().wall_now())?;
+        let (region, now) = (other_region.as_ref().unwrap_or(region), kms.node().wall_now());
+        // If Region time and the clocks of a majority differ, either may be the wrong one.
+        let service = signed.check(region, now).or_else(|error| {
+            let by_clocks =
+                keyward_model::Timestamp(now.0.saturating_sub(kms.node().time_lead_ms()));
+            signed.check(region, by_clocks).map_err(|_| error)
+        })?;
         let known = self.signer.load_full().filter(|signer| {
             let (id, token) = (signed.access_key_id, signed.session_token());
             signed.has_scope_of(&signer.signing_key)

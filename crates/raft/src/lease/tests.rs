@@ -58,6 +58,7 @@ fn epoch_rises_exactly_when_a_lease_begins_after_a_gap() {
         fence,
         duration_ns: nanos(Duration::from_millis(TIMERS.lease_ttl_ms)),
         region_ms: None,
+        time_lead_ms: 0,
         counters: Vec::new(),
     };
     let epoch = || holder.cell().epoch();
@@ -128,6 +129,7 @@ fn waiting_calls_are_notified_when_a_lease_begins() {
         fence: 0,
         duration_ns: nanos(Duration::from_millis(TIMERS.lease_ttl_ms)),
         region_ms: None,
+        time_lead_ms: 0,
         counters: Vec::new(),
     };
     assert!(holder.accept_grant(&grant, at(0), at(5000)));

@@ -250,6 +250,9 @@ impl<E: Env> Node<E> {
                     if on(Bug::GrantBesideFence) {
                         grant.fence = early_fence;
                     }
+                    if self.state().version() >= keyward_state::RegionVersion::JOURNAL {
+                        grant.time_lead_ms = self.time_lead_ms();
+                    }
                     grant.counters = self.disks.known_counters().into_iter().collect();
                     grant
                 }))

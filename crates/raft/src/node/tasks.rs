@@ -76,6 +76,7 @@ impl<E: Env> Node<E> {
         self.note_round_trip(leader, requested_at);
         if let Some(region_ms) = grant.region_ms {
             self.time.set_from_leader(region_ms, requested_at);
+            self.time.lead_ms.store(grant.time_lead_ms, Ordering::Relaxed);
         }
         self.disks.record_counters(grant.counters.iter().copied());
         while !self.leases.accept_grant(&grant, requested_at, self.env.boot_now()) {
