@@ -72,6 +72,13 @@ pub fn judge(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verd
             reasons.push(format!("the clock of node {id} is off by {} s", ms / 1000));
         }
     }
+    let mut findings = std::collections::BTreeMap::<&str, Vec<String>>::new();
+    for node in &status.nodes {
+        for finding in node.findings.iter().filter(|it| node.outage.as_ref() != Some(&it.text)) {
+            findings.entry(&finding.text).or_default().push(format!("node {}", node.node_id));
+        }
+    }
+    reasons.extend(findings.iter().map(|(text, nodes)| format!("{}: {text}", nodes.join(", "))));
     let health = if !has_majority || status.nodes.iter().all(|node| outage(node).is_some()) {
         Health::NotServing
     } else if reasons.is_empty() {

@@ -60,6 +60,7 @@ const HELP: &[(&str, &str)] = &[
         "Deleted keys and deleted imported materials that may still be in a file of this node",
     ),
     ("keyward_deletions_overdue", "Deletions and expiries whose dates have passed, and that wait"),
+    ("keyward_finding", "1 while this node reports the lasting fault that the label names"),
     ("keyward_history_conflicts", "Conflicts between histories that no operator has dismissed"),
     ("keyward_disk_free_bytes", "Free space in bytes of the file system that holds a directory"),
     ("keyward_disk_size_bytes", "Size in bytes of the file system that holds a directory"),

@@ -433,6 +433,12 @@ impl<E: Env> Node<E> {
         self.leases.cell().is_valid(self.env.boot_now())
     }
 
+    /// Returns the log index that this node must have applied to serve.
+    #[must_use]
+    pub fn fence_index(&self) -> u64 {
+        self.leases.cell().fence()
+    }
+
     /// Returns the lease epoch: a number that increases whenever a lease begins after a gap. What
     /// this node may keep only while it holds a lease, such as a quota share, is void in a later
     /// epoch.

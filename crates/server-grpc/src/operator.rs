@@ -235,6 +235,12 @@ impl OperatorService for OperatorServiceHandler {
                             root_ids: member.roots,
                             outage: member.faults.outage,
                             failing_root_ids: member.faults.failing_roots,
+                            findings: member
+                                .faults
+                                .findings
+                                .into_iter()
+                                .map(|(name, text)| v1::NodeFinding { name, text })
+                                .collect(),
                             version: status.version,
                             clock_off_ms: member.clock_off_ms,
                             cpu_microseconds: status.cpu_us,

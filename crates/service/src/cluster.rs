@@ -4,6 +4,7 @@
 mod backup_rule;
 pub(crate) mod changes;
 pub(crate) mod domain_keys;
+pub(crate) mod findings;
 pub(crate) mod founding;
 pub(crate) mod joining;
 pub(crate) mod last_backup;
@@ -40,6 +41,7 @@ pub struct Cluster<E: Env> {
     links: Arc<RegionLinks<E>>,
     roots: Arc<dyn RootStore>,
     root_needs: root_needs::RootNeeds,
+    observations: parking_lot::Mutex<findings::Observations>,
     /// For how many rounds of housekeeping a change of the voters has been in progress.
     voters_change_rounds: AtomicU32,
     taking_snapshot: Arc<AtomicBool>,
@@ -60,6 +62,7 @@ impl<E: Env> Cluster<E> {
             links: Arc::clone(links),
             roots: Arc::clone(roots),
             root_needs: root_needs::RootNeeds::default(),
+            observations: parking_lot::Mutex::default(),
             voters_change_rounds: AtomicU32::new(0),
             taking_snapshot: Arc::default(),
             started: keyward_model::Timestamp(host.env().wall_now_ms()),

@@ -153,8 +153,8 @@ impl<E: Env> Kms<E> {
     }
 
     /// Evicts the material of deleted keys, and the secrets of disabled access keys, from memory.
-    /// Records service events, raises the alarm of break-glass, refreshes the keys of issuers, and
-    /// connects to custom key stores.
+    /// Records service events, raises the alarm of break-glass, refreshes the keys of issuers,
+    /// connects to custom key stores, and looks for lasting faults.
     /// This is a task of its own, because a round of housekeeping may have to wait for other nodes.
     async fn run_eviction(self: Arc<Self>) {
         let mut last_alarm = None;
@@ -167,6 +167,7 @@ impl<E: Env> Kms<E> {
             self.issuers.refresh_old_keys(&state);
             if self.serve {
                 self.key_stores.run_round(&state);
+                self.cluster.update_findings(&state);
             }
             self.identities.raise_break_glass_alarm(&state, &mut last_alarm);
             drop(state);

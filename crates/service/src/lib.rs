@@ -62,6 +62,7 @@ pub use certificates::families::ListedFamily;
 pub use certificates::node_certificate::NodeCredentials;
 pub use certificates::outside::AuthorityInfo;
 pub use cluster::changes::Changes;
+pub use cluster::findings::FINDINGS;
 pub use cluster::founding::{ClaimedCertificate, Founding};
 pub use cluster::joining::{InvitationBundle, JoinedNode};
 pub use cluster::last_backup::{SinceBackup, StoredBackup};

@@ -177,6 +177,9 @@ pub struct NodeFaults {
     pub outage: Option<String>,
     /// The ids of its roots that fail.
     pub failing_roots: Vec<String>,
+    /// What else keeps some calls from being served: a name for programs, and a text with the remedy.
+    #[serde(with = "keyward_state::codec::Since::<11>")]
+    pub findings: Vec<(String, String)>,
 }
 
 /// A request about a node's trail. Serialized by position.

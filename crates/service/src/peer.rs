@@ -33,7 +33,13 @@ impl<E: Env> Kms<E> {
             AppRequest::Reseal { request, domain_keys } => {
                 self.cluster.reseal(from, &request, &domain_keys).await.map(AppResponse::Resealed)
             }
-            AppRequest::Faults(()) => Ok(AppResponse::Faults(self.cluster.own_faults())),
+            AppRequest::Faults(()) => {
+                let mut faults = self.cluster.own_faults();
+                if self.host.node.state().version() < keyward_state::RegionVersion::JOURNAL {
+                    faults.findings.clear();
+                }
+                Ok(AppResponse::Faults(faults))
+            }
             AppRequest::Admitted => Ok(AppResponse::Admitted(self.links.is_admitted())),
             AppRequest::TrailEnd => Ok(AppResponse::TrailEnd(self.host.audit.next_sequence())),
             AppRequest::FindRecord { request_id, timeout } => {

@@ -38,8 +38,12 @@ pub fn update(kms: &Kms<RealEnv>) {
     metrics::gauge!("keyward_raft_applied_index").set(status.applied as f64);
     metrics::gauge!("keyward_lease_seconds").set(status.lease_ms as f64 / 1000.0);
     metrics::gauge!("keyward_lease_serving").set(f64::from(u8::from(serves)));
-    metrics::gauge!("keyward_serving")
-        .set(u8::from(serves && kms.cluster.own_faults().outage.is_none()));
+    let faults = kms.cluster.own_faults();
+    metrics::gauge!("keyward_serving").set(u8::from(serves && faults.outage.is_none()));
+    for name in keyward_service::FINDINGS {
+        let is_found = faults.findings.iter().any(|(found, _)| found == name);
+        metrics::gauge!("keyward_finding", "finding" => name).set(u8::from(is_found));
+    }
     metrics::gauge!("keyward_keys").set(kms.node().state().key_count() as f64);
     let fullest = state.account_budgets().map(|(_, budget)| budget.ratio()).fold(0.0, f64::max);
     metrics::gauge!("keyward_budget_used_ratio", "of" => "fullest_account").set(fullest);

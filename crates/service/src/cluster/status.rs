@@ -117,7 +117,7 @@ impl<E: Env> Cluster<E> {
         })
     }
 
-    /// Returns the faults of a member, or none if it cannot be asked.
+    /// Returns the faults of a member, or none if its version cannot be asked.
     async fn faults_of(&self, member: &Member, version: RegionVersion) -> NodeFaults {
         if member.node == self.host.node.id() {
             return self.own_faults();
@@ -128,7 +128,10 @@ impl<E: Env> Cluster<E> {
         let request = AppRequest::Faults(());
         match self.host.call_peer(member.node, &member.address, &request, STATUS_TIMEOUT).await {
             Ok(AppResponse::Faults(faults)) => faults,
-            _ => NodeFaults::default(),
+            _ => NodeFaults {
+                outage: Some("it does not report its faults".to_owned()),
+                ..NodeFaults::default()
+            },
         }
     }
 
@@ -141,10 +144,13 @@ impl<E: Env> Cluster<E> {
         let active = self.host.node.state().region.as_ref().map(|facts| facts.active_domain_key);
         let is_sealed =
             failing_roots.len() == roots.len() && active.is_some_and(|id| !hsm.has_domain_key(id));
+        let findings = self.observations.lock().findings.clone();
         let audit = self.host.audit.failing();
         let outage = (audit.map(|why| format!("cannot write the audit trail: {why}")))
             .or_else(|| hsm.check_available().err().map(|error| error.to_string()))
-            .or_else(|| is_sealed.then(|| "no root opens the domain key".to_owned()));
-        NodeFaults { outage, failing_roots }
+            .or_else(|| is_sealed.then(|| "no root opens the domain key".to_owned()))
+            .or_else(|| findings.get(super::findings::BEHIND).cloned());
+        let findings = findings.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
+        NodeFaults { outage, failing_roots, findings }
     }
 }

@@ -1,0 +1,186 @@
+//! Faults that only show over time. A node looks for them several times a second, and its status, its log
+//! and its metrics all report the result.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use keyward_env::Env;
+use keyward_state::State;
+
+use super::Cluster;
+
+/// The names of all findings.
+pub const FINDINGS: [&str; 7] = [BEHIND, AUDIT_DISK, TIME, TWICE, NOT_ADMITTED, LINK, BACKUP];
+pub(super) const BEHIND: &str = "node-behind";
+const AUDIT_DISK: &str = "audit-disk-slow";
+const TIME: &str = "region-time";
+const TWICE: &str = "region-exists-twice";
+const NOT_ADMITTED: &str = "multi-region-keys-blocked";
+const LINK: &str = "link-down";
+const BACKUP: &str = "backup-blocks-keys";
+
+/// How long a fault may last before it is a finding, and the same for a link.
+const GRACE: Duration = Duration::from_secs(5);
+const LINK_GRACE: Duration = Duration::from_secs(30);
+/// Calls wait a little longer than this for a change.
+const LAG_MAX: Duration = Duration::from_secs(2);
+
+/// What a node has seen so far.
+#[derive(Default)]
+pub(super) struct Observations {
+    /// Since when each fault has lasted.
+    since: BTreeMap<&'static str, Duration>,
+    log: Lag,
+    trail: Lag,
+    /// The positions in the feeds of other Regions, at the last look.
+    cursors: BTreeMap<keyward_model::Region, keyward_state::Cursor>,
+    /// How often a copy of the Region has called this node lost, and when it last did.
+    exclusions: (u64, Option<Duration>),
+    pub(super) findings: BTreeMap<&'static str, String>,
+}
+
+/// Measures how long numbered work waits, one piece at a time.
+#[derive(Default)]
+struct Lag {
+    /// The piece, and when it was due.
+    goal: Option<(u64, Duration)>,
+    was_late: bool,
+}
+
+impl Lag {
+    /// Returns whether the present piece, or the one before it, has waited for too long.
+    fn is_late(&mut self, done: u64, due: u64, now: Duration) -> bool {
+        let is_late = self.goal.is_some_and(|(_, since)| now > since + LAG_MAX);
+        if self.goal.is_none_or(|(goal, _)| goal <= done) {
+            *self = Self { goal: (done < due).then_some((due, now)), was_late: is_late };
+        }
+        is_late || self.was_late
+    }
+}
+
+impl<E: Env> Cluster<E> {
+    pub(crate) fn update_findings(&self, state: &State) {
+        let (now, seen) = (self.host.boot_now(), &mut *self.observations.lock());
+        for (name, grace, fault) in self.faults(state, seen, now) {
+            let Some(text) = fault else {
+                seen.since.remove(name);
+                if seen.findings.remove(name).is_some() {
+                    tracing::info!(finding = name, "the fault has ended");
+                }
+                continue;
+            };
+            if now >= *seen.since.entry(name).or_insert(now) + grace
+                && seen.findings.insert(name, text.clone()).is_none()
+            {
+                tracing::warn!(finding = name, "{text}");
+            }
+        }
+    }
+
+    fn faults(
+        &self,
+        state: &State,
+        seen: &mut Observations,
+        now: Duration,
+    ) -> [(&'static str, Duration, Option<String>); FINDINGS.len()] {
+        let node = &self.host.node;
+        let serves = node.admit_now().is_ok();
+        let is_behind = seen.log.is_late(state.applied, node.fence_index(), now);
+        let trail = self.host.audit.trail.as_ref().filter(|trail| trail.check().is_ok());
+        let is_unsynced = trail.is_some_and(|it| {
+            seen.trail.is_late(it.checkpoint().head.sequence, it.next_sequence() - 1, now)
+        });
+        if seen.exclusions.0 < node.rejected_exclusions() {
+            seen.exclusions = (node.rejected_exclusions(), Some(now));
+        }
+        let is_blocked =
+            serves && !self.links.is_admitted() && state.multi_region_keys().next().is_some();
+        let lag_ms = state.journal.changes.age_ms(node.region_now());
+        let has_no_job = serves
+            && state.journal.is_required
+            && u128::from(lag_ms.unsigned_abs()) > GRACE.as_millis();
+        let if_so = |holds: bool, text: &str| holds.then(|| text.to_owned());
+        [
+            (
+                BEHIND,
+                GRACE,
+                if_so(
+                    is_behind,
+                    "it has not applied the latest changes: check its disk, and its link to the leader",
+                ),
+            ),
+            (AUDIT_DISK, GRACE, if_so(is_unsynced, "the disk of its audit trail does not respond")),
+            (TIME, GRACE, self.wrong_time().filter(|_| serves)),
+            (
+                TWICE,
+                Duration::ZERO,
+                if_so(
+                    seen.exclusions.1.is_some_and(|at| now < at + 2 * GRACE),
+                    "a restored or recovered copy of this Region runs too: stop one of them",
+                ),
+            ),
+            (
+                NOT_ADMITTED,
+                GRACE,
+                if_so(
+                    is_blocked,
+                    "multi-Region keys wait for a linked Region, or for `keyward region admit`",
+                ),
+            ),
+            (LINK, LINK_GRACE, self.silent_links(state, seen)),
+            (
+                BACKUP,
+                GRACE,
+                if_so(has_no_job, "no key can be created: see `keyward backup status`"),
+            ),
+        ]
+    }
+
+    fn wrong_time(&self) -> Option<String> {
+        let lead_ms = Some(self.host.node.time_lead_ms()).filter(|ms| *ms != 0)?;
+        let side = if lead_ms > 0 { "ahead of" } else { "behind" };
+        let minutes = lead_ms.unsigned_abs().div_ceil(60_000);
+        Some(format!(
+            "Region time is up to {minutes} min {side} the nodes' clocks: see \"Clocks\" in docs/operate/nodes.md"
+        ))
+    }
+
+    /// Only the leader pulls, and so only it knows.
+    fn silent_links(&self, state: &State, seen: &mut Observations) -> Option<String> {
+        if !self.host.node.leads() || state.is_rehearsal() {
+            return None;
+        }
+        let is_silent = |ms: Option<u64>| ms.is_none_or(|ms| Duration::from_millis(ms) > GRACE);
+        let mut links = self.links.link_status();
+        let cursors = state.peer_regions().map(|peer| (peer.region.clone(), peer.cursor)).collect();
+        let before = std::mem::replace(&mut seen.cursors, cursors);
+        links.retain(|it| {
+            let is_stuck = it.behind > 0 && before.get(&it.region) == seen.cursors.get(&it.region);
+            is_stuck || is_silent(it.last_contact_ms) || is_silent(it.last_pull_ms)
+        });
+        links.retain(|it| state.peer_region(&it.region).is_some_and(|peer| !peer.is_lost));
+        let names: Vec<_> = links.iter().map(|it| it.region.as_str()).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "the link with {} is down or stuck: see `keyward region status`",
+                names.join(", ")
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_steady_lag_is_late_without_a_break_and_a_short_one_never() {
+        for (behind, expected) in [(1, false), (4, true), (8, true)] {
+            let mut lag = Lag::default();
+            let mut look =
+                |second: u64| lag.is_late(second, second + behind, Duration::from_secs(second));
+            let seen: Vec<_> = (0..30).map(&mut look).collect();
+            assert!(seen[3..].iter().all(|it| *it == expected), "{behind}: {seen:?}");
+        }
+    }
+}
