@@ -174,6 +174,13 @@ BENCHMARKS = [
         " client is Python's gRPC on the same machine.",
         ["make", "bench-follow"],
     ),
+    Benchmark(
+        "strain",
+        "Distance and overload",
+        "Regions of one node, which share the machine with each other and with the client. Under overload, each call"
+        " has a timeout of a second.",
+        ["make", "bench-strain"],
+    ),
     region("start", "Start", "The time until `keyward dev up` is ready."),
     region("kills", "Node failures", "Three nodes, of which one stops."),
 ]

@@ -1,0 +1,93 @@
+"""Measures a distant link and an overloaded node. Fails if a target is missed."""
+
+import argparse
+import os
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import figures
+from console import report, send_all
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/clients"))
+import history_support  # type: ignore[import-not-found]
+import stubs  # type: ignore[import-not-found]
+import support  # type: ignore[import-not-found]
+
+BULK_KEYS, KEYS_BEFORE_REVOCATION, ROUND_TRIP_MS = 3000, 300, 80
+SPECS = ["RSA_4096", "RSA_2048", "ECC_NIST_P521"]
+
+
+def seconds_until(condition: Callable[[], object]) -> float:
+    began = time.monotonic()
+    support.wait_until(condition)
+    return time.monotonic() - began
+
+
+def replicate(regions: Any, count: int) -> str:
+    """Returns the last of the new keys."""
+    kms, messages = stubs.services.KeyServiceStub(stubs.channels(regions.env[support.REGION])[0]), stubs.messages
+    created = send_all(kms.CreateKey.future, [messages.CreateKeyRequest(MultiRegion=True)] * count)
+    keys: list[str] = [response.KeyMetadata.KeyId for response in created]
+    requests = [messages.ReplicateKeyRequest(KeyId=key, ReplicaRegion=support.OTHER_REGION) for key in keys]
+    for group in [requests[:-1], requests[-1:]]:
+        list(send_all(kms.ReplicateKey.future, group))
+    return keys[-1]
+
+
+def measure_link(regions: Any) -> list[bool]:
+    home, other = (history_support.Site(regions, name) for name in regions.names)
+
+    def rate() -> float:
+        home.wait_for_links()
+        other.freeze()
+        last = replicate(regions, BULK_KEYS)
+        other.thaw()
+        return BULK_KEYS / seconds_until(lambda: other.works(f"key describe {last}"))
+
+    visitor, near = home.principal("visitor"), rate()
+    regions.fault("slow", *regions.names, f"--ms={ROUND_TRIP_MS // 2}")
+    far = rate()
+    home.wait_for_links()
+    other.visiting(visitor)("key list")
+    replicate(regions, KEYS_BEFORE_REVOCATION)
+    home(f"principal disable {visitor.arn}")
+    delay = seconds_until(lambda: "disabled" in other.visiting(visitor).run("alias list", status=None).stderr)
+    shown = f"{far:.0f} keys/s; {far / near:.2f} x that without a delay"
+    return [
+        report(f"replication at {ROUND_TRIP_MS} ms", shown, "500 keys/s", far >= 500),
+        report(f"a revocation behind {KEYS_BEFORE_REVOCATION} new replicas", f"{delay:.1f} s", "1 s", delay <= 1),
+    ]
+
+
+def measure_overload(regions: Any, spec: str) -> bool:
+    site = history_support.Site(regions, support.REGION)
+    key = site(f"key create --usage=SIGN_VERIFY --spec={spec}")["KeyId"]
+
+    def goodput(*options: str) -> float:
+        return float(site(f"bench --mix=sign --key-id={key} --duration=5s", *options, status=None)["GoodputPerSecond"])
+
+    capacity = goodput()
+    share = goodput(f"--rate={3 * capacity:.0f}", "--timeout=1", "--warm-up=2s") / capacity
+    return report(f"Sign with {spec} at three times capacity", f"{share:.0%} of {capacity:.0f}/s", "80%", share >= 0.8)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, epilog="example: %(prog)s target/release/keyward")
+    parser.add_argument("keyward", help="the binary")
+    binary = os.path.abspath(parser.parse_args().keyward)
+    support.ignore_aws_configuration()
+    os.environ["KEYWARD_LAZY_RSA_STOCK"] = "1"
+    with support.Regions(binary) as regions:
+        met = measure_link(regions)
+    with support.Regions(binary, names=[support.REGION], flag="--region") as regions:
+        met += [measure_overload(regions, spec) for spec in SPECS]
+    figures.finish()
+    if not all(met):
+        sys.exit("error: a limit is not met")
+
+
+if __name__ == "__main__":
+    main()
