@@ -189,7 +189,7 @@ def test_bad_values_get_advice(tmp_path, values, advice):
 
 
 @pytest.mark.integration
-def test_upgrade_rollback_and_reinstall_keep_the_secrets(namespace):
+def test_upgrade_rollback_and_reinstall_keep_the_secrets(namespace, tmp_path):
     def secrets():
         return {name: namespace.secret(f"keyward-{name}") for name in ["bootstrap", "operator", "backup"]}
 
@@ -214,6 +214,12 @@ def test_upgrade_rollback_and_reinstall_keep_the_secrets(namespace):
     assert template()["spec"]["terminationGracePeriodSeconds"] == 80
     namespace.helm("rollback", "keyward", "2")
     assert (secrets(), template()) == (first, first_template)
+
+    rendered = tmp_path / "secrets.yaml"
+    rendered.write_text(namespace.helm("template", *install[1:], "--show-only=templates/secrets.yaml"))
+    with pytest.raises(AssertionError, match="immutable"):
+        namespace.kubectl("apply", "--filename", rendered)
+    assert secrets() == first
 
     namespace.kubectl("delete", "secret", "keyward-operator")
     namespace.helm(*upgrade, "replicas=4")

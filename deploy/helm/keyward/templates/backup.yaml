@@ -4,6 +4,8 @@
 {{- with first . -}}
 {{- $backup := .Values.backup -}}
 {{- $endpoint := print (include "keyward.host" .) ":" .Values.service.grpcPort -}}
+{{- /* The Service skips nodes whose disks are nearly full, and these still serve backups. */ -}}
+{{- $endpoint = print $endpoint "," (include "keyward.name" .) "-0." (include "keyward.podDomain" .) -}}
 template:
   metadata:
     labels: {{- include "keyward.labels" . | nindent 6 }}

@@ -1,6 +1,7 @@
 {{- /*
 Each secret is generated once. They outlive the release, as the volumes do. A private key that was
 taken out of the cluster is not replaced, since the Region knows only the first one.
+`helm template` sees no Secret, and generates new ones. They are immutable, so that applying those fails.
 */}}
 {{- if not .Values.bootstrap.existingSecret }}
 {{- $name := include "keyward.name" . }}
@@ -27,6 +28,7 @@ apiVersion: v1
 kind: Secret
 metadata: {{- include "keyward.metadata" (list $ (print "-" $suffix)) | nindent 2 }}
   annotations: {helm.sh/resource-policy: keep}
+immutable: true
 data: {{- toYaml $data | nindent 2 }}
 {{- end }}
 {{- end }}
