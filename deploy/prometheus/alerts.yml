@@ -146,6 +146,16 @@ groups:
             Set the clock, and let chrony or ntpd keep it right.
           manual: operate/nodes.md#clocks
 
+      - alert: KeywardLastingFault
+        expr: keyward_finding{finding=~"node-behind|audit-disk-slow|region-time"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} in {{ $labels.kms_region }} reports the fault {{ $labels.finding }}"
+          description: >-
+            `keyward cluster status --check` names the cause and the remedy.
+          manual: reference/monitoring.md#findings
+
       - alert: KeywardRegionExistsTwice
         expr: increase(keyward_recovered_node_requests_total[15m]) > 0
         labels: { severity: critical }
@@ -266,6 +276,19 @@ groups:
 
   - name: keyward-disks
     rules:
+      - alert: KeywardDiskFilling
+        expr: |-
+          predict_linear(keyward_disk_free_bytes[6h], 4 * 86400) < 0 and keyward_disk_free_bytes offset 6h
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            The {{ $labels.directory }} disk of {{ $labels.instance }} in {{ $labels.kms_region }} will be full within
+            four days
+          description: >-
+            Enlarge the disk, or set `audit.compress` and `audit.keep_backed_up_days`.
+          manual: govern/audit.md#files
+
       - alert: KeywardDiskLow
         expr: keyward_disk_free_bytes / keyward_disk_size_bytes < 0.1
         for: 5m

@@ -52,6 +52,36 @@ tests:
         eval_time: 27h
         exp_samples: []
 
+  - name: KeywardDiskFilling
+    interval: 1m
+    input_series:
+      - series: keyward_disk_free_bytes{kms_region="bad", instance="n1"}
+        values: 5000-1x500
+      - series: keyward_disk_free_bytes{kms_region="good", instance="n1"}
+        values: 9000-1x500
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardDiskFilling", alertstate="firing", kms_region="bad"})
+        eval_time: 8h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardDiskFilling", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 8h
+        exp_samples: []
+
+  - name: KeywardLastingFault
+    interval: 1m
+    input_series:
+      - series: keyward_finding{finding="region-time", kms_region="bad", instance="n1"}
+        values: 1x500
+      - series: keyward_finding{finding="region-time", kms_region="good", instance="n1"}
+        values: 0x500
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardLastingFault", alertstate="firing", kms_region="bad"})
+        eval_time: 8h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardLastingFault", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 8h
+        exp_samples: []
+
   - name: KeywardBackupBlocksKeys
     interval: 1m
     input_series:

@@ -1,0 +1,161 @@
+"""Faults of clocks, disks, addresses and links: the check names each one, and it ends with its cause."""
+
+import os
+import subprocess
+
+import production
+import pytest
+from backup_support import Job
+from botocore.exceptions import ClientError
+from follow_support import protected
+from history_support import Site
+from support import OTHER_REGION, REGION, Regions, run, wait_until
+
+CHECK = "cluster status --check"
+
+
+def until_check_says(site, text):
+    wait_until(lambda: text in site.run(CHECK, status=None).stderr)
+
+
+def succeeds(call):
+    try:
+        return call()
+    except ClientError:
+        return False
+
+
+def test_sdks_are_served_after_a_start_with_a_clock_that_was_ahead(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site.regions.fault("skew", REGION, "--by=2h")
+        until_check_says(site, "behind the nodes' clocks")
+        site.freeze()
+        site.start_again()
+        key, kms = site.new_key(), site.kms(attempts=1)
+        with pytest.raises(ClientError, match="Signature expired"):
+            kms.encrypt(KeyId=key, Plaintext=b"secret")
+        site.regions.fault("heal")
+        wait_until(lambda: succeeds(lambda: kms.encrypt(KeyId=key, Plaintext=b"secret")))
+        until_check_says(site, "ahead of the nodes' clocks")
+        assert "Region time" in site.run("diagnose", status=None).stdout
+
+
+def test_region_time_catches_up_after_clocks_that_were_behind(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site.regions.fault("skew", REGION, "--by=-2h")
+        until_check_says(site, "ahead of the nodes' clocks")
+        site.regions.fault("heal")
+        wait_until(lambda: site.works(CHECK))
+
+
+def test_the_check_fails_while_multi_region_keys_wait_for_a_link(binary):
+    with Regions(binary) as regions:
+        site = Site(regions, REGION)
+        key = site.multi_region_key(Site(regions, OTHER_REGION))
+        regions.fault("cut", REGION, OTHER_REGION)
+        site.freeze()
+        site.start_again()
+        assert not site.works(f"key encrypt {key}")
+        until_check_says(site, "`keyward region admit`")
+        until_check_says(site, f"the link with {OTHER_REGION} is down")
+        regions.fault("heal")
+        wait_until(lambda: site.works(CHECK))
+        site(f"key encrypt {key}")
+
+
+def test_a_revocation_overtakes_the_replicas_before_it(binary, tmp_path):
+    with protected(binary, tmp_path, names=(REGION, OTHER_REGION)) as site:
+        other, kms, app = Site(site.regions, OTHER_REGION), site.kms(), site.principal("visitor")
+        site.wait_for_links()
+        other.visiting(app)("key list")
+        other.freeze()
+
+        # More than a page of the feed. Only the first keys need material.
+        for number in range(300):
+            key = kms.create_key(MultiRegion=True)["KeyMetadata"]["KeyId"]
+            if number < 40:
+                kms.replicate_key(KeyId=key, ReplicaRegion=OTHER_REGION)
+        site(f"principal disable {app.arn}")
+        site.regions.fault("slow", REGION, OTHER_REGION, "--ms=300")
+        other.thaw()
+        wait_until(lambda: len(other("key list")["Keys"]) == 40)
+        assert "disabled" in other.visiting(app).fails("key list")
+
+
+def test_a_node_returns_once_its_mistyped_address_is_corrected(binary, tmp_path):
+    with production.Region(binary, tmp_path) as region:
+        node, wrong = region.nodes[2], f"127.0.0.1:{next(region.ports)}"
+        node.stop()
+        right = node.config.read_text()
+        node.config.write_text(right.replace(f'advertise = "{node.address}"', f'advertise = "{wrong}"'))
+        node.start()
+        wait_until(lambda: wrong in region.operator_text("cluster", "status"))
+        node.config.write_text(right)
+        node.restart()
+        wait_until(lambda: wrong not in region.operator_text("cluster", "status"))
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m,mode=700", "tmpfs", disk], check=False).returncode:
+        pytest.skip("mounting needs root")
+    yield disk
+    run("umount", "--lazy", disk)
+
+
+def test_nodes_on_nearly_full_disks_start_and_serve_operators(binary, tmp_path, small_disk):
+    def fill(name):
+        space = os.statvfs(small_disk)
+        run("fallocate", "--length", str(max(1, space.f_bavail * space.f_frsize - 60_000_000)), small_disk / name)
+        wait_until(lambda: all("reserve" in node.ask("/readyz?once")[1] for node in region.nodes))
+
+    with production.Region(binary, small_disk, KEYWARD_AUDIT_SEGMENT_BYTES="1000000") as region:
+        kms = region.boto(f"https://127.0.0.1:{region.nodes[0].aws_port}")
+        key = kms.create_key()["KeyMetadata"]["KeyId"]
+        fill("first.filler")
+        with pytest.raises(ClientError, match="DependencyTimeoutException.*reserve"):
+            kms.encrypt(KeyId=key, Plaintext=b"secret")
+        for step in [production.Node.stop, production.Node.start]:
+            for node in region.nodes:
+                step(node)
+        wait_until(lambda: all("the node is up" in node.log.read_text() for node in region.nodes))
+        # A start frees space that the databases had allocated in advance.
+        fill("second.filler")
+        region.operator("snapshot", "save", tmp_path / "snapshot")
+        with pytest.raises(AssertionError, match="not serving.*reserve"):
+            region.operator(*CHECK.split())
+        for filler in small_disk.glob("*.filler"):
+            filler.unlink()
+        wait_until(lambda: succeeds(lambda: kms.encrypt(KeyId=key, Plaintext=b"secret")))
+
+
+def test_segments_go_only_once_they_are_old_and_in_a_backup(binary, tmp_path):
+    def restart(days):
+        settings = f"[audit]\nkeep_backed_up_days = {days}\n"
+        config.write_text(text.replace("[audit]\n", settings) if "[audit]" in text else text + settings)
+        site.freeze()
+        site.start_again()
+
+    def has_first_record():
+        # The node has committed several heads since it could have begun a removal.
+        for _ in range(4):
+            applied = site("cluster status")["Nodes"][0]["Applied"]
+            wait_until(lambda applied=applied: site("cluster status")["Nodes"][0]["Applied"] > applied)
+        return any(site.node.glob("data/audit/audit-*00000001.jsonl*"))
+
+    with Regions(binary, names=[REGION]) as regions:
+        site, job = Site(regions, REGION), Job(regions, tmp_path)
+        config = site.node / "keyward.toml"
+        text = config.read_text()
+        restart(days=0)
+        assert has_first_record()
+        restart(days=7)
+        job("run")
+        assert has_first_record()
+        regions.advance_clock(days=8)
+        wait_until(lambda: job("run") and not has_first_record())
+        site("audit verify")
+        job("run")
+        job("verify")
