@@ -44,6 +44,8 @@ pub struct Cluster<E: Env> {
     observations: parking_lot::Mutex<findings::Observations>,
     /// For how many rounds of housekeeping a change of the voters has been in progress.
     voters_change_rounds: AtomicU32,
+    /// Removals share this. Between their steps, a node that is still joining must not be added again.
+    removals: tokio::sync::RwLock<()>,
     taking_snapshot: Arc<AtomicBool>,
     /// When this node started, by its own clock.
     started: keyward_model::Timestamp,
@@ -64,6 +66,7 @@ impl<E: Env> Cluster<E> {
             root_needs: root_needs::RootNeeds::default(),
             observations: parking_lot::Mutex::default(),
             voters_change_rounds: AtomicU32::new(0),
+            removals: tokio::sync::RwLock::default(),
             taking_snapshot: Arc::default(),
             started: keyward_model::Timestamp(host.env().wall_now_ms()),
         })

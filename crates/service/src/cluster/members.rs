@@ -132,6 +132,12 @@ impl<E: Env> Cluster<E> {
             let version = self.host.node.state().version();
             version.require(keyward_state::RegionVersion::KEY_STORES, &format!("root {root}"))?;
         }
+        let no_removal = self.removals.write().await;
+        if self.host.node.state().was_removed(node) {
+            return Err(invalid_state(format!(
+                "node {node} was removed: join under a new id (`keyward cluster invite`)"
+            )));
+        }
         self.host.change(deadline, Command::RegisterRoot { root: root.clone(), node }).await?;
         // An upgrade can have been finalized meanwhile. From now on, that needs this node.
         if let Err(error) = check_joining_version(&self.host.node.state(), newest) {
@@ -145,6 +151,7 @@ impl<E: Env> Cluster<E> {
                 .await
                 .map_err(invalid_state)?;
         }
+        drop(no_removal);
         // Wait until the node has caught up, and its housekeeping has fetched the domain keys for
         // its root.
         let target = self.host.node.state().applied;
@@ -200,6 +207,7 @@ impl<E: Env> Cluster<E> {
         node: NodeId,
         deadline: Duration,
     ) -> Result<(), KmsError> {
+        let _removal = self.removals.read().await;
         let left = self.host.remaining(deadline);
         let has_left =
             self.host.node.is_removal_committed(node, left).await.map_err(invalid_state)?;
