@@ -72,6 +72,10 @@ impl<E: Env> Keys<E> {
         let due = due.map(|due| (allowed_from(state, &due, since), due));
         let due: Vec<_> =
             due.filter(|(from, _)| *from <= now).take(DESTRUCTIONS_PER_ROUND).collect();
+        // After an advanced clock, a node with a lease may not even know of the schedule yet.
+        if !due.is_empty() && node.fence_applied(crate::host::STEP_TIMEOUT).await.is_err() {
+            return;
+        }
         for (from, due) in due {
             let key = due.key;
             if node.state().history_start != state.history_start {
