@@ -65,9 +65,6 @@ bugs! {
     // Rule 4: the leader's own first entry.
     /// A leader serves and grants leases before its own first entry is committed and applied.
     GrantBeforeOwnEntry "grant-before-own-entry"
-    /// openraft's leader restore is enabled: a leader that restarts continues to lead, and grants
-    /// leases at once.
-    LeaderRestore "leader-restore"
     // Rule 5: fences.
     /// A change is acknowledged as soon as it is committed.
     NoFence "no-fence"

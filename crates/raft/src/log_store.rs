@@ -316,12 +316,6 @@ impl<E: Env> LogStore<E> {
         self.cache.lock().vote.map(|vote| *vote.leader_id())
     }
 
-    /// Returns the term that this node led when it stopped, by its saved vote.
-    pub(crate) fn led_term(&self) -> Option<LeaderId> {
-        let vote = self.cache.lock().vote?;
-        (vote.is_committed() && vote.leader_id().node_id == self.me).then(|| *vote.leader_id())
-    }
-
     /// Returns this disk's synced counter. Right after the start it has the value that was on disk.
     pub(crate) fn counter(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.counter)

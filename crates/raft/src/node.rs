@@ -120,6 +120,8 @@ pub struct Node<E: Env> {
     installing: Mutex<Option<snapshots::InstallingSnapshot<E>>>,
     /// This node neither votes nor starts an election before this time (rule 6).
     abstains_until: Duration,
+    /// The number of reasons why this node starts no election. Its start is the first.
+    election_holds: Mutex<u32>,
     /// Set if this node was recovered as the single member of its Region (`recover.rs`). The
     /// replicated state may not contain the recovery yet.
     recovery: Option<Recovery>,
@@ -198,11 +200,6 @@ impl<E: Env> Node<E> {
             base,
             Arc::clone(&verified),
         )?;
-        if on(Bug::LeaderRestore)
-            && let Some(vote) = log.led_term()
-        {
-            leases.on_elected(vote, 0, None, now);
-        }
         let disks =
             Arc::new(DiskVerifier::new(node, boot, log.counter(), record.counters, verified));
         disks.record_counters(state.counters.iter().map(|(node, counter)| (*node, *counter)));
@@ -255,6 +252,7 @@ impl<E: Env> Node<E> {
             incoming: Mutex::new(None),
             installing: Mutex::new(None),
             abstains_until,
+            election_holds: Mutex::new(1),
             recovery: record.recovery,
             is_recovery_recorded: AtomicBool::new(false),
             contested: AtomicBool::new(false),

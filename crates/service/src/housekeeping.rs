@@ -104,6 +104,9 @@ impl<E: Env> Kms<E> {
         let others = works
             && self.host.node.members().iter().any(|m| m.voter && m.node != self.host.node.id())
             && !on(Bug::StopsLikeACrash);
+        if others {
+            self.host.node.leave_elections();
+        }
         let can_report = works && self.serve && self.report_last_uses().await;
         if on(Bug::ReleaseBeforeDrain) {
             self.host.node.release_lease(TRANSFER_TIMEOUT / 3).await;

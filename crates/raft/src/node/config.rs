@@ -4,7 +4,6 @@
 use std::io;
 use std::sync::Arc;
 
-use keyward_env::sabotage::{Bug, on};
 use keyward_model::NodeId;
 use keyward_state::Timers;
 use openraft::{Config, SnapshotPolicy};
@@ -109,8 +108,8 @@ pub(super) fn raft_config(
         election_timeout_min: timers.election_ms_min,
         election_timeout_max: timers.election_ms_max,
         enable_pre_vote: Some(true),
-        // A leader that restarts must win a new election (rule 4).
-        enable_leader_restore: Some(on(Bug::LeaderRestore)),
+        // A leader that restarts abstains like any node (rule 6).
+        enable_leader_restore: Some(false),
         // `Node::enable_elections` sets this once the node may start elections (rule 6).
         enable_elect: false,
         // Leadership transfers start only when the node itself requests them (rule 6).

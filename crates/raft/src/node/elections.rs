@@ -7,7 +7,35 @@
 
 use super::*;
 
+/// Keeps a node from starting elections. openraft lets a leader stand again if its transfer is slow.
+pub(super) struct ElectionHold<'a, E: Env>(&'a Node<E>);
+
+impl<'a, E: Env> ElectionHold<'a, E> {
+    pub(super) fn new(node: &'a Node<E>) -> Self {
+        node.hold_elections(1);
+        Self(node)
+    }
+}
+
+impl<E: Env> Drop for ElectionHold<'_, E> {
+    fn drop(&mut self) {
+        self.0.hold_elections(-1);
+    }
+}
+
 impl<E: Env> Node<E> {
+    /// Keeps a node that is about to stop from being elected.
+    pub fn leave_elections(&self) {
+        self.hold_elections(1);
+    }
+
+    /// Adds or removes a reason to start no election.
+    pub(super) fn hold_elections(&self, change: i32) {
+        let mut holds = self.election_holds.lock();
+        *holds = holds.saturating_add_signed(change);
+        self.raft.runtime_config().elect(*holds == 0);
+    }
+
     /// Returns how long a node may take to show that it is reachable. A candidate waits for votes
     /// for at least the shortest election timeout, so this must be shorter.
     fn reachability_timeout(&self) -> Duration {
@@ -74,8 +102,8 @@ impl<E: Env> Node<E> {
 
     // --- Pings.
 
-    /// Pings the voters that have acknowledged nothing for two heartbeats. A follower acknowledges
-    /// an append only after its disk has synced all earlier writes. It acknowledges a ping
+    /// Pings the voters that have acknowledged nothing for two heartbeats. A follower with a binary
+    /// before 0.11.0 acknowledges a heartbeat only after its disk has synced all earlier writes. It acknowledges a ping
     /// immediately. So the leader's self-lease survives a slow disk.
     pub(super) async fn ping_silent_voters(self: Arc<Self>) {
         let heartbeat = Duration::from_millis(self.config.timers.heartbeat_ms);

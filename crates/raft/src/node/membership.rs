@@ -349,6 +349,7 @@ impl<E: Env> Node<E> {
                 return Err("no other voter to transfer leadership to".to_owned());
             }
             let step = Duration::from_millis(self.config.timers.election_ms_max);
+            let _hold = super::elections::ElectionHold::new(self);
             let mut turn = candidates.iter().cycle();
             while self.leases.leader_term().is_some() {
                 let Some(target) = turn.next() else { break };

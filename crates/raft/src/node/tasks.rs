@@ -12,7 +12,7 @@ impl<E: Env> Node<E> {
             }
             self.env.sleep(POLL_INTERVAL).await;
         }
-        self.raft.runtime_config().elect(true);
+        self.hold_elections(-1);
         let is_only_voter = {
             use openraft::async_runtime::WatchReceiver;
             let metrics = self.raft.metrics();

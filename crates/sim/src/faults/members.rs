@@ -42,9 +42,9 @@ pub(crate) enum MembershipStep {
     Adding,
     /// The leader's log says that the node votes.
     Promoting,
-    /// The first step of the node's removal is in the leader's log.
+    /// The node's removal is in the leader's log.
     Removing,
-    /// The last step of the node's removal is in the leader's log.
+    /// The same, after the operator has requested it twice.
     Removed,
 }
 
@@ -208,8 +208,7 @@ impl MembershipStep {
         match self {
             Self::Adding => leader_node.state().roots_of(node).next().is_some(),
             Self::Promoting => leader_node.members().iter().any(votes),
-            Self::Removing => leader_node.in_joint_consensus() && leader_node.has_member(node),
-            Self::Removed => !leader_node.has_member(node),
+            Self::Removing | Self::Removed => !leader_node.has_member(node),
         }
     }
 }

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use keyward_env::AsyncRuntime;
 use keyward_model::NodeId;
 
 use super::{AFTERMATH, SceneContext};
 use crate::cluster::{CrashKind, operator};
 use crate::faults::{MembershipStep, Operator};
 use crate::final_checks::must_complete;
-use crate::runtime::{HARNESS, JoinHandle};
+use crate::runtime::{HARNESS, JoinHandle, SimRuntime};
 use crate::simulation::Simulation;
 use crate::sleep;
 
@@ -62,7 +63,11 @@ impl SceneContext {
         let kms = running.kms;
         Some(cluster.world.spawn_in(running.process, async move {
             kms.operate("RemoveNode", &operator(), TIMEOUT, |call| {
-                kms.cluster.remove_node(call, node)
+                // As on a leader to which another node has passed the call, after announcing it.
+                let cluster = std::sync::Arc::clone(&kms.cluster);
+                let removal =
+                    SimRuntime::spawn(async move { cluster.remove_node(call, node).await });
+                async move { removal.await.expect("the process lives") }
             })
             .await
             .is_ok()
@@ -77,7 +82,7 @@ impl SceneContext {
         cluster.end_maintenance(machine);
     }
 
-    /// The leader crashes when the first step of a removal is in its log. The next leader completes
+    /// The leader crashes when a removal is in its log. The next leader completes
     /// the removal, and crashes as soon as it has. The removed node is isolated, and must have no
     /// lease left.
     pub(super) async fn a_removal_half_done(&mut self) -> Option<()> {
@@ -92,20 +97,19 @@ impl SceneContext {
             // The entry is on its way to the others, which have not responded yet.
             sleep(self.rng.between_ms(1, 8)).await;
             self.sim.cluster.kill(first, CrashKind::Kill);
-            self.until(|sim| sim.cluster.leader()).await?;
+            let next = self.until(|sim| sim.cluster.leader()).await?;
             self.sim.cluster.boot(first);
-            let is_now = |step| leader_at(step, node)(&self.sim).is_some();
-            if is_now(MembershipStep::Removing) {
-                let next = self.until(leader_at(MembershipStep::Removed, node)).await?;
+            if !MembershipStep::Removing.is_reached(&self.sim, next, node) {
+                // The removal was lost with the leader.
+                continue;
+            }
+            if next != removed {
+                // Meanwhile the node asks for a lease.
+                sleep(self.rng.between_ms(30, 300)).await;
                 self.isolate(removed);
-                // Meanwhile the other nodes commit the removal.
-                sleep(self.rng.between_ms(5, 30)).await;
                 self.sim.cluster.kill(next, CrashKind::Kill);
                 self.watch(next).await;
                 self.heal();
-            } else if !is_now(MembershipStep::Removed) {
-                // The removal was lost with the leader.
-                continue;
             }
             self.complete_removal(removed).await;
             break;
