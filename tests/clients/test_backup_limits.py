@@ -62,8 +62,8 @@ def test_a_further_trail_does_not_hide_a_replaced_one(binary, job, tmp_path):
     own, forged = (json.loads((one.store / "manifest.json").read_text()) for one in [job, other])
     empty = {"Heads": {"First": 0, "Heads": []}, "Committed": 0}
     (job.store / "manifest.json").write_text(json.dumps(own | {"Trails": forged["Trails"] | {"node-1.2": empty}}))
-    assert set(job.trails()) == {"node-1", "node-1.2"}
-    assert "the chain was rewritten" in job.fails("verify", "--online")
+    assert "node-1.2 reaches no head that the Region has signed" in job.fails("verify")
+    assert re.search(r"node-1/\S+ record \d+: [^;]*the chain was rewritten", job.fails("verify", "--online"))
 
 
 def test_a_snapshot_is_recorded_although_the_account_has_spent_its_budget(binary, tmp_path):

@@ -187,7 +187,7 @@ async fn a_node_with_a_full_audit_disk_rejects_calls_until_there_is_space() {
     }
     let text = fs::read_to_string(region.config(1)).expect("read");
     let text = text
-        .replace("segment_bytes = 8388608", "segment_bytes = 65536")
+        .replace("segment_bytes = 8388608", "segment_bytes = 65536\nreserve_bytes = 0")
         .replace("[audit]", &format!("[audit]\ndirectory = \"{}\"", small.join("audit").display()));
     assert!(text.contains("65536") && text.contains("small/audit"), "{text}");
     fs::write(region.config(1), text).expect("written");

@@ -121,6 +121,8 @@ fn formats() -> Formats {
     written(f, "meta/feed_runs", |tx, row| tx.put_feed_runs(row));
     written(f, "meta/conflicts", |tx, row| tx.put_conflicts(row));
     written(f, "meta/secret_replacement", |tx, row| tx.put_secret_replacement(row));
+
+    f.since(11);
     written(f, "meta/journal", |tx, row| tx.put_journal(row));
     written(f, "meta/retentions", |tx, row| tx.put_retentions(row));
     written(f, "waiting_materials", |tx, row| tx.put_waiting(row));
