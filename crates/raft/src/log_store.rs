@@ -86,6 +86,8 @@ fn limit_bytes<E: Env>(
 struct LogCache<E: Env> {
     /// The latest entries, without a gap up to the last one.
     entries: BTreeMap<u64, LogEntry<E>>,
+    /// Whether earlier entries may be only on disk.
+    has_shrunk: bool,
     vote: Option<Vote>,
     /// Id of the last purged entry.
     purged: Option<LogId>,
@@ -112,6 +114,7 @@ impl<E: Env> LogCache<E> {
             && *oldest.key() <= written.min(applied)
         {
             let membership = membership_of::<E>(&oldest.remove());
+            self.has_shrunk = true;
             self.advance_base(membership);
         }
     }
@@ -234,7 +237,8 @@ impl<E: Env> LogStore<E> {
             entries.insert(index, entry);
             Ok(())
         })?;
-        let cache = Arc::new(Mutex::new(LogCache { entries, vote, purged, base }));
+        let cache =
+            Arc::new(Mutex::new(LogCache { entries, has_shrunk: false, vote, purged, base }));
         let (writer, writes) = mpsc::channel(WRITES_WAITING_MAX);
         let written = Arc::new(AtomicU64::new(expected.map_or(0, |next| next.saturating_sub(1))));
         let progress = WriterProgress {
@@ -523,7 +527,8 @@ impl<E: Env> RaftLogReader<TypeConfig<E>> for LogStore<E> {
         let (in_memory, first, purged): (Vec<_>, u64, Option<u64>) = {
             let cache = self.cache.lock();
             let latest = cache.entries.range(start..end).map(|(_, entry)| entry.clone()).collect();
-            let first = cache.entries.keys().next().copied().unwrap_or(0);
+            let first =
+                cache.entries.keys().next().copied().filter(|_| cache.has_shrunk).unwrap_or(0);
             (latest, first, cache.purged.map(|id| id.index))
         };
         let from = start.max(purged.map_or(0, |index| index + 1));
@@ -692,7 +697,7 @@ mod tests {
 
     fn cache() -> LogCache<RealEnv> {
         let base = StoredMembership::new(Some(id(1, 1)), voters(&[1, 2, 3]));
-        LogCache { entries: BTreeMap::new(), vote: None, purged: None, base }
+        LogCache { entries: BTreeMap::new(), has_shrunk: false, vote: None, purged: None, base }
     }
 
     #[test]
