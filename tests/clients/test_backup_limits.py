@@ -50,7 +50,8 @@ def test_fetch_does_not_choose_a_snapshot_from_the_future(job, tmp_path):
 
 
 def test_a_further_trail_does_not_hide_a_replaced_one(binary, job, tmp_path):
-    records = job("run")["AuditRecords"]
+    # The first snapshot of a new Region can be from before its first committed head.
+    records = sum(job("run")["AuditRecords"] for _ in range(2))
     (tmp_path / "other").mkdir()
     with Regions(binary, names=[REGION]) as others:
         other = Job(others, tmp_path / "other")

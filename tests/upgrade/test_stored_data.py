@@ -107,6 +107,7 @@ def assert_waits_for_finalizing(old, commit):
         7: ["oidc-provider", "create", "https://issuer.example", "--client-id", "a", "--account", ACCOUNT],
         8: ["hsm", "register", "cluster-upgradetest", "--module", "/none.so", "--label", "t", "--account", ACCOUNT],
         9: ["region", "dismiss-conflicts", "0"],
+        10: ["backup", "status"],
     }
     stderr = old.eu.run(*command[VERSIONS[commit]]).stderr
     assert error_code(stderr) == "UnsupportedOperationException"
