@@ -47,12 +47,13 @@ impl Region {
 
     fn confirm(&mut self, at: JournalPosition) {
         let Lookup::Passed(stored) = self.look_up(at) else { panic!("{at:?} is not known") };
-        self.run(Command::Backup(BackupCommand::Confirm(stored))).unwrap();
+        self.run(Command::Backup(BackupCommand::Confirm(stored))).expect("applied");
     }
 
     fn rotate(&mut self, number: u8) -> JournalPosition {
         let (key, material, kind) = (key(number), material(10 + number), RotationKind::OnDemand);
-        self.run(Command::IntroduceMaterial { key, material, token: token(), kind }).unwrap()
+        self.run(Command::IntroduceMaterial { key, material, token: token(), kind })
+            .expect("applied")
     }
 
     fn activates(&mut self, number: u8) -> bool {
@@ -61,7 +62,8 @@ impl Region {
     }
 
     fn set_recovery_key(&mut self, number: u8) -> JournalPosition {
-        self.run(Command::SetRecoveryKey { public_key: vec![number], authority: vec![1] }).unwrap()
+        self.run(Command::SetRecoveryKey { public_key: vec![number], authority: vec![1] })
+            .expect("applied")
     }
 }
 
