@@ -1,10 +1,13 @@
 //! Nodes are killed, paused, stopped, removed and added.
 
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use keyward_client::Retry;
 use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_proto::v1;
 
 use crate::bounds::{bound, expect_no_failure, limit, scenarios, stop_load};
 use crate::patient::{create_key, decrypt, encrypt, set_enabled};
@@ -363,44 +366,70 @@ async fn an_operator_command_does_not_wait_for_a_lost_leader() {
     const RESPONSE_TIME_MAX: Duration = Duration::from_secs(12);
     let region = Region::start(3);
     region.wait_serving(3).await;
-    // Runs a command through a follower while the leader is paused. Returns the exit status and the
-    // error output.
-    let run_with_paused_leader = async |arguments: &dyn Fn(u16) -> Vec<String>| {
+    let roles = async || {
         let leader = region.leader().await;
-        let mut others = (1..=3).filter(|node| *node != leader);
-        let (through, other) = (others.next().expect("a node"), others.next().expect("a node"));
-        let arguments = arguments(other);
-        let mut command = region.command(&["--timeout", "40"]);
-        command.args(&arguments).env("KEYWARD_ENDPOINTS", region.endpoint(through));
-        region.pause(leader);
-        let began = RealEnv.boot_now();
-        let output = command.output().expect("keyward runs");
-        let took = RealEnv.boot_now() - began;
-        region.resume(leader);
-        let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        bound!(took < RESPONSE_TIME_MAX, "{arguments:?} took {took:?}: {error}");
-        region.wait_serving(3).await;
-        (output.status.code(), error)
+        (leader, leader % 3 + 1, (leader + 1) % 3 + 1)
     };
-    let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-    let transfer = |to: u16| owned(&["cluster", "transfer", "--to", &to.to_string()]);
-    let transferred = run_with_paused_leader(&transfer).await;
+    let start = |through: u16, arguments: &[&str]| {
+        let mut command = region.command(&["--timeout", "60"]);
+        command.args(arguments).env("KEYWARD_ENDPOINTS", region.endpoint(through));
+        command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("keyward runs")
+    };
+    let finish = |command: Child| {
+        let began = RealEnv.boot_now();
+        let output = command.wait_with_output().expect("keyward ends");
+        let (took, error) = (RealEnv.boot_now() - began, String::from_utf8_lossy(&output.stderr));
+        bound!(took < RESPONSE_TIME_MAX, "the command took {took:?}: {error}");
+        (output.status.code(), error.into_owned())
+    };
+
+    let (leader, through, other) = roles().await;
+    region.pause(leader);
+    let transferred = finish(start(through, &["cluster", "transfer", "--to", &other.to_string()]));
     // On a busy machine, another node may win the election.
     bound!(transferred == (Some(0), String::new()), "{transferred:?}");
-    // Repeating this command would create a second domain key, so its outcome is reported as
-    // unknown. Sometimes the next leader is elected before the command arrives, and on a busy
-    // machine maybe every time.
-    for round in 1..=10 {
-        let rotate = |_| owned(&["cluster", "rotate-domain-key"]);
-        let (status, error) = run_with_paused_leader(&rotate).await;
-        if status == Some(4) {
-            assert!(error.contains("may have taken effect"), "{error}");
-            assert!(error.contains("`keyward cluster status` shows"), "{error}");
-            break;
-        }
-        assert_eq!(status, Some(0), "{error}");
-        bound!(round < 10, "no command reached the follower before the election");
-    }
+    region.resume(leader);
+    region.wait_serving(3).await;
+
+    // A rotation stays at the leader while a node is paused. Repeating it would create a second
+    // domain key, so its outcome is reported as unknown.
+    let (leader, through, other) = roles().await;
+    let operator = region.client_as("operator", &[through], PATIENCE);
+    let domain_keys = async || {
+        let request = v1::ClusterStatusRequest {};
+        let call = operator
+            .operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await });
+        call.await.map_or(0, |status| status.domain_keys)
+    };
+    region.pause(other);
+    let rotation = start(through, &["cluster", "rotate-domain-key"]);
+    wait_until("the rotation has begun", PATIENCE, async || domain_keys().await == 2).await;
+    region.pause(leader);
+    region.resume(other);
+    let (status, error) = finish(rotation);
+    assert_eq!(status, Some(4), "{error}");
+    // On a busy machine, the called node may have become the leader, and wait for the paused one.
+    let is_lost = error.contains(&format!("node {leader} was lost as the leader"));
+    assert!(is_lost || error.contains("has not fetched it yet"), "{error}");
+    bound!(is_lost, "{error}");
+    region.resume(leader);
+    region.wait_serving(3).await;
+    assert_eq!(domain_keys().await, 2);
+}
+
+/// The leader's explanation must pass the follower before either of them, or the caller, gives up.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_that_waits_until_its_deadline_says_for_what() {
+    let region = Region::start(3);
+    region.wait_serving(3).await;
+    let leader = region.leader().await;
+    let (through, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    region.pause(other);
+    let mut command = region.command(&["--timeout", "20", "cluster", "rotate-domain-key"]);
+    command.env("KEYWARD_ENDPOINTS", region.endpoint(through));
+    let error = String::from_utf8(command.output().expect("keyward runs").stderr).expect("text");
+    region.resume(other);
+    assert!(error.contains(&format!("node {other} has not fetched it yet")), "{error}");
 }
 
 scenarios! {

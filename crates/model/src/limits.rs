@@ -133,6 +133,14 @@ pub const REGION_HEADER: &str = "keyward-region";
 pub const CALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// Maximum timeout of a call. A longer one is reduced to this.
 pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// Returns how long a node may work for a caller that waits for `timeout`. In the rest, an error that
+/// names the cause can still reach the caller, also over a slow link.
+#[must_use]
+pub fn working_time(timeout: Duration) -> Duration {
+    timeout - (timeout / 20).min(Duration::from_secs(1))
+}
+
 /// Maximum number of calls in flight on one node. The node rejects more calls immediately.
 pub const CALLS_IN_FLIGHT_MAX: usize = 4096;
 /// Maximum number of WaitForChange calls in flight on one node. This limit is separate, so that

@@ -7,7 +7,9 @@ use http::header::USER_AGENT;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use keyward_api::Rpc;
 use keyward_env::RealEnv;
-use keyward_model::limits::{CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX, INVOCATION_ID_HEADER};
+use keyward_model::limits::{
+    CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX, INVOCATION_ID_HEADER, working_time,
+};
 use keyward_model::{ErrorCode, KmsError};
 use keyward_service::{
     Caller, EventSource, InvocationId, Kms, OperatorRequest, RejectedRequest, Trace, sha256,
@@ -228,10 +230,7 @@ pub(crate) fn operator_request(
 /// typed error can still reach the caller.
 pub(crate) fn timeout(request: &impl RequestHead) -> Duration {
     match request.header(&GRPC_TIMEOUT).and_then(parse_timeout) {
-        Some(timeout) => {
-            let margin = (timeout / 20).min(Duration::from_millis(20));
-            timeout.saturating_sub(margin).min(CALL_TIMEOUT_MAX)
-        }
+        Some(timeout) => working_time(timeout).min(CALL_TIMEOUT_MAX),
         None => CALL_TIMEOUT_DEFAULT,
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use keyward_env::Env;
+use keyward_model::limits::working_time;
 use keyward_model::{ErrorCode, KmsError};
 use keyward_raft::{BoxFuture, LeaderCallError};
 use keyward_state::codec;
@@ -99,7 +100,7 @@ impl<E: Env> Host<E> {
         command: &LeaderCommand,
         timeout: Duration,
     ) -> Result<Result<LeaderResponse, KmsError>, LeaderCallError> {
-        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        let timeout_ms = u64::try_from(working_time(timeout).as_millis()).unwrap_or(u64::MAX);
         let request = AppRequest::Operate { command: command.clone(), timeout_ms };
         let bytes = self.node.call_leader_until_replaced(codec::encode(&request), timeout).await?;
         match codec::decode(&bytes) {
