@@ -139,7 +139,7 @@ def test_certificates_expire_soon_unless_they_are_renewed_revoked_or_disabled(bi
         wait_until(lambda: (node.value(EXPIRY, holder="caller") or float("inf")) < time.time() + DAY + 1)
         assert node.value("keyward_certificates_expiring", holder="caller") == 0, "a short lifetime is no alarm"
 
-        # Only a new leader lets the Region's time jump.
+        # A new leader lets the Region's time jump at once.
         regions.fault("skew", REGION, "--by", "19h")
         regions.fault("restart", REGION)
         wait_until(lambda: node.value("keyward_certificates_expiring", holder="caller") == 2)

@@ -97,18 +97,15 @@ async fn a_wall_clock_that_is_a_year_off_deletes_no_key_early() {
         let old = region.run_ok(&["--output", "json", "key", "describe", &kept]);
         let old: serde_json::Value = serde_json::from_str(&old).expect("JSON");
         assert_eq!(year, old["CreationDate"].as_str().expect("a date")[..4], "{offset}");
-        // A node that starts with a clock in the future serves. With a clock in the past it exits
-        // and reports why.
+        // A node that starts with a wrong clock serves. With a clock in the past it warns.
         region.stop(skewed);
         region.environment = faketime_environment(&file);
         region.start_node(skewed);
         region.environment.clear();
-        if offset.starts_with('-') {
-            wait_until("the node exits", PATIENCE, async || region.has_exited(skewed)).await;
-            assert!(region.log(skewed).contains("the clock is wrong"), "{}", region.log(skewed));
-            region.start_node(skewed);
-        }
         region.wait_serving(3).await;
+        if offset.starts_with('-') {
+            assert!(region.log(skewed).contains("is not valid yet"), "{}", region.log(skewed));
+        }
         region.stop(skewed);
         region.start_node(skewed);
         region.wait_serving(3).await;

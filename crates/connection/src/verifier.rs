@@ -49,18 +49,41 @@ impl HandshakeClock {
     /// A node learns the Region's time from other nodes, so it must be able to connect to them even
     /// if its own clock is wrong. Until it knows the Region's time, it therefore ignores the
     /// validity period of their certificates.
+    ///
+    /// Region time can jump. A node without a lease may have missed that, so it also accepts what its own
+    /// clock accepts of other nodes. What the Region has issued before its time returned stays valid.
     fn verification_time(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> UnixTime {
-        let node = self.node();
         let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return now };
-        let is_node = matches!(subject_of(&certificate), Some(Subject::Node(_)));
-        if !is_node || node.is_some_and(|node| node.knows_time()) {
-            return now;
-        }
         let at = |time: x509_parser::time::ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
         let validity = certificate.validity();
-        let now = now.as_secs().clamp(at(validity.not_before), at(validity.not_after));
+        let (begins, ends) = (at(validity.not_before), at(validity.not_after));
+        if (begins..=ends).contains(&now.as_secs()) {
+            return now;
+        }
+        let is_node = matches!(subject_of(&certificate), Some(Subject::Node(_)));
+        let own_clock = u64::try_from(RealEnv.wall_now_ms() / 1000).unwrap_or(0);
+        let now = match self.node().filter(|node| node.knows_time()) {
+            None if is_node => now.as_secs().max(begins).min(ends),
+            Some(node)
+                if is_node && node.admit_now().is_err() && (begins..=ends).contains(&own_clock) =>
+            {
+                own_clock
+            }
+            Some(node) if was_issued(&node, &certificate) => now.as_secs().max(begins),
+            _ => return now,
+        };
         UnixTime::since_unix_epoch(Duration::from_secs(now))
     }
+}
+
+/// Returns whether a certificate names the Region's authority, and begins at a time that the Region has had.
+fn was_issued(node: &Node<RealEnv>, certificate: &X509Certificate<'_>) -> bool {
+    let state = node.state();
+    let authority =
+        state.region.as_ref().and_then(|it| X509Certificate::from_der(&it.ca_certificate).ok());
+    authority.is_some_and(|(_, authority)| authority.subject() == certificate.issuer())
+        && certificate.validity().not_before.timestamp()
+            <= (state.time.0 - state.clock_offset_ms) / 1000
 }
 
 impl TimeProvider for HandshakeClock {

@@ -79,8 +79,10 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
     let authority = open_authority(&offline_hsm.hsm, &facts).map_err(Failure::from_error)?;
     let (key, request) = signing_request().map_err(Failure::from_error)?;
     let now = Timestamp(RealEnv.wall_now_ms());
+    // The certificate must also work in a Region whose time is stuck in the future.
+    let ends = now.max(Timestamp(state.date().0 - state.clock_offset_ms)).plus_days(OPERATOR_DAYS);
     let issued = authority
-        .issue(&request, &arn, OPERATOR_DAYS, &*RealEnv.entropy(), now)
+        .issue_until(&request, &arn, ends, &*RealEnv.entropy(), now)
         .map_err(Failure::from_error)?;
     fs::create_dir_all(&args.out)
         .map_err(|e| Failure::new(format!("cannot create {}: {e}", args.out.display())))?;

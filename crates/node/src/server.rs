@@ -293,7 +293,9 @@ async fn run_node(
         let file = config.tls.certificate.display();
         Failure::from_error(error).next(format!("check {file}{if_empty}"))
     })?;
-    let expired = |(_, ends): (Timestamp, Timestamp)| ends.0 <= RealEnv.wall_now_ms();
+    let expired = |(begins, ends): (Timestamp, Timestamp)| {
+        !(begins.0..ends.0).contains(&RealEnv.wall_now_ms())
+    };
     if state.region.is_none()
         && keyward_connection::validity_of(&tls.certificate).is_some_and(expired)
     {
@@ -458,12 +460,9 @@ pub fn node_id(config: &Config, tls: &TlsFiles) -> Result<NodeId, Failure> {
     if let Some((begins, ends)) = keyward_connection::validity_of(&tls.certificate) {
         let now = RealEnv.wall_now_ms();
         if now < begins.0 {
-            return Err(Failure::new(format!(
-                "{path} is not valid for another {} days by this machine's clock: the clock is \
-                 wrong",
-                (begins.0 - now) / Timestamp::DAY_MS
-            ))
-            .next("set the clock (chrony or ntpd keeps it right), then start the node again"));
+            tracing::warn!(
+                "{path} is not valid yet: the clock is wrong, or was when the node renewed it"
+            );
         }
         if now >= ends.0 {
             tracing::warn!(

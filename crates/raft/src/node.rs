@@ -14,6 +14,7 @@ mod peers;
 mod purge;
 mod snapshots;
 mod tasks;
+mod time;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +52,7 @@ use crate::messages::{
 use crate::network::NetworkFactory;
 use crate::opaque::Opaque;
 use crate::recover::Recovery;
-use crate::region_time::{LeaderClocks, RegionTime};
+use crate::region_time::RegionTime;
 use crate::state_machine::{self, StateMachine, StateMachineProgress, VisibleState};
 use crate::types::{LeaderId, Proposal, SnapshotData, TypeConfig};
 
@@ -547,6 +548,13 @@ impl<E: Env> Node<E> {
         let end = self.env.boot_now() + timeout;
         let Some(leader) = self.leases.leader_term() else { return Err(ProposeError::NotLeader) };
         envelope.time = self.command_time();
+        // No command may take a gap for time that has passed.
+        if let Some(jump) = self.unrecorded_jump() {
+            if !Box::pin(self.write_jump(jump, timeout)).await {
+                return Err(ProposeError::NotLeader);
+            }
+            envelope.time = self.command_time();
+        }
         if on(Bug::DeletionByOneClock) && matches!(envelope.command, Command::DeleteKey { .. }) {
             let offset_ms = self.visible.load().clock_offset_ms;
             envelope.time = Timestamp(self.env.wall_now_ms() + offset_ms).max(envelope.time);
@@ -586,98 +594,6 @@ impl<E: Env> Node<E> {
             self.fence(leader, written.log_id.index, end).await?;
         }
         written.data.0.ok_or(ProposeError::Unknown)
-    }
-
-    /// Returns the time for a new command: Region time or, until this leader has computed that, the
-    /// latest time in the log.
-    fn command_time(&self) -> Timestamp {
-        let state = self.visible.load();
-        match self.update_region_time() {
-            Some(time) => Timestamp(time.saturating_add(state.clock_offset_ms)),
-            None => state.time,
-        }
-    }
-
-    /// Returns what this leader needs to compute Region time, or `None` if this node does not lead.
-    fn leader_clocks(&self) -> Option<LeaderClocks> {
-        Some(LeaderClocks {
-            leader: self.leases.leader_term()?,
-            me: self.id(),
-            voters: self.leases.voters(),
-            wall_ms: self.env.wall_now_ms(),
-            now: self.env.boot_now(),
-        })
-    }
-
-    /// Advances Region time as leader, and returns it without the offset of a development Region's
-    /// clock. Returns `None` until this leader knows the clocks of a majority, and until it has
-    /// applied its own first entry: before that, its state may lack the latest time in the log.
-    fn update_region_time(&self) -> Option<i64> {
-        let clocks = self.leader_clocks().filter(|_| self.leases.has_applied_own_entry())?;
-        let state = self.visible.load();
-        self.time.advance(&clocks, state.time.0.saturating_sub(state.clock_offset_ms))
-    }
-
-    /// Returns Region time, with the offset by which a development Region has advanced its clock.
-    /// Use it for the deletion dates and rotation periods of keys.
-    #[must_use]
-    pub fn region_now(&self) -> Timestamp {
-        Timestamp(self.wall_now().0.saturating_add(self.visible.load().clock_offset_ms))
-    }
-
-    /// Returns Region time without that offset: the wall-clock time on which the Region's majority
-    /// agrees. Use it to check whether certificates have expired. A node that has not learned
-    /// Region time since its start returns its own wall clock, or the latest time in the log if
-    /// that is later. Such a node serves no calls.
-    #[must_use]
-    pub fn wall_now(&self) -> Timestamp {
-        self.wall_at(self.env.boot_now())
-    }
-
-    /// Like [`Self::wall_now`], at a time just read from [`Env::boot_now`].
-    #[must_use]
-    pub fn wall_at(&self, now: Duration) -> Timestamp {
-        let region_ms = self.time.now(now);
-        Timestamp(region_ms.unwrap_or_else(|| {
-            let state = self.visible.load();
-            let latest_ms = state.time.0.saturating_sub(state.clock_offset_ms);
-            self.env.wall_now_ms().max(latest_ms)
-        }))
-    }
-
-    /// Returns how far Region time is ahead of the clocks of a majority, if that is more than a few
-    /// seconds. Otherwise returns zero.
-    #[must_use]
-    pub fn time_lead_ms(&self) -> i64 {
-        self.time.lead_ms.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether this node has learned Region time since its start. Until then it has only
-    /// its own wall clock.
-    #[must_use]
-    pub fn knows_time(&self) -> bool {
-        self.time.is_known()
-    }
-
-    /// Returns the median of the voters' wall clocks, if this node leads. The clock of a joining
-    /// node is compared with this median, and not with Region time: one slow clock may hold
-    /// Region time back.
-    #[must_use]
-    pub fn median_clock(&self) -> Option<Timestamp> {
-        self.leader_clocks().and_then(|clocks| self.time.median(&clocks)).map(Timestamp)
-    }
-
-    /// Returns whether this node leads, Region time has passed `date`, and a majority of the voters
-    /// has shown by its own clocks that `date` has passed. Irreversible actions, such as deleting a
-    /// key, require this.
-    #[must_use]
-    pub fn majority_past(&self, date: Timestamp) -> bool {
-        let offset = self.visible.load().clock_offset_ms;
-        let date = date.0.saturating_sub(offset);
-        self.leader_clocks().is_some_and(|clocks| {
-            self.update_region_time().is_some_and(|time| time >= date)
-                && self.time.majority_past(&clocks, date)
-        })
     }
 
     /// Waits until no node can serve a state before `index` (rule 5).

@@ -4,7 +4,8 @@
 //! * Region time advances only up to the **median** of the voters' wall clocks, which lease
 //!   requests contain. With an even number of clocks, the earlier of the two middle ones counts.
 //! * Within a term it advances **no further than the boot clock** (`CLOCK_BOOTTIME`, which counts
-//!   suspended time), whatever the wall clocks do.
+//!   suspended time), until a majority has agreed on another time for a while. Then it **follows**
+//!   them: forward by any distance, which is a *gap*, and back only across gaps.
 //! * A new leader **anchors** Region time: it sets it to the median, as soon as it knows the clocks
 //!   of a majority. So Region time is right again after a week without power. Before it is
 //!   anchored, new commands get the latest time in the log.
@@ -27,6 +28,8 @@ use crate::types::LeaderId;
 /// The largest tolerated offset of a wall clock from the median, in milliseconds. A leader with a
 /// larger one transfers leadership, and a node with a larger one may not join.
 pub const CLOCK_OFFSET_MAX_MS: i64 = 10_000;
+/// How long a majority must agree on another time before Region time follows.
+const SETTLING_TIME: Duration = Duration::from_secs(15);
 /// How long a reading of a clock is valid.
 const READING_TTL: Duration = Duration::from_secs(10);
 /// The value of `offset_from_boot_ms` while Region time is unknown.
@@ -49,6 +52,8 @@ struct TermClocks {
     last: Option<i64>,
     /// Region time minus the boot clock, when it was anchored.
     anchor: i64,
+    /// Since when a majority has agreed on another time.
+    differs_since: Option<Duration>,
 }
 
 /// What a leader needs to compute Region time from the voters' clocks.
@@ -73,6 +78,8 @@ pub(crate) struct RegionTime {
     /// difference is more than [`CLOCK_OFFSET_MAX_MS`].
     pub(crate) lead_ms: AtomicI64,
     inner: Mutex<TermClocks>,
+    /// The milliseconds of each gap that the log lacks, by the boot clock at its end.
+    pub(crate) new_gaps: Mutex<BTreeMap<Duration, i64>>,
 }
 
 fn millis(time: Duration) -> i64 {
@@ -85,6 +92,7 @@ impl Default for RegionTime {
             offset_from_boot_ms: AtomicI64::new(UNKNOWN),
             lead_ms: AtomicI64::new(0),
             inner: Mutex::default(),
+            new_gaps: Mutex::default(),
         }
     }
 }
@@ -155,6 +163,7 @@ impl RegionTime {
         let time = match (inner.last, median) {
             (None, None) => return None,
             (None, Some(median)) => {
+                self.note_gap(clocks, self.now(clocks.now).unwrap_or(floor).max(floor), median);
                 inner.anchor = median.max(floor) - millis(clocks.now);
                 median.max(floor)
             }
@@ -171,6 +180,33 @@ impl RegionTime {
             lead.saturating_abs() > CLOCK_OFFSET_MAX_MS && !self.right_clocks(clocks).is_empty();
         self.lead_ms.store(if differs { lead } else { 0 }, Ordering::Relaxed);
         Some(time)
+    }
+
+    fn note_gap(&self, clocks: &LeaderClocks, from: i64, to: i64) {
+        if to.saturating_sub(from) > CLOCK_OFFSET_MAX_MS {
+            self.new_gaps.lock().insert(clocks.now, to.saturating_sub(from));
+        }
+    }
+
+    /// Moves Region time to the median, once a majority has agreed on that for a while, but back by no
+    /// more than `doubt_ms`. Returns the distance. Call it after [`Self::advance`].
+    pub(crate) fn follow(&self, clocks: &LeaderClocks, doubt_ms: i64) -> Option<i64> {
+        let inner = &mut *self.inner.lock();
+        let lead = self.lead_ms.load(Ordering::Relaxed);
+        inner.differs_since = inner.differs_since.or(Some(clocks.now)).filter(|_| lead != 0);
+        let (last, median) = (inner.last?, inner.median(clocks)?);
+        let distance = median.saturating_sub(last);
+        if clocks.now < inner.differs_since? + SETTLING_TIME
+            || distance.saturating_add(doubt_ms) < -CLOCK_OFFSET_MAX_MS
+        {
+            return None;
+        }
+        self.note_gap(clocks, last, median);
+        (inner.last, inner.anchor) = (Some(median), median - millis(clocks.now));
+        inner.differs_since = None;
+        self.offset_from_boot_ms.store(inner.anchor, Ordering::Relaxed);
+        self.lead_ms.store(0, Ordering::Relaxed);
+        Some(distance)
     }
 
     /// Returns whether a majority of each voter set has shown by its own clocks that `date` has
@@ -317,6 +353,28 @@ mod tests {
         // A latest time in the log that is ahead of the median remains.
         record(&time, 3, 2, HOUR, hour);
         assert_eq!(time.advance(&clocks(3, HOUR, hour), YEAR), Some(YEAR));
+    }
+
+    #[test]
+    fn it_follows_a_settled_majority_and_returns_only_across_a_gap() {
+        let (time, mut now) = (RegionTime::default(), 0);
+        // Returns by how many hours Region time is ahead after these seconds.
+        let mut run = |[own, other]: [i64; 2], seconds, doubt_ms| {
+            for _ in 0..seconds {
+                now += 1000u32;
+                let wall = |hours| YEAR + hours * HOUR + i64::from(now);
+                record(&time, 1, 2, wall(other), now.into());
+                let clocks = clocks(1, wall(own), now.into());
+                time.advance(&clocks, YEAR);
+                time.follow(&clocks, doubt_ms);
+            }
+            (time.now(Duration::from_millis(now.into())).unwrap() - YEAR).div_euclid(HOUR)
+        };
+        assert_eq!([run([0, 0], 1, 0), run([5, 2], 60, 0), run([2, 2], 10, 0)], [0; 3]);
+        assert_eq!(run([2, 2], 10, 0), 2);
+        assert_eq!(time.new_gaps.lock().values().sum::<i64>(), 2 * HOUR);
+        assert_eq!([run([2, 0], 60, 2 * HOUR), run([-1, -1], 60, 2 * HOUR)], [2; 2]);
+        assert_eq!(run([0, 0], 20, 2 * HOUR), 0);
     }
 
     #[test]

@@ -87,8 +87,8 @@ struct LinkCertificate {
     /// The certificate, and the intermediate ones up to the authority that other Regions know.
     chain: Vec<Vec<u8>>,
     private_key: Zeroizing<Vec<u8>>,
-    /// When to replace it, in milliseconds since the Unix epoch.
-    renew_at_ms: i64,
+    /// When it is used, in milliseconds since the Unix epoch.
+    period_ms: std::ops::Range<i64>,
 }
 
 /// Calls nodes of other Regions over mutual TLS.
@@ -196,7 +196,7 @@ impl RegionTransport for GrpcRegionTransport {
     }
 
     fn needs_identity(&self, now_ms: i64) -> bool {
-        self.certificate.lock().as_ref().is_none_or(|own| now_ms >= own.renew_at_ms)
+        self.certificate.lock().as_ref().is_none_or(|own| !own.period_ms.contains(&now_ms))
     }
 
     fn set_identity(&self, chain: Vec<Vec<u8>>, private_key: &[u8]) -> Result<(), String> {
@@ -205,9 +205,9 @@ impl RegionTransport for GrpcRegionTransport {
         let validity = parsed.validity();
         let (begins, ends) =
             (validity.not_before.timestamp() * 1000, validity.not_after.timestamp() * 1000);
-        let renew_at_ms = begins + (ends - begins) * RENEW_AFTER_PERCENT / 100;
+        let period_ms = begins..begins + (ends - begins) * RENEW_AFTER_PERCENT / 100;
         let private_key = Zeroizing::new(private_key.to_vec());
-        *self.certificate.lock() = Some(LinkCertificate { chain, private_key, renew_at_ms });
+        *self.certificate.lock() = Some(LinkCertificate { chain, private_key, period_ms });
         // Calls in flight keep their connections: the other Region has verified the former
         // certificate.
         self.channels.lock().clear();

@@ -64,6 +64,11 @@ impl<E: Env> Host<E> {
         self.node.wall_now()
     }
 
+    /// Returns the stamp that a change would get now, to compare it with those of rows.
+    pub(crate) fn stamp(&self) -> Timestamp {
+        self.node.state().stamp_at(self.node.region_now())
+    }
+
     pub(crate) fn remaining(&self, deadline: Duration) -> Duration {
         deadline.saturating_sub(self.node.env().boot_now())
     }

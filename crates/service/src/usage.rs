@@ -180,7 +180,7 @@ impl<E: Env> Usage<E> {
     pub fn usage_query(&self, by: Grouping) -> Result<Query, KmsError> {
         let state = self.host.node.state();
         let region = state.region.as_ref().ok_or_else(not_initialized)?.region.clone();
-        let now = Hour::of(self.host.node.region_now().max(state.time));
+        let now = Hour::of(self.host.node.region_now().max(state.date()));
         let hours = now.month().start..now.next();
         Ok(Query {
             region,

@@ -121,7 +121,7 @@ impl Tx<'_> {
     pub(crate) fn commit_audit_head(&mut self, commit: &AuditCommit) -> Outcome {
         let node = commit.node;
         let mut chain = self.state.audit_chains.get(&node).cloned().unwrap_or_default();
-        Arc::make_mut(&mut chain).add(commit, self.now)?;
+        Arc::make_mut(&mut chain).add(commit, self.date())?;
         let recorded = commit.recorded_changes.min(self.state.last_authored());
         Arc::make_mut(&mut chain).recorded_changes = recorded.max(chain.recorded_changes);
         self.note_losses(commit);

@@ -62,7 +62,7 @@ impl Tx<'_> {
         {
             self.put_authored(AuthoredChange {
                 number: self.state.last_authored() + 1,
-                made: Timestamp(self.now.0.saturating_sub(self.state.clock_offset_ms)),
+                made: Timestamp(self.date().0.saturating_sub(self.state.clock_offset_ms)),
                 author: Arc::clone(author),
                 new_key: envelope.command.new_key(),
                 is_announced: matches!(envelope.command, Command::ChangeNothing { .. }),

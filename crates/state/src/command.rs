@@ -776,6 +776,8 @@ pub enum Command {
     Secrets(#[serde(with = "crate::codec::Requires::<10>")] Box<crate::SecretsCommand>),
     /// Concerns the backup rule, or what a job has stored.
     Backup(#[serde(with = "crate::codec::Requires::<11>")] crate::BackupCommand),
+    /// Records a jump of Region time.
+    Time(#[serde(with = "crate::codec::Requires::<11>")] crate::TimeCommand),
 }
 
 impl Command {

@@ -127,6 +127,7 @@ fn formats() -> Formats {
     written(f, "meta/retentions", |tx, row| tx.put_retentions(row));
     written(f, "waiting_materials", |tx, row| tx.put_waiting(row));
     written(f, "authors", |tx, row| tx.put_authored(row));
+    written(f, "meta/clock", |tx, row| tx.put_clock(row));
     f.row::<journal::JournalEntry>("journal", |_| 1u64.to_be_bytes().into());
     formats
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::receipt::CallId;
-use crate::state::{META_JOURNAL, META_TIME, State};
+use crate::state::{META_CLOCK, META_JOURNAL, META_TIME, State};
 use crate::store::{StoreSnapshot, Table};
 
 /// The number of entries that are kept. A job that is further behind takes a snapshot.
@@ -215,8 +215,10 @@ impl Journal {
             return Ok(None);
         }
         let mut changed = ChangedRows { marks: vec![after.mark], rows: BTreeMap::new() };
-        for key in [META_TIME, META_JOURNAL] {
-            changed.rows.insert((Table::Meta, key.to_vec()), rows.get(Table::Meta, key)?);
+        for key in [META_TIME, META_CLOCK, META_JOURNAL] {
+            if let Some(value) = rows.get(Table::Meta, key)? {
+                changed.rows.insert((Table::Meta, key.to_vec()), Some(value));
+            }
         }
         let mut bytes = 0;
         for number in after.number + 1..=journal.changes.total {

@@ -16,6 +16,7 @@
 //! * `history.rs` has what a Region remembers about its returns to older state. `closed_keys.rs`
 //!   and `home_rows.rs` deal with what linked Regions still have afterwards.
 //! * `journal.rs` numbers the changes for continuous backups, and `backup.rs` has the jobs' reports.
+//! * `clock.rs` has the gaps of Region time, and tells dates from stamps.
 //! * `authors.rs` says who has made a change, until the audit trails do.
 //! * `secrets.rs` has the replacement of the Region's secrets.
 //! * `receipt.rs` has what the state remembers of a call for its retries.
@@ -31,6 +32,7 @@ mod authors;
 mod backup;
 mod budget;
 mod certificate_family;
+mod clock;
 mod closed_keys;
 pub mod codec;
 mod command;
@@ -82,6 +84,7 @@ pub use authors::{Author, AuthoredChange};
 pub use backup::{BackupRecord, InBackups, Retention};
 pub use budget::{BudgetScope, BudgetUse};
 pub use certificate_family::CertificateFamily;
+pub use clock::{Clock, TimeCommand};
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
 pub use frozen::Frozen;
 pub use history::{

@@ -98,7 +98,7 @@ fn shifted(time: Timestamp, ms: i64) -> Timestamp {
 impl State {
     /// Returns the periods in which calls may be missing from the totals of usage.
     pub fn losses(&self) -> impl Iterator<Item = Loss> {
-        self.usage.progress.losses.past.iter().copied().chain(self.losses_of_removed(self.time))
+        self.usage.progress.losses.past.iter().copied().chain(self.losses_of_removed(self.date()))
     }
 
     /// Returns the time before which no losses were noted. `None` if none are noted yet.
@@ -148,7 +148,7 @@ impl State {
         let noted = self.usage.progress.losses.noted_since?;
         let merged = self.losses().filter(|loss| loss.node.is_none());
         let latest = merged.map(|loss| loss.wall_until).fold(noted, Timestamp::max);
-        Some(latest.min(shifted(self.time, -self.clock_offset_ms)))
+        Some(latest.min(shifted(self.date(), -self.clock_offset_ms)))
     }
 
     /// Returns the wall-clock time of a node's last head. It can be too late, but not too early.
@@ -185,8 +185,8 @@ impl Tx<'_> {
             return;
         }
         let mut losses = state.usage.progress.losses.clone();
-        losses.noted_since = state.losses_noted_since().or(Some(self.now));
-        for loss in state.losses_of_removed(self.now) {
+        losses.noted_since = state.losses_noted_since().or(Some(self.date()));
+        for loss in state.losses_of_removed(self.date()) {
             losses.unsent.retain(|node, _| Some(*node) != loss.node);
             losses.add(loss);
         }

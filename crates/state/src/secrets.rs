@@ -190,7 +190,7 @@ impl SecretReplacement {
         let sessions = state.sessions.expiries.keys().filter_map(|(_, id)| state.access_key(id));
         sessions.filter(move |key| {
             state.foreign_replication(key).is_none()
-                && !key.is_expired(state.time)
+                && !key.is_expired(state.date())
                 && !self.protects(state, &key.secret)
         })
     }

@@ -53,6 +53,8 @@ pub use list::{ListedPrincipal, Page};
 pub(crate) const META_REGION: &[u8] = b"region";
 /// Key of the row with Region time.
 pub(crate) const META_TIME: &[u8] = b"time";
+/// Key of the row with the gaps of Region time.
+pub(crate) const META_CLOCK: &[u8] = b"clock";
 /// Key of the row with the offset by which the clock was advanced.
 pub(crate) const META_OFFSET: &[u8] = b"clock_offset";
 /// Key of the row with the lost nodes.
@@ -106,8 +108,10 @@ type Authorities = BTreeMap<(Fingerprint, [u8; 16]), Arc<OutsideAuthority>>;
 pub struct State {
     /// Index of the last applied log entry. Zero before the first.
     pub applied: u64,
-    /// Region time: the largest timestamp of an applied command.
+    /// The stamp of the last command. It never goes back, and can be ahead of [`State::date`].
     pub time: Timestamp,
+    /// The jumps of Region time.
+    pub clock: Arc<crate::Clock>,
     /// How far the Region's clock was advanced for rehearsals, in milliseconds.
     pub clock_offset_ms: i64,
     /// The last recorded disk counters of all nodes, including removed ones.
@@ -231,6 +235,7 @@ impl Default for State {
         Self {
             applied: 0,
             time: Timestamp::default(),
+            clock: Arc::default(),
             clock_offset_ms: 0,
             counters: Arc::default(),
             lost: Arc::default(),

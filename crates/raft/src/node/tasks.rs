@@ -33,7 +33,7 @@ impl<E: Env> Node<E> {
         while !self.stopped.load(Ordering::SeqCst) {
             let now = self.env.boot_now();
             self.leases.tick(now);
-            self.update_region_time();
+            self.follow_clocks();
             self.transfer_if_clock_is_wrong();
             self.transfer_if_removed();
             self.transfer_if_unreachable();

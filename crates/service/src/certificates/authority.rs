@@ -63,8 +63,13 @@ impl<E: Env> Certificates<E> {
     /// time, it has only its own clock, which may be ahead. They must be valid anyway, because the
     /// node needs them to learn Region time.
     pub(super) fn time_of_issue(&self, state: &State) -> Timestamp {
-        let now = self.host.now();
-        if self.host.node.knows_time() { now } else { state.time.min(now) }
+        let now = self.time_of_callers();
+        if self.host.node.knows_time() { now } else { state.date().min(now) }
+    }
+
+    /// Returns Region time, or the time of a majority of the clocks if that is earlier.
+    pub(super) fn time_of_callers(&self) -> Timestamp {
+        Timestamp(self.host.now().0 - self.host.node.time_lead_ms().max(0))
     }
 
     async fn open_former(

@@ -33,7 +33,8 @@ impl<E: Env> Certificates<E> {
             served.region.as_ref().is_some_and(|own| own.ca_certificate == facts.ca_certificate)
         });
         let last = state.former_authorities.get(&facts.region_id).and_then(|former| former.last());
-        let is_new = last.is_some_and(|last| self.host.now().0 < last.replaced.0 + RENEWAL_TIME_MS);
+        let is_new =
+            last.is_some_and(|last| self.host.stamp().0 < last.replaced.0 + RENEWAL_TIME_MS);
         if !is_current || is_new {
             return;
         }

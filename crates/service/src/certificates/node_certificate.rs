@@ -182,7 +182,8 @@ impl<E: Env> Certificates<E> {
         // The first node's first certificate also has IPv6's loopback address.
         let has_other_hosts = !hosts.iter().all(|host| is_valid_at(&certificate.hosts, host))
             || !certificate.hosts.iter().all(|host| host == "::1" || is_valid_at(&hosts, host));
-        let is_due = certificate.is_due(now, lifetime_ms);
+        let is_due =
+            certificate.is_due(now, lifetime_ms) || self.time_of_callers() < certificate.not_before;
         if has_other_hosts || is_due {
             // A reload prefers the certificate that begins later, and must not lose the new names.
             let last_issue = Timestamp(certificate.not_before.0 + CERTIFICATE_BACKDATED_MS);

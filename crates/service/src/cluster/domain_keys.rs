@@ -32,7 +32,7 @@ impl<E: Env> Cluster<E> {
         let Some(facts) = &state.region else { return Ok(()) };
         let newest = state.domain_keys.values().max_by_key(|key| (key.created, key.sealed.id));
         let Some(newest) = newest else { return Ok(()) };
-        let now = self.host.node.region_now();
+        let now = state.stamp_at(self.host.node.region_now());
         let is_old = now.0 - newest.created.0 >= DOMAIN_KEY_LIFETIME_MS;
         // A new domain key becomes active once every node has a copy. If that did not happen within
         // its whole lifetime, a node is probably lost. Then the leader creates another domain key.

@@ -72,9 +72,12 @@ impl<E: Env> Cluster<E> {
         // A time in the future would silence the alert for old backups until then.
         let now = self.host.now();
         let taken = taken.min(now);
+        // Jobs tell old disks by this time, so it must not go back.
+        let stamp = Timestamp(self.host.stamp().0 - call.state.clock_offset_ms);
+        let stored = call.state.last_backup.as_ref().map_or(stamp, |last| last.stored.max(stamp));
         let record = BackupRecord {
             taken,
-            stored: now,
+            stored,
             by: call.caller.principal.clone(),
             location,
             bytes,
@@ -82,7 +85,7 @@ impl<E: Env> Cluster<E> {
             audit_copied: has_audit.then_some(taken),
         };
         self.host.change(call.deadline, Command::RecordBackup(Box::new(record))).await?;
-        Ok(now)
+        Ok(stored)
     }
 
     /// Records what a store keeps, for the status of deleted keys.

@@ -116,7 +116,7 @@ impl AccessKeys {
     /// Wipes the secrets of access keys that were disabled or deleted.
     pub(crate) fn evict_disabled(&self, state: &State) {
         let is_active =
-            |id: &String| active_key(state, id).is_some_and(|key| !key.is_expired(state.time));
+            |id: &String| active_key(state, id).is_some_and(|key| !key.is_expired(state.date()));
         for shard in self.shards.iter().filter(|shard| !shard.open.load().keys().all(is_active)) {
             shard.open.rcu(|open| {
                 let mut open = BTreeMap::clone(open);

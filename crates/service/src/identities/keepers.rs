@@ -37,7 +37,7 @@ pub(super) fn can_open(state: &State, keepers: &Keepers) -> bool {
         let principal = state
             .principal(&keeper.arn)
             .filter(|one| one.created == keeper.created && !one.is_disabled())?;
-        let valid = principal.certificates.iter().filter(|(_, one)| one.is_valid(state.time));
+        let valid = principal.certificates.iter().filter(|(_, one)| one.is_valid(state.date()));
         let families = valid.filter_map(|(serial, _)| state.family_of(principal, serial));
         let best =
             families.map(|one| holders_of_family(state, one)).min_by_key(|of| of.iter().count());

@@ -34,7 +34,7 @@ impl<E: Env> KeyStores<E> {
         if next.is_none_or(|next| self.host.boot_now() < next) {
             return;
         }
-        let now = self.host.node.region_now();
+        let now = self.host.stamp();
         let is_due = |row: &&Arc<PendingKey>| {
             row.task == TokenTask::Destroy || now.0 - row.since.0 > ABANDONED_AFTER_MS
         };

@@ -89,7 +89,7 @@ impl<E: Env> KeyStores<E> {
         let is_free = || {
             let Ok(state) = node.admit_now() else { return false };
             let claim = state.key_store(&link.store.id).and_then(|store| store.claim.as_ref());
-            claim.is_none_or(|claim| claim.node == node.id() || claim.expires < node.region_now())
+            claim.is_none_or(|claim| claim.node == node.id() || claim.expires < self.host.stamp())
         };
         while !is_free() && !node.is_stopped() {
             self.host.env().sleep(POLL_INTERVAL).await;

@@ -32,7 +32,7 @@ impl Witness {
     }
 
     fn observe(&mut self, now: Timestamp, offset_ms: i64) -> Timestamp {
-        let unbroken = self.seen.filter(|(_, last)| now.0 - last.0 <= GAP_MS);
+        let unbroken = self.seen.filter(|(_, last)| (now.0 - last.0).abs() <= GAP_MS);
         let since = unbroken.map_or(Timestamp(now.0 + self.offset_ms), |(since, _)| since);
         (self.seen, self.offset_ms) = (Some((since, now)), offset_ms);
         since
@@ -68,7 +68,9 @@ impl<E: Env> Keys<E> {
         let now = if by_one_clock { own_clock } else { node.region_now() };
         // The record of an expiry would be lost while the trail fails.
         let can_record = self.host.audit.check().is_ok();
-        let due = state.destructions_due(now).filter(|due| can_record || due.material.is_none());
+        let doubt_ms = if on(Bug::OldTimerDestroys) { 0 } else { node.time_in_doubt_ms() };
+        let due = state.destructions_due(Timestamp(now.0 - doubt_ms));
+        let due = due.filter(|due| can_record || due.material.is_none());
         let due = due.map(|due| (allowed_from(state, &due, since), due));
         let due: Vec<_> =
             due.filter(|(from, _)| *from <= now).take(DESTRUCTIONS_PER_ROUND).collect();

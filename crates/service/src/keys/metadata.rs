@@ -354,7 +354,7 @@ pub(crate) fn metadata(state: &State, region: &Region, key: &Key) -> KeyMetadata
     let key_type = key.key_type;
     let has_material_id = key_type.is_symmetric_encryption() && !key.materials.is_empty();
     // Expired material is unusable, even while its deletion waits for an operator.
-    let has_expired = key.valid_to().is_some_and(|date| date <= state.time);
+    let has_expired = key.valid_to().is_some_and(|date| date <= state.date());
     let key_state = match state.key_state(key) {
         KeyState::Enabled if has_expired => KeyState::PendingImport,
         other => other,

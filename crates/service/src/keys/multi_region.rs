@@ -107,7 +107,7 @@ impl<E: Env> Keys<E> {
         let row = ctx.state.multi_region(&permitted.key.id).ok_or_else(not_multi_region)?;
         let here = row.replication.as_ref().ok_or_else(not_multi_region)?;
         let links = self.links.link_reports(ctx.deadline).await?;
-        let age = self.host.node.region_now().0 - row.changed_at.0;
+        let age = self.host.stamp().0 - row.changed_at.0;
         let replica = |region: &Region, creating: bool| {
             let link = links.iter().find(|link| link.region == *region);
             let peer = ctx.state.peer_region(region);

@@ -144,7 +144,7 @@ impl Tx<'_> {
         session: &Session,
         identity: &WebIdentity,
     ) -> Result<(), KmsError> {
-        let removable = self.state.removable_web_sessions(session, identity, self.now);
+        let removable = self.state.removable_web_sessions(session, identity, self.date());
         // A session can be listed twice: as expired, and as ended.
         let by_id: BTreeMap<_, _> =
             removable.take(SESSIONS_REMOVED_AT_ONCE).map(|key| (&key.id, key)).collect();
@@ -153,9 +153,9 @@ impl Tx<'_> {
     }
 
     pub(super) fn remove_expired_sessions(&mut self) {
+        let now = self.state.clock.settled(self.date());
         let ids = self.state.sessions.expiries.keys().take(SESSIONS_REMOVED_AT_ONCE);
-        let expired =
-            ids.take_while(|(expires, _)| expires.0 < self.now.0 - EXPIRED_SESSION_KEPT_MS);
+        let expired = ids.take_while(|(expires, _)| expires.0 < now.0 - EXPIRED_SESSION_KEPT_MS);
         self.remove_sessions(
             expired.filter_map(|(_, id)| self.state.access_keys.get(id).cloned()).collect(),
         );

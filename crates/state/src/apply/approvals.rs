@@ -56,7 +56,7 @@ impl Tx<'_> {
     /// A call that can be retried keeps it until its change is made. Stores `new` if the call has
     /// no approval yet.
     pub(super) fn use_approval(&mut self, new: &Approval) -> Outcome {
-        let (now, approvals) = (self.now, Arc::clone(&self.state.approvals));
+        let (now, approvals) = (self.date(), Arc::clone(&self.state.approvals));
         // Before Region version 5, disabling an approver does not remove their approvals.
         let is_open = |one: &&Arc<Approval>| {
             now < one.expires
@@ -105,7 +105,7 @@ impl Tx<'_> {
         proof: &ApproverProof,
     ) -> Outcome {
         let known = self.state.approvals.get(id);
-        let known = known.filter(|one| self.now < one.expires && one.used_by.is_none());
+        let known = known.filter(|one| self.date() < one.expires && one.used_by.is_none());
         let known = known.ok_or_else(|| {
             KmsError::not_found(format!("approval {id} was used, or has expired"))
         })?;

@@ -35,7 +35,7 @@ impl Tx<'_> {
         openers: &Openers,
     ) -> Outcome {
         match self.state.break_glass.get(&account) {
-            Some(seal) if seal.open(self.state, self.now).is_some() => {
+            Some(seal) if seal.open(self.state, self.date()).is_some() => {
                 return invalid_state(format!(
                     "break-glass of account {account} is open: run `keyward break-glass close` first"
                 ));
@@ -91,7 +91,7 @@ impl Tx<'_> {
     ) -> Outcome {
         let found = self.state.break_glass.iter().find_map(|(account, seal)| {
             let opening =
-                seal.open(self.state, self.now).filter(|one| one.access_key == session)?;
+                seal.open(self.state, self.date()).filter(|one| one.access_key == session)?;
             Some((*account, seal.clone(), opening.clone()))
         });
         let (account, seal, mut opening) = found.ok_or_else(|| {

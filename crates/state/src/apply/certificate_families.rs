@@ -30,7 +30,7 @@ impl Tx<'_> {
             principal: arn.clone(),
             serial: serial.clone(),
             issued_by: by.clone(),
-            issued: self.now,
+            issued: self.date(),
             holders: holders.clone(),
         });
         DONE
@@ -76,7 +76,7 @@ impl Tx<'_> {
                 record.superseded |= other != renewed && record.family_or(other) == family;
             }
             let superseded = principal.certificates.values().filter(|one| one.superseded);
-            let kept = superseded.filter(|one| self.now < one.not_after).count();
+            let kept = superseded.filter(|one| self.date() < one.not_after).count();
             if kept > CERTIFICATES_PER_PRINCIPAL_MAX / 2
                 && !self.may_remove_certificates(&principal)
             {
@@ -108,7 +108,8 @@ impl Tx<'_> {
         record: CertificateRecord,
     ) -> Outcome {
         // An expired certificate needs no record, because it is rejected by its date.
-        principal.certificates.retain(|_, record| record.not_after > self.now);
+        let now = self.state.clock.settled(self.date());
+        principal.certificates.retain(|_, record| record.not_after > now);
         principal.certificates.insert(serial.to_vec(), record);
         if principal.certificates.len() > CERTIFICATES_PER_PRINCIPAL_MAX
             && !(self.may_remove_certificates(&principal)

@@ -44,13 +44,15 @@ impl<'a> Rules<'a> {
 
     fn is_everywhere(&self, feed_index: u64, changed_at: Timestamp) -> bool {
         let is_alone = self.state.peer_regions().next().is_none();
-        let is_old = changed_at.plus_days(TOMBSTONE_KEPT_DAYS) <= self.now;
+        let is_old =
+            changed_at.plus_days(TOMBSTONE_KEPT_DAYS) <= self.state.clock.witnessed(self.now);
         !self.is_last(feed_index) && (is_alone || (is_old && feed_index <= self.delivered))
     }
 
     fn has_access_key_ended(&self, key: &AccessKey) -> bool {
         if key.session.is_some() {
-            return key.is_expired(Timestamp(self.now.0 - EXPIRED_SESSION_KEPT_MS))
+            let now = self.state.clock.settled(self.now);
+            return key.is_expired(Timestamp(now.0 - EXPIRED_SESSION_KEPT_MS))
                 && !self.is_last(key.feed_index);
         }
         key.replication.as_ref().is_some_and(|replication| replication.deleted)
@@ -102,7 +104,7 @@ impl Tx<'_> {
     /// Skips the rows that have changed since the leader chose them.
     pub(super) fn remove_ended_rows(&mut self, rows: &[EndedRow], delivered: u64) -> Outcome {
         for row in rows {
-            let rules = Rules { state: self.state, now: self.now, delivered };
+            let rules = Rules { state: self.state, now: self.date(), delivered };
             match row {
                 EndedRow::AccessKey(id) => {
                     let key = rules.state.access_keys.get(id);

@@ -25,7 +25,7 @@ impl Tx<'_> {
         let has_no_certificate = |arn: &PrincipalArn| {
             let mut records =
                 self.state.principal(arn).into_iter().flat_map(|one| &one.certificates);
-            !records.any(|(_, record)| record.is_valid(self.now))
+            !records.any(|(_, record)| record.is_valid(self.date()))
         };
         let separate: BTreeSet<_> = people.into_iter().filter(has_no_certificate).collect();
         let own = self.state.authorities().filter(|row| row.home_id == self.state.region_id());

@@ -116,7 +116,7 @@ impl Tx<'_> {
         let key = self.external_key_for(Operation::DescribeKey, id)?;
         // An import in the meantime sets a new date.
         let date = key.imports.get(&material).and_then(|import| import.valid_to);
-        if date != Some(valid_to) || valid_to > self.now {
+        if date != Some(valid_to) || valid_to > self.date() {
             return Err(invalid_state(format!("key material {material} has not expired")));
         }
         self.remove_import(key, material);

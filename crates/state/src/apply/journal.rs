@@ -18,7 +18,7 @@ use crate::receipt::{CallId, Receipt, Subject};
 use crate::recovery_key::RecoveryKey;
 use crate::rows::{Key, RegionFacts};
 use crate::state::{
-    META_COUNTERS, META_JOURNAL, META_KEY_USES_SINCE, META_LAST_BACKUP, META_RETENTIONS,
+    META_CLOCK, META_COUNTERS, META_JOURNAL, META_KEY_USES_SINCE, META_LAST_BACKUP, META_RETENTIONS,
 };
 use crate::store::{Change, Table};
 use crate::usage::META_USAGE;
@@ -50,7 +50,7 @@ fn urgency(table: Table, key: &[u8]) -> Urgency {
             | Table::AuditChains,
             _,
         )
-        | (Table::Meta, META_JOURNAL | META_USAGE | META_LAST_BACKUP | META_RETENTIONS) => {
+        | (Table::Meta, META_JOURNAL | META_USAGE | META_LAST_BACKUP | META_RETENTIONS | META_CLOCK) => {
             Urgency::Later
         }
         (Table::QuotaUse | Table::KeyUses | Table::UsageHistory | Table::Approvals, _)
@@ -118,13 +118,13 @@ impl Tx<'_> {
         }
         let id = u128::from_be_bytes(id);
         journal.mark = journal.mark.rotate_left(1) ^ (id >> 64) as u64 ^ id as u64;
-        journal.changes.add(self.now);
+        journal.changes.add(self.date());
         journal.counts = (self.state.key_count() as u64, self.state.tombstones.size() as u64);
         // Only a snapshot has the change that begins a base, so nobody asks for its rows.
         let rows = written.filter(|row| row.2 != Urgency::Later && journal.base != number);
         let rows = rows.map(|(table, key, _)| (table.name().to_owned(), key.clone())).collect();
         let (mark, materials) = (journal.mark, journal.materials.total);
-        let entry = JournalEntry { mark, made: self.now, materials, rows };
+        let entry = JournalEntry { mark, made: self.date(), materials, rows };
         self.batch.put(Table::Journal, number.to_be_bytes(), codec::encode(&entry));
         if number > ENTRIES_KEPT {
             self.batch.delete(Table::Journal, (number - ENTRIES_KEPT).to_be_bytes());
@@ -159,7 +159,8 @@ impl Tx<'_> {
         };
         for &material in held(key).difference(&before.map(held).unwrap_or_default()) {
             // `record_change` writes this row.
-            Arc::make_mut(&mut self.state.journal).materials.add(self.now);
+            let now = self.date();
+            Arc::make_mut(&mut self.state.journal).materials.add(now);
             if self.state.journal.is_required {
                 let change = self.await_this_change();
                 self.put_waiting(WaitingMaterial { key: key.id, material, change });
@@ -212,9 +213,9 @@ impl Tx<'_> {
         for (backlog, stored) in
             [(&mut journal.changes, changes), (&mut journal.materials, materials)]
         {
-            (backlog.stored, backlog.since) = (stored, backlog.since.max(next));
+            (backlog.stored, backlog.since) = (stored, backlog.since.max(next).min(self.date()));
         }
-        journal.confirmed = Some(self.now);
+        journal.confirmed = Some(self.date());
         self.put_journal(journal);
         self.release_materials(changes);
     }
@@ -274,12 +275,12 @@ impl Tx<'_> {
 
     /// Keeps a retry of CreateKey from enabling a key whose state somebody has set since.
     pub(super) fn end_suspension(&mut self, key: &Key) {
-        let is_recent = self.now.0 - key.created.0 <= RETRY_WINDOW_MS;
+        let is_recent = self.date().0 - key.created.0 <= RETRY_WINDOW_MS;
         if key.state != KeyState::Disabled || !is_recent || self.state.journal.awaited == 0 {
             return;
         }
         let creation = self.state.receipts.of_payer(key.account).find(|call| {
-            let subject = self.state.receipt(call, self.now).map(|receipt| &receipt.subject);
+            let subject = self.state.receipt(call, self.date()).map(|receipt| &receipt.subject);
             matches!(subject, Some(Subject::Key(created)) if created.id == key.id)
         });
         if let Some(call) = creation {
@@ -289,7 +290,7 @@ impl Tx<'_> {
 
     /// Changes the state of the key in a receipt of CreateKey. Returns the key, if it had another.
     fn switch_receipt(&mut self, call: &CallId, state: KeyState) -> Option<KeyId> {
-        let receipt = Arc::clone(self.state.receipt(call, self.now)?);
+        let receipt = Arc::clone(self.state.receipt(call, self.date())?);
         let Subject::Key(key) = &receipt.subject else { return None };
         let subject = Subject::Key(Arc::new(Key { state, ..Key::clone(key) }));
         self.put_receipt(Receipt { subject, ..Receipt::clone(&receipt) });

@@ -108,7 +108,7 @@ impl Tx<'_> {
             account,
             description: description.to_owned(),
             state,
-            created: self.now,
+            created: self.date(),
             deletion_date: None,
             tags: tags.clone(),
             materials,
@@ -204,7 +204,7 @@ impl Tx<'_> {
         if self.wait_for_replicas(&present, window_days)? {
             return Ok(Reply::WaitsForReplicas);
         }
-        let date = self.now.plus_days(window_days);
+        let date = self.date().plus_days(window_days);
         self.edit(Operation::ScheduleKeyDeletion, key, |key| {
             key.state = KeyState::PendingDeletion;
             key.deletion_date = Some(date);
@@ -229,7 +229,7 @@ impl Tx<'_> {
         let key = self.key_for(Operation::DescribeKey, id)?;
         if key.state != KeyState::PendingDeletion
             || key.deletion_date != Some(date)
-            || date > self.now
+            || date > self.date()
         {
             return Err(KmsError::new(
                 ErrorCode::KMSInvalidStateException,
@@ -379,7 +379,7 @@ impl Tx<'_> {
     }
 
     pub(super) fn enable_rotation(&mut self, key: KeyId, period_days: u32) -> Outcome {
-        let next = self.now.plus_days(period_days);
+        let next = self.date().plus_days(period_days);
         self.rotatable_key_for(Operation::EnableKeyRotation, key)?;
         self.edit(Operation::EnableKeyRotation, key, |key| {
             key.rotation = Rotation { enabled: true, period_days, next, ..key.rotation };
@@ -412,7 +412,7 @@ impl Tx<'_> {
         self.check_material_count(&key)?;
         match kind {
             RotationKind::OnDemand => {
-                let due_in = key.rotation.next.0 - self.now.0;
+                let due_in = key.rotation.next.0 - self.date().0;
                 if key.rotation.enabled && due_in <= ROTATION_CONFLICT_WINDOW_MS {
                     return Err(KmsError::new(
                         ErrorCode::ConflictException,
@@ -422,7 +422,7 @@ impl Tx<'_> {
                 check_on_demand_limit(&key, &arn)?;
             }
             RotationKind::Automatic => {
-                if !key.rotation.enabled || key.rotation.next > self.now {
+                if !key.rotation.enabled || key.rotation.next > self.date() {
                     return Err(KmsError::new(
                         ErrorCode::KMSInvalidStateException,
                         format!("no automatic rotation of {arn} is due"),

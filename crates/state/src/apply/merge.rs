@@ -302,7 +302,7 @@ impl Tx<'_> {
             account,
             description,
             state: KeyState::Enabled,
-            created: self.now,
+            created: self.date(),
             deletion_date: None,
             tags,
             materials,

@@ -8,6 +8,7 @@ mod break_glass;
 mod budgets;
 mod certificate_families;
 mod certificates;
+mod clock;
 mod diverged_keys;
 mod ended_rows;
 mod entities;
@@ -71,7 +72,7 @@ const OUTCOME_GAP_MAX_MS: i64 = 60_000;
 pub(crate) struct Tx<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) batch: &'a mut Batch,
-    /// Region time of this command.
+    /// The stamp of this command, which orders changes. What expires or is due goes by [`Self::date`].
     pub(crate) now: Timestamp,
 }
 
@@ -82,10 +83,7 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
         return first.clone();
     }
     let before = state.time;
-    if envelope.time > state.time {
-        state.time = envelope.time;
-        batch.put(Table::Meta, META_TIME, codec::encode(&state.time));
-    }
+    Tx { state, batch, now: before }.take_time(envelope);
     let now = state.time;
     // Region time can jump after a night without power, or when an operator advances the clock. A
     // jump must not expire an outcome, because a retry would then apply the command a second time.
@@ -329,6 +327,7 @@ impl Tx<'_> {
             }
             Command::DismissConflicts { count } => self.dismiss_conflicts(*count),
             Command::Backup(command) => self.run_backup_command(command),
+            Command::Time(command) => self.run_time_command(*command),
             Command::Secrets(command) => self.run_secrets_command(command),
             Command::SetRecoveryKey { public_key, authority } => {
                 self.set_recovery_key(public_key, authority)
@@ -438,7 +437,7 @@ impl Tx<'_> {
         if self.state.key_uses.remove_mut(&key.id) {
             self.batch.delete(Table::KeyUses, key.id.bytes());
         }
-        self.update_lifetime(key, key.deletion_date, key.deletion_date.or(Some(self.now)));
+        self.update_lifetime(key, key.deletion_date, key.deletion_date.or(Some(self.date())));
         self.batch.delete(Table::Keys, key_row(key));
         self.state.remove_key(key);
         self.destroy_in_token(key);

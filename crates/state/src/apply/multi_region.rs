@@ -342,13 +342,13 @@ impl Tx<'_> {
             KeyState::PendingReplicaDeletion if !has_others || !is_primary => {
                 key.state = KeyState::PendingDeletion;
                 let days = replication.window_days.unwrap_or(30);
-                key.deletion_date = Some(self.now.plus_days(days));
+                key.deletion_date = Some(self.date().plus_days(days));
                 replication.window_days = None;
             }
             // The waiting period began while the key was a replica. As the primary key it waits for
             // the deletion of the replicas first.
             KeyState::PendingDeletion if is_primary && has_others => {
-                let left = key.deletion_date.map_or(0, |date| date.0 - self.now.0).max(0);
+                let left = key.deletion_date.map_or(0, |date| date.0 - self.date().0).max(0);
                 let days = (left + Timestamp::DAY_MS - 1) / Timestamp::DAY_MS;
                 replication.window_days = Some(u32::try_from(days).unwrap_or(30).max(1));
                 key.state = KeyState::PendingReplicaDeletion;

@@ -97,7 +97,7 @@ impl Tx<'_> {
                 self.put_quota_use(bucket, *used);
             }
         }
-        let now = u64::try_from(self.now.0).unwrap_or(0);
+        let now = u64::try_from(self.date().0).unwrap_or(0);
         let is_over = |bucket: &BucketId, used: &WindowUse| {
             (used.window + 1).saturating_mul(bucket.window.seconds() * 1000) <= now
         };

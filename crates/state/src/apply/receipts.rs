@@ -78,7 +78,7 @@ impl Tx<'_> {
     /// Runs a command of a call, unless another attempt has made the call's change. A command that
     /// fails leaves no receipt, so that a retry tries again.
     pub(super) fn run_once(&mut self, attempt: &CallAttempt, command: &Command) -> Outcome {
-        if self.state.receipt(&attempt.id, self.now).is_some() {
+        if self.state.receipt(&attempt.id, self.date()).is_some() {
             return Ok(Reply::Overtaken(()));
         }
         if command.is_preliminary() {
@@ -88,7 +88,7 @@ impl Tx<'_> {
         let reply = self.run_within_budgets(command)?;
         self.put_receipt(Receipt {
             attempt: attempt.clone(),
-            expires: Timestamp(self.now.0 + RETRY_WINDOW_MS),
+            expires: Timestamp(self.date().0 + RETRY_WINDOW_MS),
             reply: reply.clone(),
             subject: subject(command, &before, self.state).unwrap_or(Subject::Nothing),
         });
@@ -131,7 +131,7 @@ impl Tx<'_> {
 
     pub(super) fn remove_expired_receipts(&mut self) {
         for _ in 0..EXPIRED_PER_COMMAND_MAX {
-            let Some(id) = self.state.receipts.expired(self.now) else { return };
+            let Some(id) = self.state.receipts.expired(self.date()) else { return };
             self.remove_receipt(&id);
         }
     }

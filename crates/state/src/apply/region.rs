@@ -83,12 +83,12 @@ impl Tx<'_> {
         // advances by the same amount as the offset.
         let moved = offset - self.state.clock_offset_ms;
         self.put_clock_offset(offset);
-        self.put_time(Timestamp(self.state.time.0.saturating_add(moved)));
+        self.advance_to(Timestamp(self.state.date().0.saturating_add(moved)));
         Ok(Reply::ClockOffset(offset))
     }
 
     pub(super) fn invite(&mut self, id: InvitationId, valid_ms: i64, by: &PrincipalArn) -> Outcome {
-        let oldest_expiry = self.now.0 - INVITATION_KEPT_MS;
+        let oldest_expiry = self.date().0 - INVITATION_KEPT_MS;
         self.remove_invitations(|one| one.expires.0 < oldest_expiry);
         if self.state.invitations.len() >= INVITATIONS_MAX {
             return Err(KmsError::new(
@@ -107,7 +107,7 @@ impl Tx<'_> {
             .chain(self.state.counters.keys().copied())
             .chain(self.state.invitations.values().map(|invitation| invitation.node));
         let node = taken.max().unwrap_or(0) + 1;
-        let expires = Timestamp(self.now.0 + valid_ms);
+        let expires = Timestamp(self.date().0 + valid_ms);
         self.put_invitation(Invitation {
             id,
             node,
@@ -165,7 +165,7 @@ impl Tx<'_> {
             }
             return reject(format!("the invitation was already used by the node at {other}"));
         }
-        if invitation.expires <= self.now {
+        if invitation.expires <= self.date() {
             return reject("the invitation has expired".to_owned());
         }
         let node = invitation.node;

@@ -113,7 +113,7 @@ impl Tx<'_> {
         let sessions = self.state.access_keys.values().filter(|key| key.session.is_some());
         for key in sessions.cloned().collect::<Vec<_>>() {
             if self.state.access_key(&key.id).is_some() {
-                ended.sessions += usize::from(!key.is_expired(self.now));
+                ended.sessions += usize::from(!key.is_expired(self.date()));
                 self.end_access_key(&key);
             }
         }
@@ -129,7 +129,7 @@ impl Tx<'_> {
                     .map_err(|_| KmsError::validation("a seal has no valid account"))?,
                 reason: "the Region was restored from a backup".to_owned(),
                 access_key: String::new(),
-                expires: self.now,
+                expires: self.date(),
                 changes: Vec::new(),
                 unlisted_changes: 0,
             };
@@ -140,7 +140,7 @@ impl Tx<'_> {
     }
 
     /// Deletes an access key. One of another Region ends only here: it may be in use at home.
-    fn end_access_key(&mut self, key: &AccessKey) {
+    pub(super) fn end_access_key(&mut self, key: &AccessKey) {
         let mut tombstone = key.clone();
         match &mut tombstone.replication {
             Some(replication) if self.state.foreign_replication(key).is_none() => {

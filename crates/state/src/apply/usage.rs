@@ -22,7 +22,7 @@ fn history_row(hour: Hour, kind: u8, id: &[u8]) -> Vec<u8> {
 impl Tx<'_> {
     /// Adds a batch to the totals, unless it was added before.
     pub(super) fn record_usage(&mut self, batch: &UsageBatch) -> Outcome {
-        let (usage, now) = (&mut self.state.usage, Hour::of(self.now));
+        let (now, usage) = (Hour::of(self.date()), &mut self.state.usage);
         let senders = &mut Arc::make_mut(&mut usage.progress).senders;
         if senders.iter().any(|(sender, last)| *sender == batch.sender && *last >= batch.number) {
             return DONE;
@@ -70,7 +70,8 @@ impl Tx<'_> {
             usage.totals.remove_mut(&(hour, account));
         }
         if usage.totals.size() < before.size() {
-            let oldest = now.oldest_retained().0.to_be_bytes().to_vec();
+            let witnessed = Hour::of(self.state.clock.witnessed(self.date()));
+            let oldest = witnessed.oldest_retained().0.to_be_bytes().to_vec();
             self.batch.changes.push(Change::DeleteRange(Table::UsageHistory, vec![0], oldest));
         }
     }
@@ -94,7 +95,7 @@ impl Tx<'_> {
             self.batch.put(
                 Table::UsageHistory,
                 row(date),
-                codec::encode(&key.lifetime(Some(self.now))),
+                codec::encode(&key.lifetime(Some(self.date()))),
             );
         }
     }

@@ -17,7 +17,7 @@ impl State {
     }
 
     pub(super) fn access_key_exists(&self, key: &AccessKey) -> bool {
-        let lasts = |id| self.access_keys.get(id).is_some_and(|one| !one.is_expired(self.time));
+        let lasts = |id| self.access_keys.get(id).is_some_and(|one| !one.is_expired(self.date()));
         key.replication.as_ref().is_none_or(|replication| !replication.deleted)
             && key.ends_with.as_deref().is_none_or(lasts)
             && self.foreign_replication(key).is_none_or(|of| self.is_linked(&of.home, &of.home_id))

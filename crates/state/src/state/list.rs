@@ -161,7 +161,7 @@ impl State {
             .values()
             .filter(|key| after.is_none_or(|after| key.id.as_str() > after))
             .filter(|key| principal.is_none_or(|arn| key.principal == *arn))
-            .filter(|key| self.access_key_exists(key) && !key.is_expired(self.time))
+            .filter(|key| self.access_key_exists(key) && !key.is_expired(self.date()))
             .cloned();
         Page::take(entries, limit)
     }

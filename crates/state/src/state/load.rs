@@ -43,6 +43,9 @@ impl State {
         if let Some(bytes) = store.get(Table::Meta, META_TIME)? {
             state.time = row(Table::Meta, &bytes)?;
         }
+        if let Some(bytes) = store.get(Table::Meta, super::META_CLOCK)? {
+            state.clock = row(Table::Meta, &bytes)?;
+        }
         if let Some(bytes) = store.get(Table::Meta, META_OFFSET)? {
             state.clock_offset_ms = row(Table::Meta, &bytes)?;
         }

@@ -87,7 +87,7 @@ pub fn trails(
     let ends = sources.states().zip(&sources.origins).map(|(state, origin)| match origin {
         Origin::Snapshot { taken_ms } => (state, *taken_ms),
         Origin::Incomplete { .. } => (state, backup_ms),
-        Origin::Directory(_) => (state, state.time.0 - state.clock_offset_ms),
+        Origin::Directory(_) => (state, state.date().0 - state.clock_offset_ms),
     });
     let ends: Vec<(&State, i64)> = ends.collect();
     // A state says nothing about the nodes of another history.

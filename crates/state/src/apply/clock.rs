@@ -1,0 +1,135 @@
+//! Moves the date and the stamp that [`crate::clock`] describes.
+
+use std::sync::Arc;
+
+use keyward_model::Timestamp;
+
+use super::{DONE, Tx};
+use crate::clock::{Clock, TimeCommand};
+use crate::command::{Command, Envelope, Outcome};
+use crate::state::META_CLOCK;
+use crate::store::Table;
+use crate::{BackupRecord, Journal, Openers, codec};
+
+impl Tx<'_> {
+    /// Returns the date of this command.
+    pub(crate) fn date(&self) -> Timestamp {
+        self.state.clock.returned.unwrap_or(self.now)
+    }
+
+    /// Takes the time of a command. Only [`TimeCommand::Return`] can lower the date.
+    pub(super) fn take_time(&mut self, envelope: &Envelope) {
+        let (before, date) = (self.state.date(), envelope.time);
+        if date < before && matches!(envelope.command, Command::Time(TimeCommand::Return)) {
+            let mut clock = Clock::clone(&self.state.clock);
+            clock.close_gaps(before.0.saturating_sub(date.0));
+            clock.returned = Some(date);
+            self.put_clock(clock);
+        }
+        self.advance_to(date);
+    }
+
+    pub(super) fn advance_to(&mut self, date: Timestamp) {
+        if date <= self.state.date() {
+            return;
+        }
+        let stamp = self.state.stamp_at(date);
+        self.put_time(stamp);
+        if self.state.clock.returned.is_some() {
+            let mut clock = Clock::clone(&self.state.clock);
+            clock.returned = (date < stamp).then_some(date);
+            self.put_clock(clock);
+        }
+    }
+
+    pub(super) fn run_time_command(&mut self, command: TimeCommand) -> Outcome {
+        match command {
+            TimeCommand::Gap(ms) => {
+                let mut clock = Clock::clone(&self.state.clock);
+                clock.add_gap(ms, self.date());
+                self.put_clock(clock);
+            }
+            TimeCommand::Return => {
+                self.end_access_from_the_future();
+                self.correct_timers();
+            }
+        }
+        DONE
+    }
+
+    /// Ends what would now last longer than anybody has allowed. Only sessions say when they began.
+    fn end_access_from_the_future(&mut self) {
+        let (now, home) = (self.date(), self.state.region_id());
+        let sessions = self.state.access_keys.values().filter(|key| {
+            key.session.as_ref().is_some_and(|session| session.issued > now)
+                && key.replication.as_ref().is_none_or(|it| it.home_id == home && !it.deleted)
+        });
+        for key in sessions.cloned().collect::<Vec<_>>() {
+            self.end_access_key(&key);
+        }
+        self.remove_approvals(|_| true);
+        self.remove_invitations(|one| one.used_by_address.is_none());
+        for (account, seal) in Arc::clone(&self.state.break_glass).iter() {
+            let mut seal = seal.clone();
+            if let Openers::Keepers(keepers) = &mut seal.openers {
+                keepers.consents.clear();
+                self.put_break_glass(*account, seal);
+            }
+        }
+    }
+
+    /// Keeps dates in the future from hiding an old backup, or from postponing a rotation.
+    fn correct_timers(&mut self) {
+        let now = self.date();
+        let wall = Timestamp(now.0 - self.state.clock_offset_ms);
+        if let Some(last) = self.state.last_backup.clone() {
+            let (taken, audit_copied) = (last.taken.min(wall), None);
+            self.put_last_backup(BackupRecord {
+                taken,
+                audit_copied,
+                ..BackupRecord::clone(&last)
+            });
+        }
+        let mut journal = Journal::clone(&self.state.journal);
+        journal.confirmed = journal.confirmed.min(Some(now));
+        for backlog in [&mut journal.changes, &mut journal.materials] {
+            backlog.since = backlog.since.min(now);
+        }
+        self.put_journal(journal);
+        let late = self.state.keys().filter(|key| {
+            key.rotation.enabled && key.rotation.next > now.plus_days(key.rotation.period_days)
+        });
+        for (key, days) in late.map(|key| (key.id, key.rotation.period_days)).collect::<Vec<_>>() {
+            // This fails for a key that cannot rotate here and now, such as a replica.
+            drop(self.enable_rotation(key, days));
+        }
+    }
+
+    pub(crate) fn put_clock(&mut self, clock: Clock) {
+        self.batch.put(Table::Meta, META_CLOCK, codec::encode(&clock));
+        self.state.clock = Arc::new(clock);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Batch, State};
+
+    #[test]
+    fn dates_return_and_stamps_keep_their_order() {
+        let (mut state, mut batch) = (State::default(), Batch::default());
+        let mut take = |time, command| {
+            let (time, command) = (Timestamp(time), Command::Time(command));
+            let envelope = Envelope { id: [0; 16], time, command, call: None, author: None };
+            Tx { now: state.time, state: &mut state, batch: &mut batch }.take_time(&envelope);
+            (state.date().0, state.time.0)
+        };
+        let other = TimeCommand::Gap(0);
+        assert_eq!([take(1000, other), take(100, other)], [(1000, 1000); 2]);
+        assert_eq!(take(100, TimeCommand::Return), (100, 1000));
+        let later = [101, 501, 50, 2000].map(|time| take(time, other));
+        assert_eq!(later, [(101, 1001), (501, 1201), (501, 1201), (2000, 2000)]);
+        assert_eq!(state.clock.returned, None);
+    }
+}

@@ -1,0 +1,136 @@
+//! What the state knows about jumps of Region time (`docs/decisions/0011-region-time.md`).
+//!
+//! A *date* is Region time. It decides what has expired or is due, and can return across a gap. A
+//! *stamp* orders changes, and never goes back. The two are equal, except for a while after a return.
+
+use keyward_model::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::codec;
+use crate::state::State;
+
+/// How long a gap is in doubt: the shortest waiting period of KMS.
+const DOUBT_MS: i64 = 7 * Timestamp::DAY_MS;
+/// The same for expired sessions and certificates, which count against limits while they stay.
+const SHORT_DOUBT_MS: i64 = 3_600_000;
+/// Of more gaps, the oldest two become one.
+const GAPS_MAX: usize = 16;
+
+/// Region time that no monotonic clock has witnessed: an outage, or a jump of the wall clocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Gap {
+    ms: i64,
+    end: Timestamp,
+}
+
+/// The recent gaps of Region time, and its return.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Clock {
+    /// Oldest first.
+    #[serde(with = "codec::Requires::<11>")]
+    gaps: Vec<Gap>,
+    /// The date of the last command, while its stamp is later.
+    pub(crate) returned: Option<Timestamp>,
+}
+
+/// The commands about Region time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TimeCommand {
+    /// Nobody has witnessed the last so many milliseconds.
+    Gap(i64),
+    /// Region time has returned to the time of this command.
+    Return,
+}
+
+impl Clock {
+    /// Returns `now` without the gaps of the last seven days. Region time returns no further, so this
+    /// time decides what may be destroyed.
+    #[must_use]
+    pub fn witnessed(&self, now: Timestamp) -> Timestamp {
+        self.without_gaps(now, DOUBT_MS).0
+    }
+
+    /// Returns `now` without the gaps of the last hour.
+    pub(crate) fn settled(&self, now: Timestamp) -> Timestamp {
+        self.without_gaps(now, SHORT_DOUBT_MS).0
+    }
+
+    /// Also returns the number of those gaps. A later gap does not add to the age of an earlier one.
+    fn without_gaps(&self, mut now: Timestamp, age_ms_max: i64) -> (Timestamp, usize) {
+        for (count, gap) in self.gaps.iter().rev().enumerate() {
+            if now.0.saturating_sub(gap.end.0) >= age_ms_max {
+                return (now, count);
+            }
+            now = Timestamp(now.0.saturating_sub(gap.ms).max(0));
+        }
+        (now, self.gaps.len())
+    }
+
+    pub(crate) fn add_gap(&mut self, ms: i64, end: Timestamp) {
+        self.gaps.push(Gap { ms: ms.max(0), end });
+        let (_, recent) = self.without_gaps(end, DOUBT_MS);
+        self.gaps.drain(..self.gaps.len() - recent);
+        if self.gaps.len() > GAPS_MAX {
+            let oldest = self.gaps.remove(0);
+            self.gaps[0].ms = self.gaps[0].ms.saturating_add(oldest.ms);
+        }
+    }
+
+    /// Shortens the gaps by the distance of a return, the newest first.
+    pub(crate) fn close_gaps(&mut self, mut ms: i64) {
+        for gap in self.gaps.iter_mut().rev() {
+            let closed = ms.min(gap.ms);
+            (gap.ms, gap.end.0, ms) = (gap.ms - closed, gap.end.0 - closed, ms - closed);
+        }
+        self.gaps.retain(|gap| gap.ms > 0);
+    }
+}
+
+impl State {
+    /// Returns the date of the last command.
+    #[must_use]
+    pub fn date(&self) -> Timestamp {
+        self.clock.returned.unwrap_or(self.time)
+    }
+
+    /// Returns the stamp of a command with that date. Stamps that are ahead advance at half the
+    /// speed, until the dates have reached them.
+    #[must_use]
+    pub fn stamp_at(&self, date: Timestamp) -> Timestamp {
+        let passed = date.0.saturating_sub(self.date().0).max(0);
+        date.max(Timestamp(self.time.0.saturating_add(passed - passed / 2)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: i64 = Timestamp::DAY_MS;
+
+    fn witnessed(clock: &Clock, day: i64) -> i64 {
+        clock.witnessed(Timestamp(day * DAY)).0 / DAY
+    }
+
+    #[test]
+    fn only_seven_witnessed_days_end_the_doubt_about_a_gap() {
+        let mut clock = Clock::default();
+        clock.add_gap(30 * DAY, Timestamp(130 * DAY));
+        assert_eq!((witnessed(&clock, 136), witnessed(&clock, 137)), (106, 137));
+        clock.add_gap(100 * DAY, Timestamp(232 * DAY));
+        assert_eq!([232, 237, 239].map(|day| witnessed(&clock, day)), [102, 137, 239]);
+    }
+
+    #[test]
+    fn a_return_uses_up_its_gaps_however_many_they_are() {
+        let mut clock = Clock::default();
+        for day in 101..=140 {
+            clock.add_gap(DAY, Timestamp(day * DAY));
+        }
+        assert_eq!((clock.gaps.len(), witnessed(&clock, 140)), (GAPS_MAX, 100));
+        clock.close_gaps(30 * DAY);
+        assert_eq!(witnessed(&clock, 110), 100);
+        clock.close_gaps(11 * DAY);
+        assert_eq!(clock, Clock::default());
+    }
+}
