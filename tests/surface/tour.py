@@ -463,6 +463,7 @@ def cluster(k: Shell) -> None:
                     cluster upgrade finalize --yes
                     cluster transfer --to 1
                     cluster rotate-domain-key
+                    cluster reset-time
                     snapshot save snapshot
                 """)
                 roots(k)

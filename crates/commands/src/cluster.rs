@@ -123,6 +123,12 @@ CA file.")]
         #[arg(long, value_name = "NODE")]
         to: Option<u64>,
     },
+    /// Set Region time back to the nodes' clocks
+    ///
+    /// Use this if `cluster status --check` keeps saying that Region time is ahead. Check the clocks
+    /// first: whatever has expired between the two times is valid again.
+    #[command(after_help = "Example:\n  keyward cluster reset-time")]
+    ResetTime,
     /// Create a new domain key and make it the active one
     RotateDomainKey,
     /// Show the versions of the Region and its nodes, or finalize an upgrade
@@ -189,6 +195,13 @@ pub async fn cluster(
                 })
                 .await?;
             print_done(format, &format!("node {} leads", response.leader_id));
+        }
+        ClusterCommand::ResetTime => {
+            let request = v1::ResetTimeRequest {};
+            let response = operator()?
+                .operator(Retry::IfUnsent, request, |mut c, r| async move { c.reset_time(r).await })
+                .await?;
+            print_fields(format, &[("SetBackSeconds", json!(response.milliseconds / 1000))]);
         }
         ClusterCommand::RotateDomainKey => {
             let request = v1::RotateDomainKeyRequest {};

@@ -340,6 +340,16 @@ impl OperatorService for OperatorServiceHandler {
         .await
     }
 
+    async fn reset_time(
+        &self,
+        request: Request<v1::ResetTimeRequest>,
+    ) -> RpcResult<v1::ResetTimeResponse> {
+        self.serve(&request, Vec::new(), |call| async move {
+            Ok(v1::ResetTimeResponse { milliseconds: self.kms.cluster.reset_time(call).await? })
+        })
+        .await
+    }
+
     async fn rotate_domain_key(
         &self,
         request: Request<v1::RotateDomainKeyRequest>,

@@ -16,6 +16,7 @@ pub(crate) mod roots;
 mod sealing;
 pub(crate) mod snapshot;
 pub(crate) mod status;
+mod time;
 pub(crate) mod upgrade;
 
 use std::sync::Arc;
@@ -24,12 +25,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use keyward_authority::Authority;
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, PrincipalArn, Region};
-use keyward_state::{Command, Initialization, Purpose, RegionVersion, Reply, Timers};
+use keyward_state::{Command, Initialization, Purpose, RegionVersion, Timers};
 
 use crate::access::call::OperatorCall;
 use crate::certificates::authority::CA_LABEL;
 use crate::certificates::{Certificates, outside};
-use crate::errors::{hsm_error, internal_error, invalid_state};
+use crate::errors::{hsm_error, invalid_state};
 use crate::host::Host;
 use crate::links::RegionLinks;
 use roots::RootStore;
@@ -135,21 +136,6 @@ impl<E: Env> Cluster<E> {
         self.host.change(call.deadline, command).await?;
         self.links.admit_as_initialized();
         Ok(hex::encode(region_id))
-    }
-
-    /// Advances the Region's clock, for rehearsals. Returns the total offset in milliseconds.
-    pub async fn advance_clock(
-        &self,
-        call: OperatorCall,
-        milliseconds: i64,
-    ) -> Result<i64, KmsError> {
-        match self.host.change(call.deadline, Command::AdvanceClock { milliseconds }).await? {
-            Reply::ClockOffset(offset) => {
-                tracing::warn!(by = %call.caller.principal, milliseconds, offset, "the Region's clock was advanced");
-                Ok(offset)
-            }
-            other => Err(internal_error("unexpected response type", &format!("{other:?}"))),
-        }
     }
 }
 

@@ -76,8 +76,9 @@ const GROUPS: [(&str, &[&str]); 4] = [
     ("Restore", &["AdmitRegion", "Reconcile"]),
 ];
 /// The RPCs with which one operator could become a second person, get a node's power, destroy a
-/// key, or make backups useless.
-const ALWAYS: [&str; 17] = [
+/// key, revive what has expired, or make backups useless.
+const ALWAYS: [&str; 18] = [
+    "ResetTime",
     "ConfirmDeletions",
     "RegisterHsm",
     "AddRoot",
