@@ -118,7 +118,8 @@ fn archive(inner: &Arc<TrailInner>) -> Result<bool, AuditError> {
         None if inner.removable() != Default::default() => {
             let segments: Result<Vec<_>, _> =
                 firsts.map(|first| inspect_segment(inner, first)).collect();
-            if let Some(removal) = plan_removal(&segments?, inner.removable(), inner.now()) {
+            let now = inner.now().min(*inner.witnessed.lock());
+            if let Some(removal) = plan_removal(&segments?, inner.removable(), now) {
                 return record_removal(inner, &removal).map(|()| true);
             }
         }

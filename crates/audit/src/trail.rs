@@ -124,6 +124,8 @@ pub(crate) struct TrailInner {
     kept_from: AtomicU64,
     /// See [`Trail::release_before`].
     released: AtomicU64,
+    /// See [`Trail::expire_by`].
+    pub(crate) witnessed: Mutex<Timestamp>,
     /// The sequence number of this run's first record.
     opened_at: u64,
     /// The times in closed segments, by their ranges of sequence numbers.
@@ -214,6 +216,7 @@ impl Trail {
             removal: Mutex::default(),
             kept_from: AtomicU64::new(0),
             released: AtomicU64::new(0),
+            witnessed: Mutex::new(Timestamp(0)),
             opened_at: head.sequence,
             time_ranges: Mutex::default(),
             freed: Notify::new(),

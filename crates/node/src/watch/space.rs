@@ -21,6 +21,7 @@ pub async fn watch(kms: Arc<Kms<RealEnv>>, config: Config) {
             let reserve = config.audit.reserve_bytes.unwrap_or(RESERVE_BYTES.min(size / 4));
             kms.audit().set_in_reserve(free < reserve);
         }
+        kms.trails.expire_old();
         if let Some(days) = config.audit.keep_backed_up_days {
             kms.trails.release_backed_up(days);
         }

@@ -107,6 +107,15 @@ impl<E: Env> Node<E> {
         now.saturating_sub(self.state().clock.witnessed(Timestamp(now.saturating_sub(new))).0)
     }
 
+    /// Returns the wall-clock time that has certainly passed, for the removal of what is old. It comes
+    /// from the log, because a follower learns of a jump before it has applied the gap.
+    #[must_use]
+    pub fn witnessed_time(&self) -> Timestamp {
+        let state = self.state();
+        Timestamp(state.clock.witnessed(state.date()).0 - state.clock_offset_ms)
+            .min(self.wall_now())
+    }
+
     /// Lets Region time follow the clocks of a majority, if this node leads.
     pub(super) fn follow_clocks(self: &Arc<Self>) {
         let (Some(_), Some(clocks)) = (self.update_region_time(), self.leader_clocks()) else {

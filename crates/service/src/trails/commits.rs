@@ -102,6 +102,13 @@ impl<E: Env> Trails<E> {
         (trail.next_sequence() - 1).saturating_sub(covered.unwrap_or(trail.opened_at() - 1))
     }
 
+    /// Lets the trail remove the segments that are older than its retention.
+    pub fn expire_old(&self) {
+        if let Some(trail) = &self.host.audit.trail {
+            trail.expire_by(self.host.node.witnessed_time());
+        }
+    }
+
     /// Removes the segments that a backup job has copied, once they are `days` old. The age comes from the
     /// committed heads, so neither a job nor this node's clock can shorten it.
     pub fn release_backed_up(&self, days: u32) {
@@ -110,7 +117,7 @@ impl<E: Env> Trails<E> {
         let copied = state.last_backup.as_ref().and_then(|last| last.audit_copied);
         let is_due = |head: &&AuditHead| {
             Some(Timestamp(head.committed.0 + NODE_AHEAD_MS)) < copied
-                && head.committed.plus_days(days) <= node.region_now()
+                && head.committed.plus_days(days) <= state.clock.witnessed(state.date())
         };
         // A trail that contradicts its heads is evidence, and their numbers may name other records.
         let is_intact = self.chain.lock().as_ref().is_some_and(|progress| !progress.broken);
