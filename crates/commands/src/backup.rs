@@ -16,6 +16,7 @@ mod follow;
 pub(crate) mod layout;
 pub(crate) mod parts;
 mod record;
+mod redating;
 mod rehearse;
 mod restore;
 mod retention;

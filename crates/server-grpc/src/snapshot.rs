@@ -106,7 +106,8 @@ impl SnapshotService for SnapshotServiceHandler {
         };
         let record = |call| async move {
             let stored = self.operator.kms.cluster.record_backup(call, stored).await?;
-            Ok(v1::RecordBackupResponse { stored_ms: stored.0 })
+            let witnessed_ms = Some(self.operator.kms.node().witnessed_time().0);
+            Ok(v1::RecordBackupResponse { stored_ms: stored.0, witnessed_ms })
         };
         self.operator.serve(&request, vec![("location", r.location.clone())], record).await
     }

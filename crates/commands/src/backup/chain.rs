@@ -96,6 +96,9 @@ impl<'a> Chain<'a> {
                  restore with --snapshot-name",
             )
         })?;
+        if choice.name.is_none() {
+            super::redating::check(store, &listed, &header).await?;
+        }
         let is_wanted = |part: &StoredPart| {
             is_in_time(part.taken_ms)
                 && (part.follows(&header) || choice.name.is_none() && part.is_later_than(&header))

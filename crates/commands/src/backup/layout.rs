@@ -20,6 +20,8 @@ use time::format_description::StaticFormatDescription;
 use time::macros::format_description;
 use time::{OffsetDateTime, PlainDateTime};
 
+use super::redating::Redated;
+
 const MANIFEST: &str = "manifest.json";
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 const FORMAT: u32 = 1;
@@ -61,6 +63,8 @@ pub struct Manifest {
     /// The last snapshot that a recovery key opens. Retention keeps it.
     #[serde(default)]
     pub recoverable: Option<String>,
+    #[serde(default)]
+    pub redated: Redated,
 }
 
 /// A snapshot, and when the Region recorded that it is stored.
@@ -95,6 +99,7 @@ impl Manifest {
             recorded: None,
             kept: BTreeSet::new(),
             recoverable: None,
+            redated: Redated::default(),
         }
     }
 
@@ -123,6 +128,8 @@ impl Manifest {
 pub struct StoredSnapshot {
     pub object: Object,
     pub taken_ms: i64,
+    /// Whether that time is not the one in the name.
+    pub is_redated: bool,
     id: String,
 }
 
@@ -140,7 +147,7 @@ impl StoredSnapshot {
         region.parse::<Region>().ok()?;
         let taken_ms = parse_time_in_name(taken)?;
         let id = (id.len() == ID_DIGITS && hex::decode(id).is_ok()).then(|| id.to_owned())?;
-        Some(Self { object, taken_ms, id })
+        Some(Self { object, taken_ms, is_redated: false, id })
     }
 
     /// Returns the name without the folder.
@@ -164,8 +171,10 @@ impl StoredSnapshot {
 /// Returns the snapshots, oldest first.
 pub async fn snapshots(store: &Store) -> Result<Vec<StoredSnapshot>, Failure> {
     let listed = store.list(SNAPSHOTS).await?.into_iter();
-    let mut snapshots: Vec<_> = listed.filter_map(StoredSnapshot::parse).collect();
-    snapshots.sort_by_key(|snapshot| snapshot.taken_ms);
+    let redated = Redated::read(store).await;
+    let mut snapshots: Vec<_> =
+        listed.filter_map(StoredSnapshot::parse).map(|it| redated.snapshot(it)).collect();
+    snapshots.sort_by_cached_key(|snapshot| (snapshot.taken_ms, snapshot.object.name.clone()));
     Ok(snapshots)
 }
 

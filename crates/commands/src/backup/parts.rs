@@ -102,9 +102,9 @@ impl StoredPart {
 
 /// Visits all parts, in any order. A store can have millions.
 pub async fn scan(store: &Store, mut visit: impl FnMut(StoredPart)) -> Result<(), Failure> {
-    store
-        .scan(CHANGES, &mut |object| StoredPart::parse(object).into_iter().for_each(&mut visit))
-        .await
+    let redated = super::redating::Redated::read(store).await;
+    let part = |object| StoredPart::parse(object).map(|part| redated.part(part));
+    store.scan(CHANGES, &mut |object| part(object).into_iter().for_each(&mut visit)).await
 }
 
 /// Returns the wanted parts, by their last change.

@@ -13,12 +13,13 @@ use super::parts::{self, StoredPart};
 use super::run::{Report, Stored};
 
 /// Tells the Region that the snapshot is stored.
+/// Returns the time that has certainly passed, if the Region tells it.
 pub async fn record(
     (client, store): (&Client, &Store),
     stored: &Stored,
     manifest: &mut Manifest,
     report: &mut Report,
-) -> Result<(), Failure> {
+) -> Result<Option<i64>, Failure> {
     let Stored { name, header, bytes, .. } = stored;
     if !header.has_recovery_key() {
         report.warnings.push(
@@ -31,7 +32,7 @@ pub async fn record(
     if version < RegionVersion::RECOVERY_KEYS {
         let warning = "the Region's metrics do not show this backup until its upgrade is finalized";
         report.warnings.push(warning.to_owned());
-        return Ok(());
+        return Ok(None);
     }
     let request = v1::RecordBackupRequest {
         taken_ms: header.taken_ms,
@@ -42,9 +43,9 @@ pub async fn record(
     };
     let call =
         client.snapshot(Retry::Safe, request, |mut c, r| async move { c.record_backup(r).await });
-    let stored_ms = call.await?.stored_ms;
+    let v1::RecordBackupResponse { stored_ms, witnessed_ms } = call.await?;
     manifest.recorded = (stored_ms > 0).then(|| RecordedSnapshot { name: name.clone(), stored_ms });
-    manifest.write(store).await
+    manifest.write(store).await.map(|()| witnessed_ms)
 }
 
 pub const fn message_of(JournalPosition { number, mark }: JournalPosition) -> v1::JournalPosition {
@@ -99,7 +100,7 @@ pub async fn check_last(
     // A run may have stored a later snapshot just before the Region was lost. Names sort by time.
     let first = manifest.recorded.as_ref().map_or("", |last| &last.name);
     let names = layout::snapshots(store).await?.into_iter().map(|it| it.object.name);
-    let kept: Vec<String> = names.filter(|name| **name >= *first).collect();
+    let kept: Vec<String> = names.skip_while(|name| **name < *first).collect();
     report.warnings.extend(kept.iter().map(|name| {
         format!(
             "{} is from before a return to older state, so retention keeps it. Delete it once you \

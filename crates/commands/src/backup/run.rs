@@ -214,14 +214,18 @@ pub async fn run_once(
     };
     let members = copy.await;
     let members = report.note("the audit trails were not copied", members);
+    let mut witnessed_ms = None;
     if let Some(stored) = checked {
+        let redated = super::redating::redate(&store, &stored.header, &mut manifest).await;
+        report.note("backups with dates in the future were not looked for", redated);
         let recorded = record((&client, &store), stored, &mut manifest, &mut report).await;
-        report.note("this backup was not recorded", recorded);
+        witnessed_ms = report.note("this backup was not recorded", recorded).flatten();
     }
     report.is_renewed = report.note("the credentials were not renewed", renewal) == Some(true);
     if let (Some(stored), Some(members), true) = (&stored, &members, report.problems.is_empty()) {
-        // One clock that is ahead deletes nothing.
-        let (now, keep) = (stored.header.taken_ms.min(RealEnv.wall_now_ms()), &args.retention);
+        // Clocks that are ahead delete nothing.
+        let now = stored.header.taken_ms.min(RealEnv.wall_now_ms());
+        let (now, keep) = (witnessed_ms.map_or(now, |ms| ms.min(now)), &args.retention);
         let delete = async {
             keep.delete_snapshots(&store, &manifest, (&stored.header, now), &mut report).await?;
             keep.delete_audit_files(&store, &mut manifest, (members, now), &mut report).await

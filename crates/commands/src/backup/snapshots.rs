@@ -21,7 +21,7 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(60);
 const ATTEMPTS: u32 = 3;
 const PAUSE: Duration = Duration::from_secs(1);
 /// A node reads the rows within this time after it has dated its snapshot.
-const SAME_MOMENT_MS: i64 = 60_000;
+pub const SAME_MOMENT_MS: i64 = 60_000;
 
 /// A complete snapshot that is not stored yet.
 pub struct Received {
