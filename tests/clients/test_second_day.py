@@ -1,4 +1,4 @@
-"""Faults of clocks, disks, addresses and links: the check names each one, and it ends with its cause."""
+"""Faults of disks, addresses and links: the check names each one, and it ends with its cause."""
 
 import os
 import subprocess
@@ -23,29 +23,6 @@ def succeeds(call):
         return call()
     except ClientError:
         return False
-
-
-def test_sdks_are_served_after_a_start_with_a_clock_that_was_ahead(binary, tmp_path):
-    with protected(binary, tmp_path) as site:
-        site.regions.fault("skew", REGION, "--by=2h")
-        until_check_says(site, "behind the nodes' clocks")
-        site.freeze()
-        site.start_again()
-        key, kms = site.new_key(), site.kms(attempts=1)
-        with pytest.raises(ClientError, match="Signature expired"):
-            kms.encrypt(KeyId=key, Plaintext=b"secret")
-        site.regions.fault("heal")
-        wait_until(lambda: succeeds(lambda: kms.encrypt(KeyId=key, Plaintext=b"secret")))
-        until_check_says(site, "ahead of the nodes' clocks")
-        assert "Region time" in site.run("diagnose", status=None).stdout
-
-
-def test_region_time_catches_up_after_clocks_that_were_behind(binary, tmp_path):
-    with protected(binary, tmp_path) as site:
-        site.regions.fault("skew", REGION, "--by=-2h")
-        until_check_says(site, "ahead of the nodes' clocks")
-        site.regions.fault("heal")
-        wait_until(lambda: site.works(CHECK))
 
 
 def test_the_check_fails_while_multi_region_keys_wait_for_a_link(binary):

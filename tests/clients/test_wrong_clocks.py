@@ -1,0 +1,190 @@
+"""All clocks of a Region are wrong, and then right again."""
+
+import datetime
+import json
+import time
+
+import boto3
+import pytest
+from backup_support import shifted_clock
+from botocore.exceptions import ClientError
+from follow_support import decrypts, protected
+from history_support import Site
+from support import OTHER_REGION, REGION, wait_until
+from test_second_day import CHECK, succeeds, until_check_says
+
+
+def hours_from_now(date):
+    return round((date.timestamp() - time.time()) / 3600)
+
+
+def until_ahead(site, hours):
+    def is_ahead():
+        status = site.run("cluster status --output=json", status=None)
+        return status.returncode == 0 and hours == hours_from_now(
+            datetime.datetime.fromisoformat(json.loads(status.stdout)["Time"])
+        )
+
+    wait_until(is_ahead)
+
+
+def start_with_clock(site, ahead):
+    site.regions.fault("skew", REGION, f"--by={ahead}")
+    site.freeze()
+    site.start_again()
+
+
+def with_session(site, **options):
+    issued = site.kms(service="sts").get_session_token(**options)["Credentials"]
+    keys = [issued[name] for name in ["AccessKeyId", "SecretAccessKey", "SessionToken"]]
+    return boto3.session.Session(*keys, REGION).client("sts", endpoint_url=site.env["AWS_ENDPOINT_URL_KMS"])
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_three_nodes_return_from_a_year_ahead(binary, tmp_path, restarts):
+    with protected(binary, tmp_path, "--nodes=3") as site:
+        regions, kms, app = site.regions, site.kms(attempts=1), site.principal("early")
+        key, scheduled, session = site.new_key(), site.new_key(), with_session(site)
+        kms.enable_key_rotation(KeyId=key, RotationPeriodInDays=90)
+        kms.schedule_key_deletion(KeyId=scheduled, PendingWindowInDays=7)
+
+        def renewals():
+            return [log.read_text().count("renewed its certificate") for log in sorted(regions.data.glob("*/*/*.log"))]
+
+        before = renewals()
+        regions.fault("skew", REGION, "--by=365d")
+        wait_until(lambda: sum(now > then for now, then in zip(renewals(), before, strict=True)) == 3)
+        assert "not valid yet" in app.fails("key list", status=None)
+        regions.fault("heal")
+        if restarts:
+            regions.fault("restart", REGION)
+        until_ahead(site, 0)
+        wait_until(lambda: site.works(CHECK))
+
+        app("key list")
+        for caller in [session, with_session(site), with_session(site)]:
+            caller.get_caller_identity()
+        assert hours_from_now(kms.create_key()["KeyMetadata"]["CreationDate"]) == 0
+        assert hours_from_now(kms.describe_key(KeyId=scheduled)["KeyMetadata"]["DeletionDate"]) == 7 * 24
+        assert hours_from_now(kms.get_key_rotation_status(KeyId=key)["NextRotationDate"]) == 90 * 24
+        assert hours_from_now(kms.schedule_key_deletion(KeyId=key)["DeletionDate"]) == 30 * 24
+        site("cluster rotate-domain-key")
+        site("audit verify")
+        regions.advance_clock(days=8)
+        wait_until(lambda: scheduled not in str(site("key list")))
+
+
+def test_what_was_issued_or_changed_ahead_of_time_stays_in_order(binary, tmp_path):
+    with protected(binary, tmp_path, names=(REGION, OTHER_REGION)) as site:
+        other, revoked = Site(site.regions, OTHER_REGION), site.principal("revoked")
+        key = site.multi_region_key(other)
+        start_with_clock(site, "2h")
+        until_ahead(site, 2)
+        late = site.principal("late")
+        site(f"principal disable {revoked.arn}")
+        site.regions.fault("heal")
+        until_ahead(site, 0)
+
+        site.wait_for_links()
+        late("key list")
+        for caller in [revoked, other.visiting(revoked)]:
+            assert "disabled" in caller.fails("key list")
+        first = site.material(key)
+        site(f"key rotate {key}")
+        site(f"principal enable {revoked.arn}")
+        wait_until(lambda: other.material(key) != first and other.visiting(revoked).works("key list"))
+
+
+def test_a_session_from_the_future_ends_with_the_return(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        # STS still accepts signatures that are so far off.
+        start_with_clock(site, "10m")
+        session = with_session(site)
+        session.get_caller_identity()
+        site.regions.fault("heal")
+        wait_until(lambda: not succeeds(session.get_caller_identity))
+        with pytest.raises(ClientError, match="InvalidClientTokenId"):
+            session.get_caller_identity()
+        with_session(site).get_caller_identity()
+
+
+def test_only_an_operator_sets_back_time_that_the_nodes_have_witnessed(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        start_with_clock(site, "2h")
+        until_ahead(site, 2)
+        # After seven days, nobody doubts the jump any more.
+        site.regions.advance_clock(days=8)
+        site.regions.fault("heal")
+        until_check_says(site, "ahead of the nodes' clocks")
+        assert "Region time" in site.run("diagnose", status=None).stdout
+        site.kms().list_keys()
+        # Region time would follow after 15 s.
+        time.sleep(15)
+        assert round(site("cluster reset-time")["SetBackSeconds"] / 3600) == 2
+        until_ahead(site, 8 * 24)
+        wait_until(lambda: site.works(CHECK))
+        assert site("cluster reset-time")["SetBackSeconds"] == 0
+
+
+def test_region_time_catches_up_after_clocks_that_were_behind(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        start_with_clock(site, "-2h")
+        until_check_says(site, "ahead of the nodes' clocks")
+        site.regions.fault("heal")
+        wait_until(lambda: site.works(CHECK))
+        until_ahead(site, 0)
+
+
+def test_a_clock_that_is_ahead_removes_no_audit_record(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        config, setting = site.node / "keyward.toml", "[audit]\nkeep_days = 1\n"
+        text = config.read_text()
+        config.write_text(text.replace("[audit]\n", setting) if "[audit]" in text else text + setting)
+
+        def has_first_record():
+            for _ in range(4):
+                applied = site("cluster status")["Nodes"][0]["Applied"]
+                wait_until(lambda applied=applied: site("cluster status")["Nodes"][0]["Applied"] > applied)
+            return any(site.node.glob("data/audit/audit-*00000001.jsonl*"))
+
+        # Each start begins a segment.
+        start_with_clock(site, "1s")
+        start_with_clock(site, "2d")
+        until_ahead(site, 48)
+        assert has_first_record()
+        site.regions.advance_clock(days=8)
+        wait_until(lambda: not has_first_record())
+
+
+def test_backups_from_the_future_neither_displace_nor_hide_others(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        job, blobs = site.job, []
+
+        def store_a_key():
+            blobs.append(site.encrypt(site.new_key()))
+            site.until_stored()
+
+        job("run")
+        first = job.snapshots()
+        start_with_clock(site, "2d")
+        until_ahead(site, 48)
+        job("run", "--keep-snapshot-days=1", LD_PRELOAD=shifted_clock(tmp_path, 48 * 60))
+        assert job.snapshots()[:1] == first
+        with job.following():
+            store_a_key()
+            site.regions.fault("heal")
+            until_ahead(site, 0)
+            store_a_key()
+        blobs.append(site.encrypt(site.new_key()))
+        assert job("run")["Warnings"] == []
+        job("verify")
+
+    with site.restored() as (_, app):
+        assert all(decrypts(app, blob) for blob in blobs)
+        assert hours_from_now(datetime.datetime.fromisoformat(app("key create")["CreationDate"])) == 0
+
+    file = job.store / "manifest.json"
+    manifest = json.loads(file.read_text())
+    manifest["Redated"]["Snapshots"][f"snapshots/{job.snapshots()[-1]}"] = 1
+    file.write_text(json.dumps(manifest))
+    assert "does not confirm" in job.fails("fetch", "--snapshot", tmp_path / "fetched")
