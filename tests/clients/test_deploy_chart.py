@@ -11,6 +11,7 @@ import tomllib
 
 import boto3
 import pytest
+import yaml
 from kubernetes_support import ControlPlane, Kubelet, Namespace, inside, server
 from programs import program
 from support import ACCOUNT, REGION, ROOT, TIMEOUT_SECONDS, run, wait_until
@@ -178,6 +179,8 @@ def release(binary, namespace, bundle, tmp_path):
         (f"{WITHOUT_KEY},backup.keySecret=a", "bootstrap.existingSecret"),
         (f"{WITHOUT_KEY},restore.keySecret=a", "bootstrap.found=false"),
         (f"{WITHOUT_KEY},settings.node.drain_seconds=99", "drainSeconds"),
+        (f"{WITHOUT_KEY},replicas=5,scaleDown=5-to-3", "--set scaleDown="),
+        (f"{WITHOUT_KEY},monitoring.rules=alerts.yml", "--set-file"),
     ],
 )
 def test_bad_values_get_advice(tmp_path, values, advice):
@@ -231,6 +234,39 @@ def test_upgrade_rollback_and_reinstall_keep_the_secrets(namespace, tmp_path):
     assert "deletionTimestamp" not in namespace.get("persistentvolumeclaims", "keyward-backups")["metadata"]
 
 
+@pytest.mark.integration
+def test_the_rendered_chart_is_applied_again_and_with_a_new_image(namespace, tmp_path):
+    values = f"{WITHOUT_KEY},bootstrap.existingSecret=a,backup.keySecret=a,serviceAccount.create=true"
+    for tag in ["old", "old", "new"]:
+        rendered = namespace.helm("template", "keyward", CHART, "--set", f"{values},image.tag={tag}")
+        assert "Secret" not in [one["kind"] for one in yaml.safe_load_all(rendered) if one]
+        (tmp_path / "all.yaml").write_text(rendered)
+        namespace.kubectl("apply", "--filename", tmp_path / "all.yaml")
+    assert namespace.pod(NODES[0])["spec"]["serviceAccountName"] == "keyward"
+
+
+@pytest.mark.integration
+def test_larger_volumes_need_a_new_stateful_set_and_keep_the_pods(namespace):
+    namespace.helm("install", "keyward", CHART, "--set", WITHOUT_KEY)
+    pods = [namespace.pod(name)["metadata"]["uid"] for name in NODES]
+    namespace.kubectl("delete", "statefulset", "keyward", "--cascade=orphan")
+    namespace.helm("upgrade", "keyward", CHART, "--reuse-values", "--set", "storage.size=50Gi")
+    assert "50Gi" in str(namespace.get("statefulsets", "keyward")["spec"]["volumeClaimTemplates"])
+    wait_until(lambda: namespace.get("statefulsets", "keyward")["status"]["replicas"] == 3)
+    assert [namespace.pod(name)["metadata"]["uid"] for name in NODES] == pods
+
+
+@pytest.mark.integration
+def test_the_monitor_finds_the_pods_and_the_rules_are_ours(namespace):
+    rules, values = ROOT / "deploy/prometheus/alerts.yml", f"{WITHOUT_KEY},monitoring.serviceMonitor=true"
+    rendered = namespace.helm("template", "keyward", CHART, "--set", values, f"--set-file=monitoring.rules={rules}")
+    objects = {(one["kind"], one["metadata"]["name"]): one for one in yaml.safe_load_all(rendered) if one}
+    monitor, service = objects["ServiceMonitor", "keyward"]["spec"], objects["Service", "keyward-pods"]
+    assert monitor["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items()
+    assert monitor["endpoints"][0]["port"] in [port["name"] for port in service["spec"]["ports"]]
+    assert objects["PrometheusRule", "keyward"]["spec"] == yaml.safe_load(rules.read_text())
+
+
 @needs_root
 @pytest.mark.integration
 def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
@@ -241,7 +277,8 @@ def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
     release.start(*reversed(NODES))
     release.wait(*NODES)
     assert "not locked" in kubelet.running[NODES[0]].log.read_text()
-    release.run_job("keyward-first-backup")
+    (first,) = [job["metadata"]["name"] for job in namespace.get("jobs")["items"] if "first" in job["metadata"]["name"]]
+    release.run_job(first)
 
     release.write("bootstrap.secret", namespace.secret("keyward-bootstrap")["bootstrap.secret"])
     release.write("operator.key", namespace.secret("keyward-operator")["operator.key"])
@@ -285,7 +322,9 @@ def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
     kubelet.stop(follower, *NODES, "keyward-3")
     for name in [*NODES, "keyward-3"]:
         kubelet.lose_volume(name)
-    release.upgrade("replicas=3")
+    with pytest.raises(AssertionError, match="keyward-3 on count towards the majority"):
+        release.upgrade("replicas=3")
+    release.upgrade("replicas=3,scaleDown=4-to-3")
     release.start(*NODES)
     for name in NODES:
         wait_until(lambda name=name: "invitation" in release.wait(name, status=503))

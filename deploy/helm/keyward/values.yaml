@@ -6,6 +6,8 @@ region: ""
 account: "111122223333"
 # The number of nodes. Raising it later needs invitations. Before you lower it, remove the nodes from the Region.
 replicas: 3
+# Confirms that you have removed them, such as 5-to-3.
+scaleDown: ""
 
 # Required: the public part of a recovery key (--set-file recoveryKey=recovery.key.pub). It is read when the Region is founded.
 recoveryKey: ""
@@ -97,6 +99,18 @@ restore:
   snapshot: ""          # a name from `keyward backup list`; default: the newest
   directory: ""         # a new directory of that volume, so that its data stays; default: storage.directory
   merge: ""             # pods whose old data is merged, separated by spaces: POD, or POD/DIRECTORY
+
+# Objects for the Prometheus Operator.
+monitoring:
+  serviceMonitor: false
+  rules: ""             # --set-file monitoring.rules=deploy/prometheus/alerts.yml
+  labels: {}            # those by which your Prometheus selects the objects
+
+# The account of all pods. They get no token for the API server.
+serviceAccount:
+  create: false
+  name: ""              # default: NAME if the chart creates it, and otherwise the namespace's default
+  annotations: {}
 
 resources:
   requests: {cpu: 500m, memory: 512Mi}

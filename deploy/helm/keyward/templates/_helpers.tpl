@@ -38,9 +38,16 @@ labels: {{- include "keyward.labels" (first .) | nindent 2 }}
 {{ .Values.bootstrap.invitationSecret | default (print (include "keyward.name" .) "-invitations") }}
 {{- end }}
 
+{{- define "keyward.serviceAccount" -}}
+{{- with .Values.serviceAccount }}{{ .name | default (empty .create | ternary "" (include "keyward.name" $)) }}{{ end }}
+{{- end }}
+
 {{/* What all pods have in common. */}}
 {{- define "keyward.pod" -}}
 automountServiceAccountToken: false
+{{- with include "keyward.serviceAccount" . }}
+serviceAccountName: {{ quote . }}
+{{- end }}
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
 {{- with .Values.image.pullSecrets }}

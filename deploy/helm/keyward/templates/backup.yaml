@@ -82,6 +82,8 @@ activeDeadlineSeconds: 21600
 
 {{- $backup := .Values.backup }}
 {{- if $backup.enabled }}
+{{- /* A Job cannot be changed, and `helm template` renders these each time. So another content gets another name. */}}
+{{- $hash := include "keyward.backupJob" . | sha256sum | trunc 8 }}
 apiVersion: batch/v1
 kind: CronJob
 metadata: {{- include "keyward.metadata" (list . "-backup") | nindent 2 }}
@@ -108,9 +110,16 @@ spec:
 # Shows at once whether the store works. It also binds the volume, which `helm install --wait` waits for.
 apiVersion: batch/v1
 kind: Job
-metadata: {{- include "keyward.metadata" (list . "-first-backup") | nindent 2 }}
+metadata: {{- include "keyward.metadata" (list . (print "-first-backup-" $hash)) | nindent 2 }}
 spec: {{- include "keyward.backupJob" . | nindent 2 }}
 {{- end }}
+---
+# `helm test`: the Region serves, and the store takes a backup.
+apiVersion: batch/v1
+kind: Job
+metadata: {{- include "keyward.metadata" (list . (print "-test-" $hash)) | nindent 2 }}
+  annotations: {helm.sh/hook: test, helm.sh/hook-delete-policy: "before-hook-creation,hook-succeeded"}
+spec: {{- include "keyward.backupJob" . | nindent 2 }}
 {{- if not (or $backup.s3.url $backup.volume.existingClaim) }}
 ---
 apiVersion: v1
