@@ -299,6 +299,7 @@ fn print_status(format: Format, status: &v1::ClusterStatusResponse, verdict: Opt
             "RegionVersion": versions.region(),
             "UpgradePending": versions.is_pending(),
             "Rehearsal": status.rehearsal,
+            "Time": date(status.time.as_ref()),
         });
         if let Some(verdict) = verdict {
             shown["Health"] = json!(verdict.health.name());
