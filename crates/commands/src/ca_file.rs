@@ -11,11 +11,12 @@ use keyward_proto::v1;
 use serde_json::json;
 
 /// What clients should do after a node was removed.
-pub const AFTER_REMOVAL: [&str; 4] = [
+pub const AFTER_REMOVAL: [&str; 5] = [
     "The Region has a new certificate authority, because that node knows the key of the former one.",
     "Callers keep their certificates, and nodes update their own CA files.",
     "Give every client the new CA file: `keyward cluster ca --out ca.pem`.",
-    "Until then a client still connects, but the removed node could pose as the Region to it.",
+    "Until then the removed node could pose as the Region to it. A client with the previous file still connects.",
+    "Older files can fail, and from the tenth removal on Java needs a setting: see \"Former CAs\" in docs/reference/certificates.md.",
 ];
 
 /// Returns whether replacing the file would lose more than certificates.
