@@ -132,6 +132,17 @@ impl Ledger {
         }
     }
 
+    /// Moves the count of a future window to the present one, after Region time has returned.
+    pub fn return_to(&mut self, limit: &Limit, region_ms: i64) {
+        if let Self::Counted(count, _) = self {
+            let window = u64::try_from(region_ms).unwrap_or(0) / (limit.window.seconds() * 1000);
+            // A request that has read the time just before the present window began changes nothing.
+            if count.window > window + 1 {
+                count.window = window;
+            }
+        }
+    }
+
     /// Takes back unspent tokens of the present window.
     pub fn take_back(&mut self, limit: &Limit, tokens: u64, region_ms: i64) {
         if let Self::Counted(count, _) = self {

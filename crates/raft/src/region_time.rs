@@ -144,6 +144,7 @@ impl RegionTime {
 
     /// Sets the Region time that a leader returned to a request sent at `requested_at`.
     pub(crate) fn set_from_leader(&self, region_ms: i64, requested_at: Duration) {
+        self.new_gaps.lock().clear();
         self.offset_from_boot_ms.store(region_ms - millis(requested_at), Ordering::Relaxed);
     }
 

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use keyward_authority::Authority;
 use keyward_env::Env;
-use keyward_model::{ErrorCode, KmsError, PrincipalArn, Region};
+use keyward_model::{ErrorCode, KmsError, PrincipalArn, Region, Timestamp};
 use keyward_state::{Command, Initialization, Purpose, RegionVersion, Timers};
 
 use crate::access::call::OperatorCall;
@@ -48,8 +48,8 @@ pub struct Cluster<E: Env> {
     /// Removals share this. Between their steps, a node that is still joining must not be added again.
     removals: tokio::sync::RwLock<()>,
     taking_snapshot: Arc<AtomicBool>,
-    /// When this node started, by its own clock.
-    started: keyward_model::Timestamp,
+    /// When this node started, by its own clock, as a stamp.
+    started: Timestamp,
 }
 
 impl<E: Env> Cluster<E> {
@@ -59,6 +59,8 @@ impl<E: Env> Cluster<E> {
         links: &Arc<RegionLinks<E>>,
         roots: &Arc<dyn RootStore>,
     ) -> Arc<Self> {
+        let state = host.node.state();
+        let now = Timestamp(host.env().wall_now_ms() + state.clock_offset_ms);
         Arc::new(Self {
             host: Arc::clone(host),
             certificates: Arc::clone(certificates),
@@ -69,7 +71,7 @@ impl<E: Env> Cluster<E> {
             voters_change_rounds: AtomicU32::new(0),
             removals: tokio::sync::RwLock::default(),
             taking_snapshot: Arc::default(),
-            started: keyward_model::Timestamp(host.env().wall_now_ms()),
+            started: Timestamp(state.stamp_at(now).0 - state.clock_offset_ms),
         })
     }
 

@@ -40,6 +40,8 @@ pub enum TimeCommand {
     Gap(i64),
     /// Region time has returned to the time of this command.
     Return,
+    /// An operator says that Region time is so many milliseconds ahead. This replaces all gaps.
+    Lead(i64),
 }
 
 impl Clock {
@@ -76,13 +78,21 @@ impl Clock {
         }
     }
 
-    /// Shortens the gaps by the distance of a return, the newest first.
-    pub(crate) fn close_gaps(&mut self, mut ms: i64) {
+    pub(crate) fn forget_gaps(&mut self) {
+        self.gaps.clear();
+    }
+
+    /// Shortens the gaps by the distance of a return, the newest first. Returns the first date that
+    /// was ahead.
+    pub(crate) fn close_gaps(&mut self, mut ms: i64) -> Option<Timestamp> {
+        let mut first = None;
         for gap in self.gaps.iter_mut().rev() {
             let closed = ms.min(gap.ms);
+            first = (closed > 0).then_some(gap.end).or(first);
             (gap.ms, gap.end.0, ms) = (gap.ms - closed, gap.end.0 - closed, ms - closed);
         }
         self.gaps.retain(|gap| gap.ms > 0);
+        first
     }
 }
 
@@ -128,7 +138,8 @@ mod tests {
             clock.add_gap(DAY, Timestamp(day * DAY));
         }
         assert_eq!((clock.gaps.len(), witnessed(&clock, 140)), (GAPS_MAX, 100));
-        clock.close_gaps(30 * DAY);
+        assert_eq!(clock.close_gaps(2 * DAY), Some(Timestamp(139 * DAY)));
+        clock.close_gaps(28 * DAY);
         assert_eq!(witnessed(&clock, 110), 100);
         clock.close_gaps(11 * DAY);
         assert_eq!(clock, Clock::default());

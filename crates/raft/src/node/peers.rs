@@ -240,7 +240,7 @@ impl<E: Env> Node<E> {
                 }
                 let disk = DiskCounter { boot: request.boot, counter: request.counter };
                 self.disks.record_counters([(from, disk)]);
-                let region_ms = self.update_region_time();
+                let region_ms = self.time_to_grant();
                 let early_fence = self.leases.cell().applied();
                 if on(Bug::GrantBesideFence) {
                     self.env.sleep(POLL_INTERVAL * 10).await;

@@ -116,13 +116,17 @@ impl<E: Env> Node<E> {
             .min(self.wall_now())
     }
 
+    /// Returns Region time for a follower. That learns of no gap before the log has it, because as the
+    /// next leader it would take the gap for witnessed.
+    pub(super) fn time_to_grant(&self) -> Option<i64> {
+        let time = self.update_region_time();
+        let has_gap = !self.time.new_gaps.lock().is_empty();
+        time.filter(|_| !has_gap || self.unrecorded_jump().is_none())
+    }
+
     /// Lets Region time follow the clocks of a majority, if this node leads.
     pub(super) fn follow_clocks(self: &Arc<Self>) {
         let (Some(_), Some(clocks)) = (self.update_region_time(), self.leader_clocks()) else {
-            // The next leader has anchored Region time by itself.
-            if self.leader_id().is_some_and(|leader| leader != self.id()) {
-                self.time.new_gaps.lock().clear();
-            }
             return;
         };
         if records_jumps(&self.state())
@@ -148,7 +152,9 @@ impl<E: Env> Node<E> {
         let (id, command) = match gaps.first_key_value() {
             Some((at, ms)) => (id(at.as_nanos()), TimeCommand::Gap(*ms)),
             None if records_jumps(&state) && state.date().0 - time.0 > CLOCK_OFFSET_MAX_MS => {
-                (id(!u128::from(state.time.0.unsigned_abs())), TimeCommand::Return)
+                let [stamp, date] =
+                    [state.time, state.date()].map(|it| u128::from(it.0.unsigned_abs()));
+                (id(stamp << 64 | date), TimeCommand::Return)
             }
             None => return None,
         };

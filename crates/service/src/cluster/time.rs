@@ -33,8 +33,7 @@ impl<E: Env> Cluster<E> {
         if lead_ms <= 0 {
             return Ok(0);
         }
-        let gap = TimeCommand::Gap(lead_ms.saturating_sub(node.time_in_doubt_ms()));
-        self.host.change(call.deadline, Command::Time(gap)).await?;
+        self.host.change(call.deadline, Command::Time(TimeCommand::Lead(lead_ms))).await?;
         match node.wait_for(self.host.remaining(call.deadline), |_| node.time_lead_ms() == 0).await
         {
             true => Ok(lead_ms),

@@ -278,6 +278,9 @@ impl<E: Env> Quotas<E> {
                 (*definition, *kept_limit, *ledger) =
                     (demand.definition, *limit, Ledger::new(limit, used, now));
             }
+            if state.date() < state.time {
+                ledger.return_to(limit, region_ms);
+            }
             ledger.take_back(limit, demand.returned, region_ms);
             if demand.tokens == 0 {
                 ledger.spent(limit, from, now);

@@ -107,6 +107,7 @@ impl Tx<'_> {
 
     pub(super) fn create_session(&mut self, new: &NewSession) -> Outcome {
         let NewSession { id, secret, replicated, session, obtained_by } = new;
+        self.check_made_at(session.issued)?;
         if codec::encode(session).len() > SESSION_BYTES_MAX {
             return Err(KmsError::validation(format!(
                 "the session's policies and tags take more than {SESSION_BYTES_MAX} bytes: shorten them"

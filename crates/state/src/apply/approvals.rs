@@ -56,6 +56,11 @@ impl Tx<'_> {
     /// A call that can be retried keeps it until its change is made. Stores `new` if the call has
     /// no approval yet.
     pub(super) fn use_approval(&mut self, new: &Approval) -> Outcome {
+        if let Some(rule) = &self.state.approval_rule {
+            self.check_made_at(Timestamp(
+                new.expires.0.saturating_sub(i64::from(rule.valid_seconds) * 1000),
+            ))?;
+        }
         let (now, approvals) = (self.date(), Arc::clone(&self.state.approvals));
         // Before Region version 5, disabling an approver does not remove their approvals.
         let is_open = |one: &&Arc<Approval>| {

@@ -108,7 +108,10 @@ impl Tx<'_> {
         record: CertificateRecord,
     ) -> Outcome {
         // An expired certificate needs no record, because it is rejected by its date.
-        let now = self.state.clock.settled(self.date());
+        let now = match principal.certificates.len() < CERTIFICATES_PER_PRINCIPAL_MAX / 2 {
+            true => self.state.clock.witnessed(self.date()),
+            false => self.state.clock.settled(self.date()),
+        };
         principal.certificates.retain(|_, record| record.not_after > now);
         principal.certificates.insert(serial.to_vec(), record);
         if principal.certificates.len() > CERTIFICATES_PER_PRINCIPAL_MAX

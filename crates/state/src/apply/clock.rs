@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
-use keyward_model::Timestamp;
+use keyward_model::{ErrorCode, KmsError, Timestamp};
 
 use super::{DONE, Tx};
 use crate::clock::{Clock, TimeCommand};
 use crate::command::{Command, Envelope, Outcome};
 use crate::state::META_CLOCK;
 use crate::store::Table;
-use crate::{BackupRecord, Journal, Openers, codec};
+use crate::{BackupRecord, Journal, Openers, Session, codec};
+
+/// How far the time of a node that serves can be ahead of the leader's.
+const NODE_AHEAD_MS_MAX: i64 = 10_000;
 
 impl Tx<'_> {
     /// Returns the date of this command.
@@ -22,9 +25,14 @@ impl Tx<'_> {
         let (before, date) = (self.state.date(), envelope.time);
         if date < before && matches!(envelope.command, Command::Time(TimeCommand::Return)) {
             let mut clock = Clock::clone(&self.state.clock);
-            clock.close_gaps(before.0.saturating_sub(date.0));
+            let jumped = clock.close_gaps(before.0.saturating_sub(date.0));
             clock.returned = Some(date);
             self.put_clock(clock);
+            // A session from the time of the jump must not last too long, or begin again.
+            self.end_sessions(|it| {
+                it.issued > date
+                    || (jumped.is_some_and(|at| it.issued >= at) && it.expires <= before)
+            });
         }
         self.advance_to(date);
     }
@@ -44,29 +52,46 @@ impl Tx<'_> {
 
     pub(super) fn run_time_command(&mut self, command: TimeCommand) -> Outcome {
         match command {
-            TimeCommand::Gap(ms) => {
+            TimeCommand::Gap(ms) | TimeCommand::Lead(ms) => {
                 let mut clock = Clock::clone(&self.state.clock);
+                if command == TimeCommand::Lead(ms) {
+                    clock.forget_gaps();
+                }
                 clock.add_gap(ms, self.date());
                 self.put_clock(clock);
             }
             TimeCommand::Return => {
-                self.end_access_from_the_future();
+                self.end_requests();
                 self.correct_timers();
             }
         }
         DONE
     }
 
-    /// Ends what would now last longer than anybody has allowed. Only sessions say when they began.
-    fn end_access_from_the_future(&mut self) {
-        let (now, home) = (self.date(), self.state.region_id());
+    /// Rejects a command of a node that had not learned of a return yet.
+    pub(super) fn check_made_at(&self, date: Timestamp) -> Result<(), KmsError> {
+        match self.state.clock.returned {
+            Some(now) if date.0.saturating_sub(now.0) > NODE_AHEAD_MS_MAX => Err(KmsError::new(
+                ErrorCode::DependencyTimeoutException,
+                "Region time has just been corrected, and nothing was done: try again",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn end_sessions(&mut self, matches: impl Fn(&Session) -> bool) {
+        let home = self.state.region_id();
         let sessions = self.state.access_keys.values().filter(|key| {
-            key.session.as_ref().is_some_and(|session| session.issued > now)
+            key.session.as_deref().is_some_and(&matches)
                 && key.replication.as_ref().is_none_or(|it| it.home_id == home && !it.deleted)
         });
         for key in sessions.cloned().collect::<Vec<_>>() {
             self.end_access_key(&key);
         }
+    }
+
+    /// Ends what may now last too long, and does not say when it began.
+    fn end_requests(&mut self) {
         self.remove_approvals(|_| true);
         self.remove_invitations(|one| one.used_by_address.is_none());
         for (account, seal) in Arc::clone(&self.state.break_glass).iter() {

@@ -431,7 +431,7 @@ impl Tx<'_> {
             }
         }
         self.store_token(&material, token)?;
-        let now = self.now;
+        let now = self.date();
         let introduced = self.introduction_time(&key);
         self.edit(Operation::RotateKeyOnDemand, id, |key| {
             key.materials.push(Material {

@@ -320,7 +320,7 @@ impl Tx<'_> {
             known.created = update.created;
             if certificates.len() >= CERTIFICATES_PER_PRINCIPAL_MAX {
                 certificates.retain(|serial, record| {
-                    (record.not_after > self.date() && !record.superseded)
+                    (record.not_after > self.state.clock.settled(self.date()) && !record.superseded)
                         || update.certificates.contains_key(serial)
                 });
             }
@@ -339,7 +339,9 @@ impl Tx<'_> {
                     }
                 }
                 // An expired certificate is rejected by its date.
-                None if !has_room || is_full || record.not_after <= self.date() => {}
+                None if !has_room
+                    || is_full
+                    || record.not_after <= self.state.clock.settled(self.date()) => {}
                 None => drop(certificates.insert(serial.clone(), record.clone())),
             }
         }

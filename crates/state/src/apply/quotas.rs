@@ -93,7 +93,7 @@ impl Tx<'_> {
     pub(super) fn record_quota_use(&mut self, used: &[(BucketId, WindowUse)]) -> Outcome {
         for (bucket, used) in used {
             let known = self.state.quota_use(bucket).unwrap_or_default();
-            if used.window >= known.window {
+            if used.window >= known.window || self.state.clock.returned.is_some() {
                 self.put_quota_use(bucket, *used);
             }
         }

@@ -169,9 +169,9 @@ impl Tx<'_> {
             ended.has_exposed_secrets = self.replace_restored_secrets(plan)?;
         }
         if let Some(operator) = &plan.operator {
-            self.replace_operators(operator, plan.began, &mut ended)?;
+            self.replace_operators(operator, self.state.stamp_at(plan.began), &mut ended)?;
         }
-        self.record_history_start(cause, plan.began.max(self.now));
+        self.record_history_start(cause, self.state.stamp_at(plan.began));
         if let Some(start) = self.state.history_start.clone() {
             let parent = Some((backup.history_id(), backup.time));
             self.put_history_start(HistoryStart { parent, ..HistoryStart::clone(&start) });

@@ -98,7 +98,7 @@ impl Tx<'_> {
                 let only_own = only_own.filter(|key| !lost.exposed_recovery_keys.contains(key));
                 last.exposed_recovery_keys.extend(only_own.cloned());
             }
-            let (number, now) = (last.number + 1, plan.began.max(lost.began));
+            let (number, now) = (last.number + 1, self.state.stamp_at(plan.began).max(lost.began));
             self.put_secret_replacement(last);
             Tx { state: self.state, batch: self.batch, now }.begin_replacement(number)?;
         }
