@@ -34,14 +34,12 @@ impl Tx<'_> {
                     || (jumped.is_some_and(|at| it.issued >= at) && it.expires <= before)
             });
         }
-        self.advance_to(date);
+        if date > self.state.date() {
+            self.put_times(date, self.state.stamp_at(date));
+        }
     }
 
-    pub(super) fn advance_to(&mut self, date: Timestamp) {
-        if date <= self.state.date() {
-            return;
-        }
-        let stamp = self.state.stamp_at(date);
+    pub(super) fn put_times(&mut self, date: Timestamp, stamp: Timestamp) {
         self.put_time(stamp);
         if self.state.clock.returned.is_some() {
             let mut clock = Clock::clone(&self.state.clock);

@@ -83,7 +83,8 @@ impl Tx<'_> {
         // advances by the same amount as the offset.
         let moved = offset - self.state.clock_offset_ms;
         self.put_clock_offset(offset);
-        self.advance_to(Timestamp(self.state.date().0.saturating_add(moved)));
+        let later = |time: Timestamp| Timestamp(time.0.saturating_add(moved));
+        self.put_times(later(self.state.date()), later(self.state.time));
         Ok(Reply::ClockOffset(offset))
     }
 
