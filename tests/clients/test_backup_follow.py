@@ -127,7 +127,22 @@ def test_a_bad_part_is_named_and_only_a_person_goes_on_without_it(lost, tmp_path
     with lost.site.restored("--accept-gaps", store) as (report, app):
         assert any(warning.startswith("CHANGES ARE LOST") for warning in report["Warnings"])
         assert report["KeysMerged"] == [lost.created] and all(decrypts(app, blob) for blob in lost.new)
+        assert "not checked" not in report["StoreChecked"]
         assert state(app, lost.disabled) == "Disabled" and not decrypts(app.person("dismissed"), lost.new[0])
+
+
+def test_the_parts_after_a_damaged_snapshot_are_not_dropped(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site.job("run")
+        site.new_key()
+        with site.job.following():
+            blob = site.encrypt(site.new_key())
+            site.until_stored()
+    first, last = site.job.snapshots()
+    flip_bit(site.job.store / "snapshots" / last)
+    assert "--accept-gaps" in site.job.fails("restore", "--snapshot-name", first)
+    with site.restored(f"--snapshot-name {first} --accept-gaps") as (report, app):
+        assert decrypts(app, blob) and "not checked" not in report["StoreChecked"]
 
 
 def test_a_snapshot_without_its_parts_is_not_taken_for_the_newest(lost, tmp_path):

@@ -109,8 +109,11 @@ impl<'a> Chain<'a> {
         })
         .await?;
         if choice.name.is_some()
-            && let Some(next) = end_at_restart(&header, &mut parts, &listed)
+            && let Some((end, next)) = restart_after(&header, &parts, &listed)
+            // Otherwise only the later parts have their keys, and a person must decide about the gap.
+            && snapshots::read(store, next).await?.is_ok()
         {
+            parts.retain(|part| part.end.number <= end);
             errln!(
                 "warning: the changes of {} end before {}, which continues them",
                 snapshot.name(),
@@ -219,13 +222,13 @@ async fn choose(
     })
 }
 
-/// A job that starts again begins with a snapshot, and stores no part for the changes before it. Drops
-/// the parts after such a snapshot, and returns it.
-fn end_at_restart<'a>(
+/// A job that starts again begins with a snapshot, and stores no part for the changes before it. Returns
+/// the last change that the parts reach before such a snapshot, and the snapshot.
+fn restart_after<'a>(
     header: &Header,
-    parts: &mut Vec<StoredPart>,
+    parts: &[StoredPart],
     listed: &'a [StoredSnapshot],
-) -> Option<&'a StoredSnapshot> {
+) -> Option<(u64, &'a StoredSnapshot)> {
     let (mut number, mut taken_ms) = (header.position().map_or(0, |it| it.number), header.taken_ms);
     for part in parts.iter().filter(|part| part.follows(header)) {
         if part.after <= number {
@@ -234,8 +237,7 @@ fn end_at_restart<'a>(
     }
     let next = parts.iter().find(|part| part.follows(header) && part.end.number > number)?;
     let between = listed.iter().find(|it| (taken_ms + 1..=next.taken_ms).contains(&it.taken_ms))?;
-    parts.retain(|part| part.end.number <= number);
-    Some(between)
+    Some((number, between))
 }
 
 /// Checks the parts, which are sorted by their last change, and writes those that continue `header`.

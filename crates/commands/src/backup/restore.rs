@@ -43,16 +43,23 @@ pub async fn restore(connect: &ConnectArgs, mut args: RestoreFromStore) -> Resul
     let (store, downloads) = (args.store.open(connect)?, download_directory()?);
     let used = args.fetch(&store, downloads.path()).await?;
     let mut contents = read_store(&store, &args.restore.header()?, downloads.path()).await?;
-    // Its later changes are those that the plan calls lost.
-    contents
-        .newest_snapshot
-        .take_if(|(name, _)| *name == used && args.restore.later.with_gaps.is_some());
+    // The plan calls what it cannot use lost, and must not also recommend it.
+    if let (Some((name, taken_ms)), Some(_)) =
+        (&mut contents.newest_snapshot, &args.restore.later.with_gaps)
+        && name == used.name()
+    {
+        *taken_ms = used.taken_ms;
+    }
     keyward_node::restore(connect, connect.output, &args.restore, Some(&contents)).await
 }
 
 impl RestoreFromStore {
-    /// Returns the name of the snapshot that the newest state begins with.
-    async fn fetch(&mut self, store: &Store, directory: &Path) -> Result<String, Failure> {
+    /// Returns the snapshot that the newest state begins with.
+    async fn fetch(
+        &mut self,
+        store: &Store,
+        directory: &Path,
+    ) -> Result<layout::StoredSnapshot, Failure> {
         let (mut file, later) = (directory.join("newest"), &mut self.restore.later);
         let chain =
             Chain::find(store, Choice { name: self.snapshot_name.as_deref(), at: None }, &file)
@@ -74,7 +81,7 @@ impl RestoreFromStore {
         }
         self.restore.file = file;
         self.restore.later.history_ends = history_ends(store, &chain.header.history).await?;
-        Ok(chain.snapshot.name().to_owned())
+        Ok(chain.snapshot)
     }
 }
 
