@@ -75,7 +75,10 @@ impl Retention {
         let mut count = before(taken_ms).saturating_sub(kept).min(before(since));
         // Another run has deleted this one's snapshot, and applies the retention.
         let Some(next) = others.get(count) else { return Ok(()) };
-        if count > 0 && snapshots::has_overtaken(store, &others[count - 1], next).await? {
+        // What cannot be compared, perhaps because another run has just deleted it, stays for now.
+        if count > 0
+            && snapshots::has_overtaken(store, &others[count - 1], next).await.unwrap_or(true)
+        {
             count -= 1;
         }
         for snapshot in &others[..count] {
@@ -176,7 +179,13 @@ async fn delete_parts(
     // Times alone must not decide, because a clock may have been wrong.
     let mut headers = vec![new.clone()];
     for snapshot in protected.iter().chain([oldest]) {
-        let read = snapshots::read(store, snapshot).await?;
+        let read = snapshots::read(store, snapshot).await.and_then(|read| read);
+        // Another run has deleted the snapshot, and applies the retention.
+        if read.is_err()
+            && layout::snapshots(store).await?.iter().all(|it| it.name() != snapshot.name())
+        {
+            return Ok(0);
+        }
         headers.push(read.map_err(|failure| failure.about(store.url(&snapshot.object.name)))?.0);
     }
     let mut expired = Vec::new();
