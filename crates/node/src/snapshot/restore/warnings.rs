@@ -39,6 +39,10 @@ pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         merged.lost_keys.values().chain(merged.lost_materials.values()).collect();
     warnings.extend(causes.into_iter().map(|cause| {
         let why = match cause {
+            LossCause::Unopened if args.later.with_gaps.is_some() => {
+                "their material is in a part that cannot be used, or no available root opens it. Look \
+                 for another copy of the store, or pass a node's data as --merge, with --roots-of"
+            }
             LossCause::Unopened => {
                 "none of the available roots opens them. Also pass the roots of that source's node: \
                  --roots-of FILE, with its configuration or its roots.toml. If you have moved the \
