@@ -115,6 +115,8 @@ def main() -> None:
     parser.add_argument("keyward", help="the binary")
     binary = os.path.abspath(parser.parse_args().keyward)
     support.ignore_aws_configuration()
+    # Otherwise the nodes generate RSA keys while the baseline is measured.
+    os.environ["KEYWARD_LAZY_RSA_STOCK"] = "1"
     with (
         tempfile.TemporaryDirectory() as directory,
         support.Regions(binary, "--nodes=3", names=[support.REGION], flag="--region") as regions,
