@@ -60,6 +60,10 @@ storage:
   size: 20Gi
   className: ""         # default: the cluster's
   directory: ""         # the directory of each volume that its node uses; default: the whole volume
+# With a size, each node keeps its audit trail on a second volume. Choose this at the installation.
+auditStorage:
+  size: ""
+  className: ""
 
 backup:
   enabled: true

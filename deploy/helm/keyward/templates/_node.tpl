@@ -40,6 +40,9 @@
 {{- $_ := set $settings.bootstrap "backup_rule" true }}
 {{- end }}
 {{- end }}
+{{- if (.Values.auditStorage).size }}
+{{- $_ := set $settings.audit "directory" "/var/log/keyward/audit" }}
+{{- end }}
 {{- if .Values.certificateSecret }}
 {{- $_ := set $settings.aws "certificate" "/etc/keyward/certificate/tls.crt" }}
 {{- $_ := set $settings.aws "private_key" "/etc/keyward/certificate/tls.key" }}
@@ -63,9 +66,19 @@
 {{- end }}
 {{- end }}
 
-{{/* The mount of a node's volume. Takes the directory in it, or nothing or a dot for all of it. */}}
-{{- define "keyward.dataMount" -}}
-- {name: data, mountPath: /var/lib/keyward{{ if and . (ne . ".") }}, subPath: {{ quote . }}{{ end }}}
+{{/* The values of each volume of a node, by its name, as JSON. */}}
+{{- define "keyward.nodeVolumes" -}}
+{{- $volumes := dict "data" .Values.storage }}
+{{- if (.Values.auditStorage).size }}{{ $_ := set $volumes "audit" .Values.auditStorage }}{{ end }}
+{{- toJson $volumes }}
+{{- end }}
+
+{{/* Their mounts. Takes the root context, and the directory in each, or nothing or a dot for all of it. */}}
+{{- define "keyward.nodeMounts" -}}
+{{- $directory := last . | default "." }}
+{{- range $name, $_ := include "keyward.nodeVolumes" (first .) | fromJson }}
+- {name: {{ $name }}, mountPath: /var/{{ eq $name "data" | ternary "lib" "log" }}/keyward{{ if ne $directory "." }}, subPath: {{ quote $directory }}{{ end }}}
+{{- end }}
 {{- end }}
 
 {{/* The volumes that a node's root needs, and their mounts. */}}

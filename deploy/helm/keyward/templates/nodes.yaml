@@ -62,7 +62,7 @@ spec:
             failureThreshold: 3
           resources: {{ toJson .Values.resources }}
           volumeMounts:
-            {{- include "keyward.dataMount" (.Values.storage.directory | default "") | nindent 12 }}
+            {{- include "keyward.nodeMounts" (list . .Values.storage.directory) | trim | nindent 12 }}
             {{- range list "bootstrap" "founding" "invitations" }}
             {{- include "keyward.mount" . | nindent 12 }}
             {{- end }}
@@ -84,7 +84,9 @@ spec:
         {{- end }}
         {{- include "keyward.rootVolumes" . | indent 8 }}
   volumeClaimTemplates:
+    {{- range $volume, $values := include "keyward.nodeVolumes" . | fromJson }}
     - apiVersion: v1
       kind: PersistentVolumeClaim
-      metadata: {name: data}
-      spec: {{- include "keyward.claim" .Values.storage | nindent 8 }}
+      metadata: {name: {{ $volume }}}
+      spec: {{- include "keyward.claim" $values | nindent 8 }}
+    {{- end }}

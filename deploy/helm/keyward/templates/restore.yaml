@@ -4,17 +4,20 @@
 {{- $first := print $name "-0" }}
 {{- $others := dict }}
 {{- if $restore.keySecret }}
-{{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print "data-" $name "-0")) }}
-# The volume of the first pod, unless that has one. The StatefulSet finds it by its name.
+{{- $volumes := include "keyward.nodeVolumes" . | fromJson }}
+{{- range $volume, $values := $volumes }}
+{{- if not (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (print $volume "-" $first)) }}
+# A volume of the first pod, unless that has it. The StatefulSet finds it by its name.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: data-{{ $name }}-0
-  namespace: {{ quote .Release.Namespace }}
-  labels: {{- include "keyward.nodeLabels" . | nindent 4 }}
+  name: {{ $volume }}-{{ $first }}
+  namespace: {{ quote $.Release.Namespace }}
+  labels: {{- include "keyward.nodeLabels" $ | nindent 4 }}
   annotations: {helm.sh/resource-policy: keep}
-spec: {{- include "keyward.claim" .Values.storage | nindent 2 }}
+spec: {{- include "keyward.claim" $values | nindent 2 }}
 ---
+{{- end }}
 {{- end }}
 apiVersion: batch/v1
 kind: Job
@@ -67,7 +70,7 @@ spec:
             {{- include "keyward.settings" . | trim | nindent 12 }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
-            {{- include "keyward.dataMount" ($restore.directory | default .Values.storage.directory | default "") | nindent 12 }}
+            {{- include "keyward.nodeMounts" (list . ($restore.directory | default .Values.storage.directory)) | trim | nindent 12 }}
             {{- range $number, $source := $sources }}
             {{- $parts := split "/" $source }}
             {{- $directory := $parts._1 | default $.Values.storage.directory | default "." }}
@@ -85,8 +88,10 @@ spec:
             {{- include "keyward.mount" "recovery" | nindent 12 }}
             {{- include "keyward.rootMounts" . | indent 12 }}
       volumes:
-        - name: data
-          persistentVolumeClaim: {claimName: data-{{ $name }}-0}
+        {{- range $volume, $_ := $volumes }}
+        - name: {{ $volume }}
+          persistentVolumeClaim: {claimName: {{ $volume }}-{{ $first }}}
+        {{- end }}
         {{- range $claim, $_ := $others }}
         - name: {{ $claim }}
           persistentVolumeClaim: {claimName: {{ $claim }}}
