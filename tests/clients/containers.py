@@ -92,17 +92,17 @@ class Container:
         return self.process.wait(TIMEOUT_SECONDS)
 
 
-def debian_root():
+def debian_root(packages=DEBIAN_PACKAGES):
     """Returns a minimal root file system of this machine's Debian release, from the mirror of its apt."""
     targets = run("apt-get", "indextargets", "--format", "$(CODENAME) $(REPO_URI)", "Label: Debian").splitlines()
     assert targets, "apt knows no Debian mirror: run `apt-get update`"
     suite, mirror = min(targets).split()
-    root = DEBIAN_ROOTS / f"{suite}-{DEBIAN_PACKAGES.replace(',', '-')}"
+    root = DEBIAN_ROOTS / f"{suite}-{packages.replace(',', '-')}"
     if not root.exists():
         draft = root.with_name("draft")
         shutil.rmtree(draft, ignore_errors=True)
         draft.mkdir(parents=True)
-        run(program("mmdebstrap"), "--variant=essential", f"--include={DEBIAN_PACKAGES}", suite, draft, mirror)
+        run(program("mmdebstrap"), "--variant=essential", f"--include={packages}", suite, draft, mirror)
         draft.rename(root)
     return root
 

@@ -57,7 +57,7 @@ class ControlPlane:
         }
         self.kubeconfig.write_text(json.dumps(config))
         self.kubeconfig.chmod(0o600)
-        self._start(
+        self.start(
             "etcd",
             data_dir=directory / "etcd",
             listen_client_urls=etcd,
@@ -84,14 +84,14 @@ class ControlPlane:
         self._start_api("readyz")
         if controllers:
             flags = {"secure_port": 0, "leader_elect": "false", "controllers": controllers}
-            self._start("kube-controller-manager", kubeconfig=self.kubeconfig, **flags)
+            self.start("kube-controller-manager", kubeconfig=self.kubeconfig, **flags)
 
-    def _start(self, name, **flags):
+    def start(self, name, **flags):
         flags = [f"--{flag.replace('_', '-')}={value}" for flag, value in flags.items()]
         return self._stack.enter_context(server(self.directory / f"{name}.log", program(name), *flags))
 
     def _start_api(self, check):
-        self._api = self._start("kube-apiserver", **self._api_flags)
+        self._api = self.start("kube-apiserver", **self._api_flags)
         wait_until(lambda: self._api.poll() is not None or self.passes(check))
         assert self._api.poll() is None, (self.directory / "kube-apiserver.log").read_text()
 
