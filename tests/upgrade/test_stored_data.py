@@ -27,8 +27,9 @@ VERSIONS = {
     "62cb4af": 8,
     "b3a7e88": 9,
     "bce37ef": 10,
+    "0ffb1e5": 11,
 }
-NEWEST_VERSION = 11
+NEWEST_VERSION = 12
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -108,6 +109,7 @@ def assert_waits_for_finalizing(old, commit):
         8: ["hsm", "register", "cluster-upgradetest", "--module", "/none.so", "--label", "t", "--account", ACCOUNT],
         9: ["region", "dismiss-conflicts", "0"],
         10: ["backup", "status"],
+        11: ["cluster", "retire", "1"],
     }
     stderr = old.eu.run(*command[VERSIONS[commit]]).stderr
     assert error_code(stderr) == "UnsupportedOperationException"

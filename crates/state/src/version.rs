@@ -32,8 +32,10 @@ impl RegionVersion {
     pub const HISTORIES: Self = Self(10);
     /// Added the journal for continuous backups, the authors of changes, and the findings of nodes.
     pub const JOURNAL: Self = Self(11);
+    /// Added retired nodes, the authors in backups, and the gaps of Region time that a deletion waits for.
+    pub const RETIREMENT: Self = Self(12);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::JOURNAL;
+    pub const NEWEST: Self = Self::RETIREMENT;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.
