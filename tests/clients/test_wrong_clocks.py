@@ -135,6 +135,21 @@ def test_region_time_catches_up_after_clocks_that_were_behind(binary, tmp_path):
         until_ahead(site, 0)
 
 
+def test_a_deletion_waits_for_the_rest_of_its_period_after_a_jump(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        long, short, later = (site.new_key() for _ in range(3))
+        site.kms().schedule_key_deletion(KeyId=long, PendingWindowInDays=30)
+        site.kms().schedule_key_deletion(KeyId=short, PendingWindowInDays=7)
+        start_with_clock(site, "40d")
+        until_ahead(site, 40 * 24)
+        site(f"key schedule-deletion {later} --days=7")
+        site.regions.advance_clock(days=8)
+        wait_until(lambda: later not in str(site("key list")))
+        assert [key["KeyId"] for key in site("key list")["Keys"]] == [long]
+        site.regions.advance_clock(days=23)
+        wait_until(lambda: not site("key list")["Keys"])
+
+
 def test_a_clock_that_is_ahead_removes_no_audit_record(binary, tmp_path):
     with protected(binary, tmp_path) as site:
         config, setting = site.node / "keyward.toml", "[audit]\nkeep_days = 1\n"

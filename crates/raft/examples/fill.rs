@@ -49,6 +49,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             state: KeyState::Enabled,
             created: state.time,
             deletion_date: None,
+            deletion_days: 0,
             tags: BTreeMap::from([("made".to_owned(), "by fill".to_owned())]),
             materials: vec![Material {
                 id: material,

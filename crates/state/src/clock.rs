@@ -13,12 +13,14 @@ use crate::state::State;
 const DOUBT_MS: i64 = 7 * Timestamp::DAY_MS;
 /// The same for expired sessions and certificates, which count against limits while they stay.
 const SHORT_DOUBT_MS: i64 = 3_600_000;
+/// No wait is longer than this, the validity of imported material.
+const WAIT_MS_MAX: i64 = 365 * Timestamp::DAY_MS;
 /// Of more gaps, the oldest two become one.
 const GAPS_MAX: usize = 16;
 
 /// Region time that no monotonic clock has witnessed: an outage, or a jump of the wall clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Gap {
+pub(crate) struct Gap {
     ms: i64,
     end: Timestamp,
 }
@@ -31,6 +33,9 @@ pub struct Clock {
     gaps: Vec<Gap>,
     /// The date of the last command, while its stamp is later.
     pub(crate) returned: Option<Timestamp>,
+    /// The gaps before [`Self::gaps`] that a wait may span.
+    #[serde(with = "codec::Since::<12>")]
+    pub(crate) earlier: Vec<Gap>,
 }
 
 /// The commands about Region time.
@@ -68,18 +73,37 @@ impl Clock {
         (now, self.gaps.len())
     }
 
+    /// Returns when a wait from `began` to `date` ends, if its gaps do not count.
+    pub(crate) fn end_of_wait(&self, began: Timestamp, mut date: Timestamp) -> Timestamp {
+        for gap in self.earlier.iter().chain(&self.gaps).filter(|gap| gap.end > began) {
+            if gap.end.0.saturating_sub(gap.ms) < date.0 {
+                date.0 = date.0.saturating_add(gap.ms.min(gap.end.0 - began.0));
+            }
+        }
+        date
+    }
+
     pub(crate) fn add_gap(&mut self, ms: i64, end: Timestamp) {
         self.gaps.push(Gap { ms: ms.max(0), end });
-        let (_, recent) = self.without_gaps(end, DOUBT_MS);
-        self.gaps.drain(..self.gaps.len() - recent);
-        if self.gaps.len() > GAPS_MAX {
-            let oldest = self.gaps.remove(0);
-            self.gaps[0].ms = self.gaps[0].ms.saturating_add(oldest.ms);
+        let (mut now, recent) = self.without_gaps(end, DOUBT_MS);
+        self.earlier.extend(self.gaps.drain(..self.gaps.len() - recent));
+        let last_unneeded = self.earlier.iter().rposition(|gap| {
+            let age_ms = now.0.saturating_sub(gap.end.0);
+            now.0 = now.0.saturating_sub(gap.ms);
+            age_ms > WAIT_MS_MAX
+        });
+        self.earlier.drain(..last_unneeded.map_or(0, |last| last + 1));
+        for gaps in [&mut self.gaps, &mut self.earlier] {
+            while gaps.len() > GAPS_MAX {
+                let oldest = gaps.remove(0);
+                gaps[0].ms = gaps[0].ms.saturating_add(oldest.ms);
+            }
         }
     }
 
     pub(crate) fn forget_gaps(&mut self) {
         self.gaps.clear();
+        self.earlier.clear();
     }
 
     /// Shortens the gaps by the distance of a return, the newest first. Returns the first date that
@@ -129,6 +153,19 @@ mod tests {
         assert_eq!((witnessed(&clock, 136), witnessed(&clock, 137)), (106, 137));
         clock.add_gap(100 * DAY, Timestamp(232 * DAY));
         assert_eq!([232, 237, 239].map(|day| witnessed(&clock, day)), [102, 137, 239]);
+    }
+
+    #[test]
+    fn a_wait_is_longer_by_its_own_gaps_only() {
+        let mut clock = Clock::default();
+        clock.add_gap(400 * DAY, Timestamp(501 * DAY));
+        clock.add_gap(2 * DAY, Timestamp(520 * DAY));
+        let end = |(began, date)| {
+            clock.end_of_wait(Timestamp(began * DAY), Timestamp(date * DAY)).0 / DAY
+        };
+        assert_eq!([(100, 130), (100, 107), (90, 97), (501, 508)].map(end), [532, 507, 97, 508]);
+        clock.add_gap(DAY, Timestamp(880 * DAY));
+        assert_eq!(clock.earlier, [Gap { ms: 2 * DAY, end: Timestamp(520 * DAY) }]);
     }
 
     #[test]

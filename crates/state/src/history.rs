@@ -11,6 +11,9 @@ use crate::multi_region::{Cursor, HistoryId};
 use crate::state::State;
 use crate::version::RegionVersion;
 
+/// The longest waiting period of a deletion.
+const WAIT_DAYS_MAX: u8 = 30;
+
 /// Why a Region has begun a new history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryCause {
@@ -161,6 +164,23 @@ impl State {
             key,
             material: Some(id),
         }))
+    }
+
+    /// Returns the date of a destruction, postponed by the time of its wait that nobody has witnessed.
+    #[must_use]
+    pub fn end_of_wait(&self, due: &Destruction) -> Timestamp {
+        let Some(key) = self.key(&due.key) else { return due.date };
+        let days = if key.deletion_days == 0 { WAIT_DAYS_MAX } else { key.deletion_days };
+        let began = match &due.material {
+            // That stamp stays ahead after Region time has returned from a jump.
+            Some(id) => key
+                .imports
+                .get(id)
+                .and_then(|import| import.imported)
+                .filter(|at| *at <= self.date()),
+            None => Some(Timestamp(due.date.0 - i64::from(days) * Timestamp::DAY_MS)),
+        };
+        self.clock.end_of_wait(began.unwrap_or(key.created), due.date)
     }
 
     /// Returns the id of the feed's current run, or zero if there is none.

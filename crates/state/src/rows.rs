@@ -153,6 +153,9 @@ pub struct Key {
     /// Where the key is in a custom key store. Callers see its [`crate::State::key_state`].
     #[serde(with = "crate::codec::Since::<9>")]
     pub store: Option<Arc<crate::StoredKey>>,
+    /// The waiting period that ends at [`Self::deletion_date`]. Zero if it is not known.
+    #[serde(with = "crate::codec::Since::<12>")]
+    pub deletion_days: u8,
 }
 
 /// Stands in for the current material of a key that has none ([`Key::materials`]). No sealed key

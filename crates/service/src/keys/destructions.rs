@@ -46,8 +46,9 @@ fn allowed_from(state: &State, due: &Destruction, watched_since: Timestamp) -> T
     let returned = start.filter(|start| start.pending.contains(&(due.date, due.key)));
     let missed = (due.date < watched_since).then_some(watched_since);
     match returned.map(|start| start.began).max(missed) {
-        Some(since) if !on(Bug::OldTimerDestroys) => since.max(due.date).plus_days(WAIT_DAYS),
-        _ => due.date,
+        _ if on(Bug::OldTimerDestroys) => due.date,
+        Some(since) => since.max(due.date).plus_days(WAIT_DAYS).max(state.end_of_wait(due)),
+        None => state.end_of_wait(due),
     }
 }
 

@@ -56,6 +56,9 @@ impl Tx<'_> {
                     clock.forget_gaps();
                 }
                 clock.add_gap(ms, self.date());
+                if self.state.version() < crate::RegionVersion::RETIREMENT {
+                    clock.earlier.clear();
+                }
                 self.put_clock(clock);
             }
             TimeCommand::Return => {

@@ -110,6 +110,7 @@ impl Tx<'_> {
             state,
             created: self.date(),
             deletion_date: None,
+            deletion_days: 0,
             tags: tags.clone(),
             materials,
             current: 0,
@@ -204,12 +205,18 @@ impl Tx<'_> {
         if self.wait_for_replicas(&present, window_days)? {
             return Ok(Reply::WaitsForReplicas);
         }
-        let date = self.date().plus_days(window_days);
+        let (date, days) = (self.date().plus_days(window_days), self.stored_days(window_days));
         self.edit(Operation::ScheduleKeyDeletion, key, |key| {
             key.state = KeyState::PendingDeletion;
-            key.deletion_date = Some(date);
+            (key.deletion_date, key.deletion_days) = (Some(date), days);
         })?;
         Ok(Reply::DeletionDate(date))
+    }
+
+    /// Returns the [`Key::deletion_days`] for a waiting period.
+    pub(super) fn stored_days(&self, days: u32) -> u8 {
+        let is_stored = self.state.version() >= crate::RegionVersion::RETIREMENT;
+        u8::try_from(days).ok().filter(|_| is_stored).unwrap_or(0)
     }
 
     pub(super) fn cancel_deletion(&mut self, key: KeyId) -> Outcome {
@@ -218,7 +225,7 @@ impl Tx<'_> {
         self.edit(Operation::CancelKeyDeletion, key, |key| {
             key.state =
                 if key.needs_import() { KeyState::PendingImport } else { KeyState::Disabled };
-            key.deletion_date = None;
+            (key.deletion_date, key.deletion_days) = (None, 0);
         })
     }
 

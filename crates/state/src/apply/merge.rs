@@ -304,6 +304,7 @@ impl Tx<'_> {
             state: KeyState::Enabled,
             created: self.date(),
             deletion_date: None,
+            deletion_days: 0,
             tags,
             materials,
             current,

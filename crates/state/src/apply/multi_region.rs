@@ -343,6 +343,7 @@ impl Tx<'_> {
                 key.state = KeyState::PendingDeletion;
                 let days = replication.window_days.unwrap_or(30);
                 key.deletion_date = Some(self.date().plus_days(days));
+                key.deletion_days = self.stored_days(days);
                 replication.window_days = None;
             }
             // The waiting period began while the key was a replica. As the primary key it waits for
@@ -352,7 +353,7 @@ impl Tx<'_> {
                 let days = (left + Timestamp::DAY_MS - 1) / Timestamp::DAY_MS;
                 replication.window_days = Some(u32::try_from(days).unwrap_or(30).max(1));
                 key.state = KeyState::PendingReplicaDeletion;
-                key.deletion_date = None;
+                (key.deletion_date, key.deletion_days) = (None, 0);
             }
             _ => return Ok(()),
         }

@@ -135,6 +135,7 @@ impl Tx<'_> {
         (key.policy, key.tags) = (policy.clone(), tags.clone());
         key.description.clone_from(versions.settle(|key| &key.description).0);
         (key.aliases, key.deletion_date) = (own.map_or(0, |own| own.aliases), None);
+        key.deletion_days = 0;
         let is_in_doubt = policies_differ || tags_differ || gaps.is_current_lost;
         let stays_closed = is_in_doubt || versions.heads.iter().any(|head| is_off(head.key));
         key.state = match (stays_closed, leading.key.state) {
