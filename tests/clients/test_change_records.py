@@ -8,6 +8,7 @@ import shutil
 import botocore.exceptions
 import production
 import pytest
+from follow_support import protected
 from support import run, wait_until
 
 
@@ -68,3 +69,24 @@ def test_each_key_has_a_record_of_its_creator(binary, tmp_path, fault):
         wait_until(lambda: creators(region, left).items() >= dict.fromkeys(keys, production.USER).items())
         if called in left:
             wait_until(lambda: "RotateDomainKey" in region.operator_text("audit", "query", "--event=AnnounceChange"))
+
+
+def test_a_restored_region_records_the_authors_that_no_copy_of_a_trail_has(binary, tmp_path):
+    with protected(binary, tmp_path) as site, site.job.following():
+        keys = [site.new_key() for _ in range(3)]
+        site.until_stored()
+    with site.restored():
+        [config] = tmp_path.glob("new-*/keyward.toml")
+        query = [binary, "audit", "query", "--config", config, "--event=ApplyChange", "--output=json"]
+        wait_until(lambda: all(key in run(*query) for key in keys))
+
+
+def test_other_nodes_record_who_has_asked_for_an_approval(binary, tmp_path):
+    with production.Region(binary, tmp_path) as region:
+        region.operator("principal", "create", f"{production.USER}2", "--kind=operator", "--out", tmp_path / "second")
+        region.operator("approval", "require", "CreateKey")
+        with pytest.raises(botocore.exceptions.ClientError, match="second person"):
+            kms_at(region, region.nodes[2]).create_key()
+        query = [binary, "audit", "query", "--config", region.nodes[0].config, "--output=json"]
+        wait_until(lambda: '"operation":"CreateKey"' in run(*query, "--event=AnnounceChange"))
+        assert '"operation":"CreateKey"' not in run(*query, "--event=ApplyChange")

@@ -95,7 +95,8 @@ impl<E: Env> Host<E> {
         command: Command,
     ) -> Result<Reply, KmsError> {
         self.begin_feed_run(deadline).await?;
-        self.commit(deadline, id, (call, Authorship::of(&command)), command).await
+        let authorship = Authorship::of(&command, self.node.state().version());
+        self.commit(deadline, id, (call, authorship), command).await
     }
 
     /// Puts the author of the running call into the state, before a change that is no command of this node.
@@ -132,6 +133,7 @@ impl<E: Env> Host<E> {
         command: Command,
     ) -> Result<Reply, KmsError> {
         let author = authorship.as_ref().map(|it| Arc::clone(&it.author));
+        let authorship = authorship.filter(|_| !command.is_preliminary());
         let events = CommandEvent::of(&command);
         // The leader sets the time.
         let envelope = Envelope { id, time: Timestamp(0), command, call, author };

@@ -238,6 +238,9 @@ async fn under_lease<E: Env, K: Kind<E>>(
             }
             let permit = call.authorize(attempt).await?;
             progress.permit(attempt.identity.as_ref());
+            let has_author =
+                changes && lease.is_some() && state.version() >= RegionVersion::JOURNAL;
+            let author = if has_author { progress.author(kms, call) } else { None };
             // 10. Approval. A retry of a change that was made waits for its fence instead.
             if attempt.receipt().is_some() {
                 Box::pin(host.fence_earlier_attempt(deadline)).await?;
@@ -248,12 +251,10 @@ async fn under_lease<E: Env, K: Kind<E>>(
                 let mut used = Box::pin(
                     kms.identities.use_approval(&state, identity, caller, guarded, deadline),
                 );
-                attempt.is_holder_key = within(attempt.invocation, used.as_mut()).await?;
+                attempt.is_holder_key =
+                    within(attempt.invocation, pin!(authored(author, used.as_mut()))).await?;
             }
             // 11. Handler. Its change names its author.
-            let has_author =
-                changes && lease.is_some() && state.version() >= RegionVersion::JOURNAL;
-            let author = if has_author { progress.author(kms, call) } else { None };
             let handler = pin!(call.execute(attempt, permit));
             within(attempt.invocation, pin!(authored(author, handler))).await
         }

@@ -38,7 +38,7 @@ pub struct AuthoredChange {
     pub author: Arc<Author>,
     /// The key that it has created.
     pub new_key: Option<KeyId>,
-    /// Whether the command has only announced a change, which is made outside of the state.
+    /// Whether the command only leads up to the change, which may be made outside of the state.
     pub is_announced: bool,
 }
 
@@ -55,18 +55,39 @@ impl State {
 }
 
 impl Tx<'_> {
-    pub(crate) fn note_author(&mut self, envelope: &Envelope, outcome: &Outcome) {
-        if let (Some(author), Ok(reply)) = (&envelope.author, outcome)
-            && !matches!(reply, Reply::Overtaken(()))
-            && self.state.version() >= crate::RegionVersion::JOURNAL
+    pub(crate) fn note_author(
+        &mut self,
+        envelope: &Envelope,
+        outcome: &Outcome,
+    ) -> Option<AuthoredChange> {
+        let (author, command) = (envelope.author.as_ref()?, &envelope.command);
+        if matches!(outcome, Err(_) | Ok(Reply::Overtaken(())))
+            || self.state.version() < crate::RegionVersion::JOURNAL
         {
-            self.put_authored(AuthoredChange {
-                number: self.state.last_authored() + 1,
-                made: Timestamp(self.date().0.saturating_sub(self.state.clock_offset_ms)),
-                author: Arc::clone(author),
-                new_key: envelope.command.new_key(),
-                is_announced: matches!(envelope.command, Command::ChangeNothing { .. }),
-            });
+            return None;
+        }
+        let change = AuthoredChange {
+            number: self.state.last_authored() + 1,
+            made: Timestamp(self.date().0.saturating_sub(self.state.clock_offset_ms)),
+            author: Arc::clone(author),
+            new_key: command.new_key(),
+            is_announced: command.is_preliminary()
+                || matches!(command, Command::ChangeNothing { .. }),
+        };
+        self.put_authored(change.clone());
+        Some(change)
+    }
+
+    /// Adds the authors that only a merged state has.
+    pub(crate) fn keep_authors(&mut self, later: &State) {
+        if self.state.version() < crate::RegionVersion::JOURNAL {
+            return;
+        }
+        let id = |change: &AuthoredChange| (change.author.id, change.is_announced);
+        let known: std::collections::BTreeSet<_> = self.state.authored_after(0).map(id).collect();
+        for change in later.authored_after(0).filter(|change| !known.contains(&id(change))) {
+            let number = change.number.max(self.state.last_authored() + 1);
+            self.put_authored(AuthoredChange { number, ..change.clone() });
         }
     }
 

@@ -100,6 +100,9 @@ pub(crate) struct JournalEntry {
     pub materials: u64,
     /// The name of the table, and the key, of each row that it has written or removed.
     pub rows: BTreeSet<(String, Vec<u8>)>,
+    /// Who has made it. The state soon drops that row, but a restored Region must record it again.
+    #[serde(with = "codec::Since::<12>")]
+    pub author: Option<crate::AuthoredChange>,
 }
 
 /// Material that encrypts and signs nothing until a job has stored a change.
@@ -224,6 +227,13 @@ impl Journal {
         for number in after.number + 1..=journal.changes.total {
             let Some(entry) = read_entry(rows, number)? else { return Ok(None) };
             changed.marks.push(entry.mark);
+            if let Some(author) = &entry.author {
+                let row = codec::encode(author);
+                bytes += row.len();
+                changed
+                    .rows
+                    .insert((Table::Authors, author.number.to_be_bytes().into()), Some(row));
+            }
             for (name, key) in entry.rows {
                 let table = Table::STATE.into_iter().find(|table| table.name() == name);
                 let unknown = || io::Error::other(format!("the journal names the table {name}"));

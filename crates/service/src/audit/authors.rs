@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use keyward_state::{Author, BackupCommand, Command};
+use keyward_state::{Author, BackupCommand, Command, RegionVersion};
 use parking_lot::Mutex;
 
 tokio::task_local! {
@@ -39,10 +39,13 @@ impl Authorship {
     }
 
     /// Like [`Self::pending`], unless the command only keeps the Region's books.
-    pub(crate) fn of(command: &Command) -> Option<Arc<Self>> {
+    pub(crate) fn of(command: &Command, version: RegionVersion) -> Option<Arc<Self>> {
         match command {
             Command::ChangeNothing { .. }
             | Command::Backup(BackupCommand::Probe | BackupCommand::Confirm(_)) => None,
+            Command::UseApproval(_) | Command::ConsentToBreakGlass { .. } => {
+                Self::pending().filter(|_| version >= RegionVersion::RETIREMENT)
+            }
             _ => Self::pending().filter(|_| !command.is_preliminary()),
         }
     }

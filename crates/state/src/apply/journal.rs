@@ -84,7 +84,12 @@ impl Tx<'_> {
     }
 
     /// Adds an entry, if a backup needs what has changed since `before`. `id` is random.
-    pub(super) fn record_change(&mut self, before: &Before, id: [u8; 16]) {
+    pub(super) fn record_change(
+        &mut self,
+        before: &Before,
+        id: [u8; 16],
+        author: Option<crate::AuthoredChange>,
+    ) {
         let facts = self.state.region.as_ref();
         let Some(facts) = facts.filter(|it| it.version >= RegionVersion::JOURNAL) else { return };
         let written = self.batch.changes[before.rows..].iter().map(|change| match change {
@@ -124,7 +129,8 @@ impl Tx<'_> {
         let rows = written.filter(|row| row.2 != Urgency::Later && journal.base != number);
         let rows = rows.map(|(table, key, _)| (table.name().to_owned(), key.clone())).collect();
         let (mark, materials) = (journal.mark, journal.materials.total);
-        let entry = JournalEntry { mark, made: self.date(), materials, rows };
+        let author = author.filter(|_| facts.version >= RegionVersion::RETIREMENT);
+        let entry = JournalEntry { mark, made: self.date(), materials, rows, author };
         self.batch.put(Table::Journal, number.to_be_bytes(), codec::encode(&entry));
         if number > ENTRIES_KEPT {
             self.batch.delete(Table::Journal, (number - ENTRIES_KEPT).to_be_bytes());

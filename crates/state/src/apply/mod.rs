@@ -97,8 +97,8 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
         Some(attempt) => tx.run_once(attempt, &envelope.command),
         None => tx.run_within_budgets(&envelope.command),
     };
-    tx.record_change(&unchanged, envelope.id);
-    tx.note_author(envelope, &outcome);
+    let author = tx.note_author(envelope, &outcome);
+    tx.record_change(&unchanged, envelope.id, author);
     tx.record_outcome(envelope, &outcome, recorded_at);
     outcome
 }

@@ -145,6 +145,7 @@ impl Tx<'_> {
         for later in timeline.news() {
             self.keep_revoked(later, &mut ended)?;
             self.keep_store_restrictions(later, &certainly_deleted);
+            self.keep_authors(later);
         }
         if !plan.later.is_empty() {
             self.merge_entities(&timeline, &mut ended);
@@ -181,7 +182,7 @@ impl Tx<'_> {
             plan.later.iter().filter(|_| is_whole).chain([&backup]).map(|it| &it.journal);
         let positions = journals.flat_map(|it| it.restored.iter().copied().chain([it.head()]));
         self.note_restored(positions.filter(|position| Some(*position) != plan.incomplete));
-        self.record_change(&unchanged, plan.history);
+        self.record_change(&unchanged, plan.history, None);
         Ok(ended)
     }
 
