@@ -72,6 +72,15 @@ async fn send_as_node(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_cannot_act_as_a_node_or_a_principal() {
+    attack_after("remove").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retired_node_cannot_act_as_a_node_or_a_principal() {
+    attack_after("retire").await;
+}
+
+async fn attack_after(command: &str) {
     let mut region = Region::start(3);
     region.wait_serving(3).await;
     let client = region.client(&[]);
@@ -84,8 +93,12 @@ async fn a_removed_node_cannot_act_as_a_node_or_a_principal() {
 
     // An attacker who has the machine still has its disk.
     region.kill(removed);
-    region.run_ok(&["cluster", "remove", &removed.to_string()]);
     let authority = steal_authority(&dir).await;
+    if command == "retire" {
+        region.start_node(removed);
+        region.wait_serving(3).await;
+    }
+    region.run_ok(&["cluster", command, &removed.to_string()]);
     let (entropy, now) = (RealEnv.entropy(), Timestamp(RealEnv.wall_now_ms()));
     let hosts = ["localhost".to_owned()];
 
@@ -102,10 +115,16 @@ async fn a_removed_node_cannot_act_as_a_node_or_a_principal() {
     expect_rejected(&own[0], &own[1]).await;
     // The removed node poses as a member, with a certificate that it issued itself.
     let (private_key, request) = signing_request().expect("a key");
-    let forged =
-        authority.issue_node(&request, u64::from(other), &hosts, &*entropy, now).expect("issued");
-    expect_rejected(&pem("CERTIFICATE", &forged.certificate), &pem("PRIVATE KEY", &private_key))
-        .await;
+    for id in [u64::from(other), 99] {
+        for issue in [Authority::issue_node, Authority::issue_joining_node] {
+            let forged = issue(&authority, &request, id, &hosts, &*entropy, now).expect("issued");
+            expect_rejected(
+                &pem("CERTIFICATE", &forged.certificate),
+                &pem("PRIVATE KEY", &private_key),
+            )
+            .await;
+        }
+    }
 
     // The removed node poses as the operator, with another certificate that has the same ARN.
     let operator: PrincipalArn = "arn:aws:iam::111122223333:user/operator".parse().expect("an ARN");

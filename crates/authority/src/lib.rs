@@ -25,6 +25,6 @@ pub use authority::{
     NODE_CERTIFICATE_MS, has_bound_serial, validity_days, verify_attestation,
 };
 pub use identity::{Issuer, NODE_URN, REGION_URN, SNAPSHOT_URN, Subject, fingerprint, subject_of};
-pub use public_key::{Registered, is_usable_key};
+pub use public_key::{Registered, is_serial_of, is_usable_key};
 pub use request::{requested_key, requested_key_sha256, signing_request, signing_request_for};
 pub use succession::{is_authority_of, succession_chain};

@@ -35,11 +35,22 @@ impl Registered<'_> {
     /// Returns whether the certificate is for this key. The serial number depends on the key.
     #[must_use]
     pub fn is_for(&self, public_key: &[u8]) -> bool {
-        let uri = self.principal.to_string();
-        self.serial.first_chunk().is_some_and(|random| {
-            self.serial == bound_serial(*random, &uri, public_key, self.not_after)
-        })
+        let subject = Subject::Principal(self.principal.clone());
+        is_serial_of(self.serial, &subject, public_key, self.not_after)
     }
+}
+
+/// Returns whether a serial number is that of a certificate with this subject, key and expiry.
+#[must_use]
+pub fn is_serial_of(
+    serial: &[u8],
+    subject: &Subject,
+    public_key: &[u8],
+    not_after: Timestamp,
+) -> bool {
+    serial.first_chunk().is_some_and(|random| {
+        serial == bound_serial(*random, &subject.uri(), public_key, not_after)
+    })
 }
 
 /// Supplies the random part of an earlier serial number.

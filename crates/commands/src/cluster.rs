@@ -111,6 +111,14 @@ CA file.")]
         #[arg(long)]
         learner: bool,
     },
+    /// Take a running node out of the Region for good. It erases its data, and the CA file stays valid
+    ///
+    /// For a node that is lost, or that you distrust, use `cluster remove`.
+    #[command(after_help = "Example:\n  keyward cluster retire 3")]
+    Retire {
+        /// Id of the node
+        node: u64,
+    },
     /// Remove a node from the Region permanently, and replace the Region's certificate authority
     #[command(after_help = "Example:\n  keyward cluster remove 3")]
     Remove {
@@ -172,6 +180,22 @@ pub async fn cluster(
                 .operator(Retry::IfUnsent, request, |mut c, r| async move { c.add_node(r).await })
                 .await?;
             print_done(format, &format!("node {node} was added"));
+        }
+        ClusterCommand::Retire { node } => {
+            let request = v1::RetireNodeRequest { node_id: node };
+            operator()?
+                .operator(
+                    Retry::IfUnsent,
+                    request,
+                    |mut c, r| async move { c.retire_node(r).await },
+                )
+                .await?;
+            print_done(
+                format,
+                &format!(
+                    "node {node} has retired, and has erased its data. Clients need no change.\nArchive its audit directory, and then erase its disk: see \"Retire\" in docs/operate/nodes.md"
+                ),
+            );
         }
         ClusterCommand::Remove { node } => {
             let request = v1::RemoveNodeRequest { node_id: node };

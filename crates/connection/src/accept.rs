@@ -246,6 +246,7 @@ impl Terminator {
                     identity: no_certificate(),
                     origin: Arc::new(ConnectionInfo::new(peer.ip(), "none", "none".to_owned())),
                     authority: Arc::default(),
+                    node_key: Arc::default(),
                 };
                 return Ok((BufWriter::new(Stream::Plain(socket)), info));
             }
@@ -275,7 +276,9 @@ impl Terminator {
             None => no_certificate(),
         };
         let authority = Arc::new(context.authority_of(&identity));
+        let is_node = matches!(identity, PeerIdentity::Node(_) | PeerIdentity::JoiningNode(_));
+        let node_key = crate::identity::key_in(session.peer_certificates().filter(|_| is_node));
         let stream = Stream::Tls(Box::new(stream));
-        Ok((BufWriter::new(stream), PeerInfo { identity, origin, authority }))
+        Ok((BufWriter::new(stream), PeerInfo { identity, origin, authority, node_key }))
     }
 }

@@ -5,9 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use keyward_audit::ConnectionInfo;
-use keyward_authority::{Issuer, Subject, has_bound_serial, subject_of};
+use keyward_authority::{Issuer, Subject, fingerprint, has_bound_serial, is_serial_of, subject_of};
+use keyward_env::RealEnv;
 use keyward_model::{NodeId, PrincipalArn, Region, Timestamp};
-use keyward_state::{Fingerprint, InvitationId};
+use keyward_raft::Node;
+use keyward_state::{Fingerprint, InvitationId, NodeKey};
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -88,6 +90,39 @@ pub struct PeerInfo {
     /// the connection is no longer trusted: a removed node may have opened it in the name of
     /// another node.
     pub authority: Arc<Vec<u8>>,
+    /// The public key (SubjectPublicKeyInfo, DER) of a node of this Region. Empty for other peers.
+    pub(super) node_key: Arc<[u8]>,
+}
+
+impl PeerInfo {
+    /// Returns whether the peer claims to be a node, and lacks the registered key that `own` demands.
+    /// A retired node may have issued its certificate.
+    #[must_use]
+    pub fn is_unregistered_node(&self, own: &Node<RealEnv>) -> bool {
+        match self.identity {
+            PeerIdentity::Node(node) | PeerIdentity::JoiningNode(node) => {
+                is_accepted(own, node, &self.node_key) != Some(true)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Returns whether `own` accepts a key as that of `node`, or `None` if it needs a registration and has none.
+pub(super) fn is_accepted(own: &Node<RealEnv>, node: NodeId, key: &[u8]) -> Option<bool> {
+    if !own.state().checks_node_keys(own.id()) {
+        return Some(true);
+    }
+    Some(match own.key_of(node)? {
+        NodeKey::Certified(it) => is_serial_of(&it.serial, &Subject::Node(node), key, it.not_after),
+        NodeKey::Invited(known) => known == fingerprint(key),
+    })
+}
+
+/// Returns the public key of a chain's first certificate.
+pub(super) fn key_in(chain: Option<&[CertificateDer<'_>]>) -> Arc<[u8]> {
+    let parsed = chain.and_then(<[_]>::first).and_then(|leaf| X509Certificate::from_der(leaf).ok());
+    parsed.map(|(_, leaf)| leaf.public_key().raw.into()).unwrap_or_default()
 }
 
 impl Terminator {

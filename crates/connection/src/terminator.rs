@@ -261,7 +261,18 @@ impl Terminator {
         let identity = chain.map(|(leaf, intermediates)| self.identify(leaf, intermediates));
         match identity {
             Some(PeerIdentity::Node(found) | PeerIdentity::JoiningNode(found)) if found == node => {
-                Ok(stream)
+                // A node that this one does not know yet has its address from a member.
+                let key = crate::identity::key_in(stream.get_ref().1.peer_certificates());
+                match self
+                    .clock
+                    .node()
+                    .and_then(|own| crate::identity::is_accepted(&own, node, &key))
+                {
+                    Some(false) => Err(io::Error::other(format!(
+                        "{host}:{port} lacks the registered key of node {node}"
+                    ))),
+                    _ => Ok(stream),
+                }
             }
             Some(other) => {
                 static LIMIT: LogLimit = LogLimit::new();

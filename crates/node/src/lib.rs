@@ -47,6 +47,7 @@ mod recover_operator;
 pub mod recovery_key;
 mod rehearsal;
 mod resume;
+mod retired;
 mod roots;
 mod server;
 mod setup;

@@ -203,6 +203,7 @@ async fn run_node(
         ),
         RunMode::Setup => None,
     };
+    crate::retired::check(&config.node.data)?;
     crate::data_version::check(&config.node.data).await?;
     let start = match mode {
         RunMode::Serve => match bootstrap::wait(&config, &mut stop).await? {
@@ -336,6 +337,8 @@ async fn run_node(
     }
     kms.certificates
         .set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), reloaded)));
+    let data = config.node.data.clone();
+    kms.cluster.set_eraser(Arc::new(move || crate::retired::erase(&data)));
     kms.start();
     if let Some(development) = development {
         development.start(&kms);

@@ -310,6 +310,17 @@ impl OperatorService for OperatorServiceHandler {
         .await
     }
 
+    async fn retire_node(
+        &self,
+        request: Request<v1::RetireNodeRequest>,
+    ) -> RpcResult<v1::RetireNodeResponse> {
+        let node = request.get_ref().node_id;
+        self.serve(&request, vec![("nodeId", node.to_string())], |call| async move {
+            self.kms.cluster.retire_node(call, node).await.map(|()| v1::RetireNodeResponse {})
+        })
+        .await
+    }
+
     async fn transfer_leadership(
         &self,
         request: Request<v1::TransferLeadershipRequest>,

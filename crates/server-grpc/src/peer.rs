@@ -53,7 +53,12 @@ impl PeerService for PeerServiceHandler {
         if self.node.is_stopped() {
             return Err(Status::unavailable("this node has stopped"));
         }
+        let is_unregistered =
+            request.peer().is_some_and(|peer| peer.is_unregistered_node(&self.node));
         let body = request.into_inner().body;
+        if is_unregistered && !self.node.is_open_to_unregistered(&body) {
+            return reject("the key of this certificate is not registered for its node".to_owned());
+        }
         let body = match from {
             Some(PeerIdentity::Node(node)) => self.node.handle_request(node, body).await,
             Some(PeerIdentity::JoiningNode(node)) => {

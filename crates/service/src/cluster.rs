@@ -11,6 +11,7 @@ pub(crate) mod last_backup;
 pub(crate) mod members;
 mod recovery_key;
 mod rehearsal;
+mod retirement;
 pub(crate) mod root_needs;
 pub(crate) mod roots;
 mod sealing;
@@ -47,6 +48,7 @@ pub struct Cluster<E: Env> {
     voters_change_rounds: AtomicU32,
     /// Removals share this. Between their steps, a node that is still joining must not be added again.
     removals: tokio::sync::RwLock<()>,
+    eraser: std::sync::OnceLock<retirement::Eraser>,
     taking_snapshot: Arc<AtomicBool>,
     /// When this node started, by its own clock, as a stamp.
     started: Timestamp,
@@ -70,6 +72,7 @@ impl<E: Env> Cluster<E> {
             observations: parking_lot::Mutex::default(),
             voters_change_rounds: AtomicU32::new(0),
             removals: tokio::sync::RwLock::default(),
+            eraser: std::sync::OnceLock::new(),
             taking_snapshot: Arc::default(),
             started: Timestamp(state.stamp_at(now).0 - state.clock_offset_ms),
         })

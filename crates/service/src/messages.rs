@@ -48,17 +48,24 @@ pub(crate) enum AppRequest {
     },
     /// Asks what has failed on the receiver.
     Faults(#[serde(with = "keyward_state::codec::Requires::<7>")] ()),
+    /// Asks for the keys of the members.
+    NodeKeys(#[serde(with = "keyward_state::codec::Requires::<12>")] ()),
+    /// Tells a node that has left the Region in this history to erase its data.
+    Erase(#[serde(with = "keyward_state::codec::Requires::<12>")] [u8; 16]),
 }
 
 impl AppRequest {
     /// Returns the action that the sender must be authorized for.
     pub(crate) const fn action(&self) -> PeerAction {
         match self {
-            Self::Hello | Self::Admitted | Self::TrailEnd | Self::Faults(()) => {
-                PeerAction::ReadStatus
-            }
+            Self::Hello
+            | Self::Admitted
+            | Self::TrailEnd
+            | Self::Faults(())
+            | Self::NodeKeys(()) => PeerAction::ReadStatus,
             Self::Reseal { .. } => PeerAction::FetchDomainKeys,
             Self::FlushUsage
+            | Self::Erase(_)
             | Self::Roots(_)
             | Self::Operate { .. }
             | Self::FindRecord { .. }
@@ -109,6 +116,10 @@ pub(crate) enum LeaderCommand {
         material: KeyMaterialId,
         without: Vec<Region>,
     },
+    RetireNode {
+        #[serde(with = "keyward_state::codec::Requires::<12>")]
+        node: NodeId,
+    },
 }
 
 impl LeaderCommand {
@@ -125,6 +136,7 @@ impl LeaderCommand {
             | Self::Admit
             | Self::WaitForChange(_)
             | Self::CompleteRotation { .. } => None,
+            Self::RetireNode { .. } => Some("repeat it, and it says what is left to do"),
             Self::RotateDomainKey => Some(
                 "`keyward cluster status` shows the active domain key. If a new one was created, \
                  it becomes active automatically",
@@ -168,6 +180,11 @@ pub(crate) enum AppResponse {
     UsageFlushed(bool),
     Trail(Result<TrailResponse, KmsError>),
     Faults(#[serde(with = "keyward_state::codec::Requires::<7>")] NodeFaults),
+    NodeKeys(
+        #[serde(with = "keyward_state::codec::Requires::<12>")]
+        std::collections::BTreeMap<NodeId, keyward_state::NodeKey>,
+    ),
+    Erased(#[serde(with = "keyward_state::codec::Requires::<12>")] ()),
 }
 
 /// What has failed on a node, apart from consensus.

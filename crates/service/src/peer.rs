@@ -40,6 +40,10 @@ impl<E: Env> Kms<E> {
                 }
                 Ok(AppResponse::Faults(faults))
             }
+            AppRequest::NodeKeys(()) => Ok(AppResponse::NodeKeys(self.cluster.keys_of_members())),
+            AppRequest::Erase(history) => {
+                self.cluster.erase_own_data(history).await.map(AppResponse::Erased)
+            }
             AppRequest::Admitted => Ok(AppResponse::Admitted(self.links.is_admitted())),
             AppRequest::TrailEnd => Ok(AppResponse::TrailEnd(self.host.audit.next_sequence())),
             AppRequest::FindRecord { request_id, timeout } => {
@@ -106,6 +110,11 @@ impl<E: Env> Kms<E> {
             LeaderCommand::RemoveNode { node } => self
                 .cluster
                 .remove_node_as_leader(node, deadline)
+                .await
+                .map(|()| LeaderResponse::Done),
+            LeaderCommand::RetireNode { node } => self
+                .cluster
+                .retire_node_as_leader(node, deadline)
                 .await
                 .map(|()| LeaderResponse::Done),
             LeaderCommand::Transfer { to } => {

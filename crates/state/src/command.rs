@@ -778,6 +778,12 @@ pub enum Command {
     Backup(#[serde(with = "crate::codec::Requires::<11>")] crate::BackupCommand),
     /// Records a jump of Region time.
     Time(#[serde(with = "crate::codec::Requires::<11>")] crate::TimeCommand),
+    /// Removes the roots of a node that has left and erased its data. The authority stays.
+    RetireNode {
+        /// The node.
+        #[serde(with = "crate::codec::Requires::<12>")]
+        node: NodeId,
+    },
 }
 
 impl Command {

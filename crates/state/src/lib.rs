@@ -52,6 +52,7 @@ mod losses;
 mod mem_store;
 mod multi_region;
 mod named_rows;
+mod node_keys;
 mod receipt;
 mod recovery_key;
 mod region_summary;
@@ -111,6 +112,7 @@ pub use multi_region::{
     MultiRegionKey, OfferId, PeerRegion, PrimaryOffer, Reconciliation, RegionKey, RelatedKey,
     ReplicationState, SharedProperties, Version,
 };
+pub use node_keys::NodeKey;
 pub use receipt::{CallAttempt, CallId, Receipt, Subject};
 pub use recovery_key::RecoveryKey;
 pub use region_summary::RegionSummary;

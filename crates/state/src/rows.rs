@@ -42,6 +42,9 @@ pub struct RegionFacts {
     /// The Region's version.
     #[serde(with = "crate::codec::Since::<4>")]
     pub version: RegionVersion,
+    /// Whether a node has retired that knew the authority's key. Then only registered keys of nodes count.
+    #[serde(with = "crate::codec::Since::<12>")]
+    pub has_retired: bool,
 }
 
 /// A successful cryptographic operation with a key.

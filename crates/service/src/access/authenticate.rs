@@ -259,6 +259,7 @@ mod tests {
     fn an_access_key_identifies_its_own_principal_until_it_is_disabled() {
         let mut state = State::default();
         state.region = Some(Arc::new(RegionFacts {
+            has_retired: false,
             version: keyward_state::RegionVersion::NEWEST,
             region: "eu-west-1".parse().unwrap(),
             region_id: [1; 16],

@@ -15,7 +15,7 @@ impl CommandEvent {
             Command::RemoveRoot { root } => {
                 Self("DeregisterRoot", vec![("rootId", root.to_string())])
             }
-            Command::RemoveNodeRoots { node } => {
+            Command::RemoveNodeRoots { node } | Command::RetireNode { node } => {
                 Self("DeregisterRoot", vec![("nodeId", node.to_string())])
             }
             Command::ActivateDomainKey { domain_key } => {

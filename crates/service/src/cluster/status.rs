@@ -118,7 +118,7 @@ impl<E: Env> Cluster<E> {
     }
 
     /// Returns the faults of a member, or none if its version cannot be asked.
-    async fn faults_of(&self, member: &Member, version: RegionVersion) -> NodeFaults {
+    pub(super) async fn faults_of(&self, member: &Member, version: RegionVersion) -> NodeFaults {
         if member.node == self.host.node.id() {
             return self.own_faults();
         }

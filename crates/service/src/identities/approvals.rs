@@ -77,7 +77,8 @@ const GROUPS: [(&str, &[&str]); 4] = [
 ];
 /// The RPCs with which one operator could become a second person, get a node's power, destroy a
 /// key, revive what has expired, or make backups useless.
-const ALWAYS: [&str; 18] = [
+const ALWAYS: [&str; 19] = [
+    "RetireNode",
     "ResetTime",
     "ConfirmDeletions",
     "RegisterHsm",

@@ -74,6 +74,7 @@ impl Tx<'_> {
         self.put_region(RegionFacts {
             ca_certificate: certificate.to_vec(),
             ca_private_key: private_key.clone(),
+            has_retired: false,
             ..RegionFacts::clone(&facts)
         });
         DONE

@@ -130,6 +130,7 @@ mod tests {
 
     fn initialized() -> State {
         let facts = RegionFacts {
+            has_retired: false,
             region: "eu-west-1".parse().expect("a Region"),
             region_id: [1; 16],
             initialized: Timestamp(0),

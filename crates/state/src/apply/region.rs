@@ -45,6 +45,7 @@ impl Tx<'_> {
             ca_private_key: initialization.ca_private_key.clone(),
             active_domain_key: initialization.domain_key.id,
             version: initialization.version,
+            has_retired: false,
         });
         if let Some(public_key) = &initialization.recovery_key {
             self.set_recovery_key(public_key, &initialization.ca_certificate)?;
@@ -251,6 +252,16 @@ impl Tx<'_> {
             self.delete_root(&root);
         }
         self.remove_node_certificate(node);
+        DONE
+    }
+
+    pub(super) fn retire_node(&mut self, node: NodeId) -> Outcome {
+        self.remove_node_roots(node)?;
+        // The node knew their ids.
+        self.remove_invitations(|one| one.used_by_address.is_none() || one.node == node);
+        if let Some(facts) = self.state.region.clone() {
+            self.put_region(RegionFacts { has_retired: true, ..RegionFacts::clone(&facts) });
+        }
         DONE
     }
 

@@ -23,7 +23,7 @@ const NEW_MATERIAL: [&str; 3] = ["RotateKey", "RotateKeyOnDemand", "ImportKeyMat
 const OUT_OF_USE: [&str; 3] = ["DeleteKey", "DisableKey", "ScheduleKeyDeletion"];
 
 /// The events of KMS and of operators that can take access away.
-const RESTRICTIONS: [&str; 23] = [
+const RESTRICTIONS: [&str; 24] = [
     "DeleteAccessKey",
     "DeleteAlias",
     "DeleteImportedKeyMaterial",
@@ -35,6 +35,7 @@ const RESTRICTIONS: [&str; 23] = [
     "RemoveAuthority",
     "RemoveHsm",
     "RemoveNode",
+    "RetireNode",
     "RemoveRecoveryKey",
     "ReplaceSecrets",
     "RetireGrant",

@@ -1,0 +1,39 @@
+//! What consensus contributes to the retirement of nodes (`docs/decisions/0039-retired-nodes.md`).
+
+use keyward_state::NodeKey;
+
+use super::*;
+
+impl<E: Env> Node<E> {
+    /// Returns what identifies the public key of another node.
+    #[must_use]
+    pub fn key_of(&self, node: NodeId) -> Option<NodeKey> {
+        self.state().node_key(node).or_else(|| self.reported_keys.lock().get(&node).cloned())
+    }
+
+    /// Notes the keys that a member has reported. Their nodes may have joined while this one was away.
+    pub fn add_reported_keys(&self, keys: BTreeMap<NodeId, NodeKey>) {
+        self.reported_keys.lock().extend(keys);
+    }
+
+    /// Returns whether a node without a registered key may send a request. These are the ones by which
+    /// a removed node learns of its removal, and two copies of a Region notice each other.
+    #[must_use]
+    pub fn is_open_to_unregistered(&self, body: &[u8]) -> bool {
+        matches!(
+            codec::decode::<PeerRequest<E>>(body),
+            Ok(PeerRequest::Status
+                | PeerRequest::CheckDisk { .. }
+                | PeerRequest::RejectLostNode { .. })
+        )
+    }
+
+    /// Ends this node's part in consensus, without a write to its stores.
+    pub fn retire(&self) {
+        self.disks.exclude(Exclusion::Rejected(format!(
+            "node {} has retired, and has erased its data",
+            self.id()
+        )));
+        self.leases.disable();
+    }
+}
