@@ -464,6 +464,7 @@ def cluster(k: Shell) -> None:
                     cluster transfer --to 1
                     cluster rotate-domain-key
                     cluster reset-time
+                    audit prune --keep-days 1
                     snapshot save snapshot
                 """)
                 roots(k)

@@ -3,6 +3,7 @@
 mod cloudtrail;
 pub mod coverage;
 mod export;
+mod prune;
 mod query;
 pub mod remote;
 mod signing;
@@ -70,6 +71,9 @@ pub enum AuditCommand {
   keyward audit export --out november --signing-key audit.key --since 2026-11-01 --until 2026-12-01
   keyward audit export --out node-2 --signing-key audit.key --directory copy")]
     Export(export::ExportArgs),
+    /// Remove the oldest records of the nodes whose disks are nearly full (operators only)
+    #[command(after_help = "Example:\n  keyward audit prune --keep-days 1")]
+    Prune(prune::PruneArgs),
 }
 
 /// The times of the selected records.
@@ -271,6 +275,7 @@ pub async fn audit(connect: &ConnectArgs, command: AuditCommand) -> Result<(), F
         AuditCommand::Query(args) => query::query(connect, args).await,
         AuditCommand::Verify(args) => verify::verify(connect, args).await,
         AuditCommand::Heads(args) => verify::save_heads(connect, args).await,
+        AuditCommand::Prune(args) => prune::prune(connect, args).await,
         AuditCommand::Export(args) => export::export(connect, args).await,
         AuditCommand::Tail { location, matching } => {
             let directory = match location.directory {

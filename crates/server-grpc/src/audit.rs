@@ -96,6 +96,26 @@ impl AuditService for AuditServiceHandler {
             .await
     }
 
+    async fn prune_audit_trail(
+        &self,
+        request: Request<v1::PruneAuditTrailRequest>,
+    ) -> RpcResult<v1::PruneAuditTrailResponse> {
+        let v1::PruneAuditTrailRequest { node_id, keep_days, without_backup } = *request.get_ref();
+        let parameters = vec![
+            ("nodeId", node_id.to_string()),
+            ("keepDays", keep_days.to_string()),
+            ("withoutBackup", without_backup.to_string()),
+        ];
+        self.0
+            .serve(&request, parameters, |call| async move {
+                let pruning = keyward_service::Pruning { keep_days, without_backup };
+                let removed_records =
+                    self.0.kms.trails.prune_audit_trail(call, node_id, pruning).await?;
+                Ok(v1::PruneAuditTrailResponse { removed_records })
+            })
+            .await
+    }
+
     async fn verify_audit_trail(
         &self,
         request: Request<v1::VerifyAuditTrailRequest>,

@@ -20,7 +20,7 @@ use unreported::Unreported;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const IN_RESERVE: &str = "only the reserve for operators and backups is left of its disk: enlarge the disk, or \
-                          lower audit.keep_bytes and restart the node";
+                          run `keyward audit prune`";
 
 /// The origin and the id of a call.
 #[derive(Clone, Debug, Default)]
@@ -117,9 +117,7 @@ impl Audit {
     #[must_use]
     pub fn failing(&self) -> Option<String> {
         match self.trail.as_ref()?.health() {
-            Health::Healthy => {
-                self.is_in_reserve.load(Ordering::Relaxed).then(|| IN_RESERVE.to_owned())
-            }
+            Health::Healthy => self.is_in_reserve().then(|| IN_RESERVE.to_owned()),
             Health::Failing { reason, .. } => Some(reason.to_string()),
         }
     }
@@ -161,9 +159,13 @@ impl Audit {
         self.is_in_reserve.store(is_in_reserve, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_in_reserve(&self) -> bool {
+        self.is_in_reserve.load(Ordering::Relaxed)
+    }
+
     /// Like [`Self::check`], for a call that may not use the reserve.
     pub(crate) fn check_with_reserve(&self) -> Result<(), KmsError> {
-        if self.is_in_reserve.load(Ordering::Relaxed) {
+        if self.is_in_reserve() {
             let why =
                 format!("this node cannot write its audit trail: {IN_RESERVE}; try another node");
             return Err(KmsError::new(ErrorCode::DependencyTimeoutException, why));

@@ -90,6 +90,7 @@ pub use links::forwarding::ForwardedHandler;
 pub use links::trust::{ExposedAccessKeys, parse_link_trust};
 pub use links::{Decision, LinkInfo, PeerBundle, RegionDelays, RegionLinks, RegionsStatus};
 pub use messages::NodeFaults;
+pub use messages::Pruning;
 pub use messages::roots::{RootCommand, RootInfo, RootResponse, RootShare, ShareState};
 pub use multiplex::{Multiplex, STREAM_CALLS_MAX, StreamCall};
 pub use pipeline::failed_authentication::AUTHENTICATION_FAILURES;

@@ -205,6 +205,16 @@ pub(crate) enum TrailRequest {
     Query(Box<Filter>),
     Verify(Box<Verification>),
     QueryByToken(#[serde(with = "keyward_state::codec::Requires::<8>")] Box<(Filter, TokenFilter)>),
+    Prune(#[serde(with = "keyward_state::codec::Requires::<12>")] Pruning),
+}
+
+/// Which audit records may be removed.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Pruning {
+    /// Younger records stay.
+    pub keep_days: u32,
+    /// Whether records may go that no backup job has copied.
+    pub without_backup: bool,
 }
 
 /// A response to a [`TrailRequest`]. Serialized by position.
@@ -212,6 +222,7 @@ pub(crate) enum TrailRequest {
 pub(crate) enum TrailResponse {
     Page(RecordPage),
     Verified(Box<Verification>),
+    Pruned(#[serde(with = "keyward_state::codec::Requires::<12>")] Option<u64>),
 }
 
 /// The part of [`RegionsStatus`] that only the leader knows, for one link. [`LinkStatus`] explains

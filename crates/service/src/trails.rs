@@ -4,6 +4,7 @@ mod authors;
 pub(crate) mod commits;
 pub(crate) mod events;
 pub(crate) mod queries;
+mod removal;
 
 use std::sync::Arc;
 

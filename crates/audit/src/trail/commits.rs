@@ -72,7 +72,12 @@ impl Trail {
 
     /// Returns the sequence number at which the oldest segment begins. Blocks on the disk.
     pub fn oldest(&self) -> Result<u64, ReadError> {
-        Ok(list(&*self.0.files, &self.0.config.dir)?.first().copied().unwrap_or(self.0.opened_at))
+        Ok(self.segments()?.first().copied().unwrap_or(self.0.opened_at))
+    }
+
+    /// Returns the sequence number at which each segment begins, in order. Blocks on the disk.
+    pub fn segments(&self) -> Result<Vec<u64>, ReadError> {
+        list(&*self.0.files, &self.0.config.dir)
     }
 
     /// Returns true if the segment with this head is intact and matches it. Blocks on the disk.

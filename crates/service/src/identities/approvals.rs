@@ -76,8 +76,9 @@ const GROUPS: [(&str, &[&str]); 4] = [
     ("Restore", &["AdmitRegion", "Reconcile"]),
 ];
 /// The RPCs with which one operator could become a second person, get a node's power, destroy a
-/// key, revive what has expired, or make backups useless.
-const ALWAYS: [&str; 19] = [
+/// key or a record, revive what has expired, or make backups useless.
+const ALWAYS: [&str; 20] = [
+    "PruneAuditTrail",
     "RetireNode",
     "ResetTime",
     "ConfirmDeletions",

@@ -22,9 +22,6 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(750);
 /// Time between two checks for a lease, while the node has none.
 const LEASE_INTERVAL: Duration = Duration::from_millis(100);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How far the node that dates a backup can be ahead of the log. While Region time stands still, later
-/// heads would otherwise count as copied.
-const NODE_AHEAD_MS: i64 = 10_000;
 /// How long a node that stops tries to commit.
 const STOP_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -34,7 +31,7 @@ pub(crate) struct ChainProgress {
     oldest: u64,
     /// The sequence numbers of committed heads that the files do not match.
     unmatched: Vec<u64>,
-    broken: bool,
+    pub(super) broken: bool,
     committed: TrailCheckpoint,
     /// [`AuditCommit::adopted_calls`].
     adopted_calls: Option<(Timestamp, Timestamp)>,
@@ -100,31 +97,6 @@ impl<E: Env> Trails<E> {
         let Some(trail) = &self.host.audit.trail else { return 0 };
         let covered = self.chain.lock().as_ref().map(|progress| progress.committed.head.sequence);
         (trail.next_sequence() - 1).saturating_sub(covered.unwrap_or(trail.opened_at() - 1))
-    }
-
-    /// Lets the trail remove the segments that are older than its retention.
-    pub fn expire_old(&self) {
-        if let Some(trail) = &self.host.audit.trail {
-            trail.expire_by(self.host.node.witnessed_time());
-        }
-    }
-
-    /// Removes the segments that a backup job has copied, once they are `days` old. The age comes from the
-    /// committed heads, so neither a job nor this node's clock can shorten it.
-    pub fn release_backed_up(&self, days: u32) {
-        let (node, trail) = (&self.host.node, self.host.audit.trail.as_ref());
-        let (Ok(state), Some(trail)) = (node.admit_now(), trail) else { return };
-        let copied = state.last_backup.as_ref().and_then(|last| last.audit_copied);
-        let is_due = |head: &&AuditHead| {
-            Some(Timestamp(head.committed.0 + NODE_AHEAD_MS)) < copied
-                && head.committed.plus_days(days) <= state.clock.witnessed(state.date())
-        };
-        // A trail that contradicts its heads is evidence, and their numbers may name other records.
-        let is_intact = self.chain.lock().as_ref().is_some_and(|progress| !progress.broken);
-        let chain = state.audit_chains.get(&node.id()).filter(|_| is_intact);
-        if let Some(head) = chain.and_then(|chain| chain.heads.iter().rfind(is_due)) {
-            trail.release_before(head.sequence + 1);
-        }
     }
 
     /// Commits new heads until the node stops. This is a task of its own, because a round of

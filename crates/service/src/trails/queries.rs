@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyward_audit::{CommittedHeads, Filter, RecordPage, Verification};
+use keyward_audit::{CommittedHeads, Filter, ReadError, RecordPage, Trail, Verification};
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
 use keyward_state::{RegionVersion, State};
@@ -48,7 +48,7 @@ fn known_trail(state: &State, node: NodeId, is_member: bool) -> KnownTrail {
     }
 }
 
-fn wrong_response(node: NodeId) -> KmsError {
+pub(super) fn wrong_response(node: NodeId) -> KmsError {
     internal_error("a node's response does not match the request", &node)
 }
 
@@ -82,7 +82,7 @@ impl<E: Env> Trails<E> {
         };
         match self.read_trail(node, request, self.host.remaining(call.deadline)).await? {
             TrailResponse::Page(page) => Ok(page),
-            TrailResponse::Verified(_) => Err(wrong_response(node)),
+            _ => Err(wrong_response(node)),
         }
     }
 
@@ -111,11 +111,11 @@ impl<E: Env> Trails<E> {
         {
             TrailResponse::Verified(result) => serde_json::to_string(&result)
                 .map_err(|error| internal_error("failed to encode a verification", &error)),
-            TrailResponse::Page(_) => Err(wrong_response(node)),
+            _ => Err(wrong_response(node)),
         }
     }
 
-    async fn read_trail(
+    pub(super) async fn read_trail(
         &self,
         node: NodeId,
         request: TrailRequest,
@@ -146,29 +146,40 @@ impl<E: Env> Trails<E> {
         request: TrailRequest,
         timeout: Duration,
     ) -> Result<TrailResponse, KmsError> {
+        let filter = match request {
+            TrailRequest::Query(filter) => *filter,
+            TrailRequest::QueryByToken(both) => Filter { token: both.1, ..both.0 },
+            TrailRequest::Verify(mut check) => {
+                let verified = self.read_files(timeout, |trail, goes_on| {
+                    trail.verify(&mut check, goes_on).map(|()| check)
+                });
+                return verified.await.map(TrailResponse::Verified);
+            }
+            TrailRequest::Prune(pruning) => {
+                let deadline = self.host.boot_now() + keyward_model::limits::working_time(timeout);
+                return self.prune_own_trail(pruning, deadline).await.map(TrailResponse::Pruned);
+            }
+        };
+        let mut page =
+            self.read_files(timeout, move |trail, goes_on| trail.query(&filter, goes_on)).await?;
+        let alarm = "the trail does not match its committed heads";
+        page.damage.extend(self.is_chain_broken().then(|| alarm.to_owned()));
+        Ok(TrailResponse::Page(page))
+    }
+
+    async fn read_files<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        read: impl FnOnce(&Trail, &dyn Fn() -> bool) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, KmsError> {
         let trail = self.host.audit.trail.clone();
         let trail =
             trail.ok_or_else(|| invalid_state("this node has no audit trail".to_owned()))?;
-        let (env, broken) = (self.host.env().clone(), self.is_chain_broken());
-        let began = env.boot_now();
+        let (env, began) = (self.host.env().clone(), self.host.boot_now());
         self.searches
             .search(crate::searches::Searcher::Operator, began + timeout, move || {
-                let goes_on = || env.boot_now() < began + READ_TIME;
-                let query = |filter: Filter| {
-                    trail.query(&filter, &goes_on).map(|mut page| {
-                        let alarm = "the trail does not match its committed heads";
-                        page.damage.extend(broken.then(|| alarm.to_owned()));
-                        TrailResponse::Page(page)
-                    })
-                };
-                let response = match request {
-                    TrailRequest::Query(filter) => query(*filter),
-                    TrailRequest::QueryByToken(both) => query(Filter { token: both.1, ..both.0 }),
-                    TrailRequest::Verify(mut check) => {
-                        trail.verify(&mut check, &goes_on).map(|()| TrailResponse::Verified(check))
-                    }
-                };
-                response.map_err(|error| invalid_state(format!("{error}: check the node's disk")))
+                let result = read(&trail, &|| env.boot_now() < began + READ_TIME);
+                result.map_err(|error| invalid_state(format!("{error}: check the node's disk")))
             })
             .await
     }

@@ -1,0 +1,61 @@
+//! `keyward audit prune`: frees the disks that audit trails have filled.
+
+use clap::Args;
+use keyward_client::Retry;
+use keyward_console::output::{errln, print_list};
+use keyward_console::{ConnectArgs, Failure};
+use keyward_model::NodeId;
+use keyward_proto::v1;
+use serde_json::json;
+
+use super::remote::RegionHeads;
+
+/// The options of `keyward audit prune`.
+#[derive(Args)]
+pub struct PruneArgs {
+    /// Keep the records of so many days. With 0, little more than the current file stays
+    #[arg(long, value_name = "DAYS")]
+    keep_days: u32,
+    /// Also remove records that no backup job has copied. They are then lost
+    #[arg(long)]
+    without_backup: bool,
+    /// Only this node; can be repeated [default: all members]
+    #[arg(long, value_name = "ID")]
+    node: Vec<NodeId>,
+}
+
+pub async fn prune(connect: &ConnectArgs, args: PruneArgs) -> Result<(), Failure> {
+    let (client, PruneArgs { keep_days, without_backup, node }) = (connect.operator()?, args);
+    let (mut rows, mut failures) = (Vec::new(), Vec::new());
+    for node_id in RegionHeads::fetch(&client).await?.select(&node) {
+        let request = v1::PruneAuditTrailRequest { node_id, keep_days, without_backup };
+        let pruned = client.audit(Retry::IfUnsent, request, |mut c, r| async move {
+            c.prune_audit_trail(r).await
+        });
+        match pruned.await.map(|response| response.removed_records) {
+            Ok(Some(0)) => failures.push(
+                Failure::new(format!(
+                    "the disk of node {node_id} is nearly full, and none of its files may go"
+                ))
+                .next(match without_backup {
+                    true => "lower --keep-days, or enlarge the disk",
+                    false => {
+                        "run `keyward backup run` first, lower --keep-days, or enlarge the disk"
+                    }
+                }),
+            ),
+            Ok(removed) => rows.push(vec![
+                json!(node_id),
+                json!(removed.is_some()),
+                json!(removed.unwrap_or(0)),
+            ]),
+            Err(error) => failures.push(Failure::from(error).about(format_args!("node {node_id}"))),
+        }
+    }
+    if !rows.is_empty() {
+        print_list(connect.output, "Nodes", &["Node", "WasNearlyFull", "RemovedRecords"], &rows);
+    }
+    let last = failures.pop();
+    failures.iter().for_each(|failure| errln!("error: {failure}"));
+    last.map_or(Ok(()), Err)
+}

@@ -1,0 +1,113 @@
+//! Decides which old audit segments may go: by their age, after a backup, or at an operator's word.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_env::Env;
+use keyward_model::{KmsError, NodeId, Timestamp};
+use keyward_state::{AuditHead, RegionVersion, State};
+
+use super::Trails;
+use crate::access::call::OperatorCall;
+use crate::errors::{internal_error, invalid_state};
+use crate::messages::{Pruning, TrailRequest, TrailResponse};
+
+/// How far the node that dates a backup can be ahead of the log. While Region time stands still, later
+/// heads would otherwise count as copied.
+const NODE_AHEAD_MS: i64 = 10_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const KEEP_DAYS_MAX: u32 = 36_500;
+
+impl<E: Env> Trails<E> {
+    /// Lets the trail remove the segments that are older than its retention.
+    pub fn expire_old(&self) {
+        if let Some(trail) = &self.host.audit.trail {
+            trail.expire_by(self.host.node.witnessed_time());
+        }
+    }
+
+    /// Removes the segments that a backup job has copied, once they are `keep_days` old.
+    pub fn release_backed_up(&self, keep_days: u32) {
+        if let (Ok(state), Some(trail)) = (self.host.node.admit_now(), &self.host.audit.trail)
+            && let Some(first) =
+                self.first_kept(&state, Pruning { keep_days, without_backup: false })
+        {
+            trail.release_before(first);
+        }
+    }
+
+    /// Returns the oldest record that must stay, if any may go. The age comes from the committed heads,
+    /// so neither a job nor this node's clock can shorten it.
+    fn first_kept(&self, state: &State, pruning: Pruning) -> Option<u64> {
+        let copied = state.last_backup.as_ref().and_then(|last| last.audit_copied);
+        let is_due = |head: &&AuditHead| {
+            (pruning.without_backup || Some(Timestamp(head.committed.0 + NODE_AHEAD_MS)) < copied)
+                && head.committed.plus_days(pruning.keep_days)
+                    <= state.clock.witnessed(state.date())
+        };
+        // A trail that contradicts its heads is evidence, and their numbers may name other records.
+        let is_intact = self.chain.lock().as_ref().is_some_and(|progress| !progress.broken);
+        let chain = state.audit_chains.get(&self.host.node.id()).filter(|_| is_intact)?;
+        Some(chain.heads.iter().rfind(is_due)?.sequence + 1)
+    }
+
+    /// Removes old segments of a member whose disk is nearly full. Returns the number of their records,
+    /// or `None` if the disk has room.
+    pub async fn prune_audit_trail(
+        &self,
+        call: OperatorCall,
+        node: NodeId,
+        pruning: Pruning,
+    ) -> Result<Option<u64>, KmsError> {
+        call.state.version().require(RegionVersion::RETIREMENT, "pruning an audit trail")?;
+        if pruning.keep_days > KEEP_DAYS_MAX {
+            return Err(KmsError::validation(format!("KeepDays must be at most {KEEP_DAYS_MAX}")));
+        }
+        self.host.announce_change(call.deadline).await?;
+        match self
+            .read_trail(node, TrailRequest::Prune(pruning), self.host.remaining(call.deadline))
+            .await?
+        {
+            TrailResponse::Pruned(records) => Ok(records),
+            _ => Err(super::queries::wrong_response(node)),
+        }
+    }
+
+    pub(super) async fn prune_own_trail(
+        &self,
+        pruning: Pruning,
+        deadline: Duration,
+    ) -> Result<Option<u64>, KmsError> {
+        let (host, env) = (&self.host, self.host.env());
+        // Otherwise operators could erase their own records whenever they like.
+        let Some(trail) = host.audit.trail.as_ref().filter(|_| host.audit.is_in_reserve()) else {
+            return Ok(None);
+        };
+        if self.is_chain_broken() {
+            return Err(invalid_state(
+                "its trail contradicts its committed heads, and so is evidence: enlarge its disk"
+                    .to_owned(),
+            ));
+        }
+        let segments = || async {
+            let trail = Arc::clone(trail);
+            let listed = env.blocking(move || trail.segments()).await;
+            listed.map_err(|error| internal_error("failed to list the audit trail", &error))
+        };
+        let first = self.first_kept(&*host.admit(deadline).await?, pruning);
+        let before = segments().await?;
+        let Some(&kept) = before.iter().rfind(|begins| Some(**begins) <= first) else {
+            return Ok(Some(0));
+        };
+        trail.release_before(kept);
+        while segments().await?.first().is_some_and(|oldest| *oldest < kept) {
+            if host.remaining(deadline).is_zero() {
+                return Err(KmsError::unknown_outcome(
+                    "the removal goes on: see `keyward cluster status --check`",
+                ));
+            }
+            env.sleep(POLL_INTERVAL).await;
+        }
+        Ok(Some(kept - before[0]))
+    }
+}
