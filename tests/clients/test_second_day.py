@@ -76,7 +76,7 @@ def test_a_node_returns_once_its_mistyped_address_is_corrected(binary, tmp_path)
 def small_disk(tmp_path):
     disk = tmp_path / "disk"
     disk.mkdir()
-    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m,mode=700", "tmpfs", disk], check=False).returncode:
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=600m,mode=700", "tmpfs", disk], check=False).returncode:
         pytest.skip("mounting needs root")
     yield disk
     run("umount", "--lazy", disk)
@@ -106,6 +106,41 @@ def test_nodes_on_nearly_full_disks_start_and_serve_operators(binary, tmp_path, 
         for filler in small_disk.glob("*.filler"):
             filler.unlink()
         wait_until(lambda: succeeds(lambda: kms.encrypt(KeyId=key, Plaintext=b"secret")))
+
+
+def test_nodes_start_on_disks_that_another_program_has_filled(binary, tmp_path, small_disk):
+    with production.Region(binary, small_disk) as region:
+        wait_until(lambda: len(list(small_disk.glob("*/data/ballast-2"))) == 3)
+        for node in region.nodes:
+            node.stop()
+            node.log = tmp_path / node.log.name
+        with pytest.raises(AssertionError, match="No space left"):
+            run("dd", "if=/dev/zero", f"of={small_disk}/filler", "bs=1M")
+        for node in region.nodes:
+            node.start()
+        wait_until(lambda: all("the node is up" in node.log.read_text() for node in region.nodes))
+        region.operator("snapshot", "save", tmp_path / "snapshot")
+        region.operator("audit", "verify")
+        (small_disk / "filler").unlink()
+        for node in region.nodes:
+            node.wait_ready()
+
+
+def test_an_operator_prunes_only_full_disks_and_no_only_copy_by_default(binary, tmp_path):
+    def prune(*options):
+        return [node["RemovedRecords"] > 0 for node in region.operator("audit", "prune", *options)["Nodes"]]
+
+    with production.Region(binary, tmp_path) as region:
+        full = region.nodes[1]
+        full.stop()
+        full.start(KEYWARD_AUDIT_RESERVE_BYTES=str(1 << 60))
+        wait_until(lambda: "audit prune" in full.log.read_text())
+        for options in (["--keep-days=0"], ["--keep-days=1", "--without-backup"]):
+            with pytest.raises(AssertionError, match="node 2 is nearly full, and none of its files may go"):
+                prune(*options)
+        assert prune("--keep-days=0", "--without-backup") == [False, True, False]
+        assert not any(full.directory.glob("data/audit/audit-*00000001.jsonl*"))
+        region.operator("audit", "verify")
 
 
 def test_segments_go_only_once_they_are_old_and_in_a_backup(binary, tmp_path):

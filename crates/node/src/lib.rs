@@ -46,6 +46,7 @@ mod recover;
 mod recover_operator;
 pub mod recovery_key;
 mod rehearsal;
+mod reserve;
 mod resume;
 mod retired;
 mod roots;

@@ -204,6 +204,7 @@ async fn run_node(
         RunMode::Setup => None,
     };
     crate::retired::check(&config.node.data)?;
+    crate::reserve::make_room(&config);
     crate::data_version::check(&config.node.data).await?;
     let start = match mode {
         RunMode::Serve => match bootstrap::wait(&config, &mut stop).await? {
@@ -415,7 +416,7 @@ async fn register_queued_operator(kms: Arc<Kms<RealEnv>>, data: PathBuf) {
 /// Opens the audit trail. A node must not start without one.
 async fn open_trail(config: &Config, id: NodeId) -> Result<Audit, Failure> {
     let trail_config = TrailConfig {
-        segment_bytes: config.audit.segment_bytes,
+        segment_bytes: crate::reserve::segment_bytes(config),
         sync: config.audit.sync,
         compress: config.audit.compress,
         budget_bytes: config.audit.budget_bytes,

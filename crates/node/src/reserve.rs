@@ -1,0 +1,94 @@
+//! The disk space that lets a node start, and serve operators, when its disk is full.
+//!
+//! The node itself leaves a *reserve* free. Other programs do not, so it also allocates *ballast*: two
+//! files that it deletes when it needs their space. A program that keeps writing takes that space too,
+//! so only a start deletes the second one.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+
+use crate::config::Config;
+
+/// Room for a new segment and its ring, a compaction, and a snapshot.
+const RESERVE_BYTES: u64 = 512 << 20;
+/// A disk with more free space than so many reserves needs no ballast yet.
+const AMPLE_RESERVES: u64 = 16;
+const BALLAST: [&str; 2] = ["ballast-1", "ballast-2"];
+
+/// The space on the disk of a directory, in bytes.
+struct Space {
+    free: u64,
+    reserve: u64,
+}
+
+impl Space {
+    /// The stores and the trail report a directory that cannot be used.
+    fn of(directory: &Path, config: &Config) -> Option<Self> {
+        let disk = statvfs(directory).ok()?;
+        let [size, free] =
+            [disk.f_blocks, disk.f_bavail].map(|it| it.saturating_mul(disk.f_frsize));
+        Some(Self {
+            free,
+            reserve: config.audit.reserve_bytes.unwrap_or(RESERVE_BYTES.min(size / 4)),
+        })
+    }
+
+    const fn ballast(&self) -> u64 {
+        self.reserve / 4
+    }
+}
+
+/// Returns one directory on each disk of the node.
+fn disks(config: &Config) -> impl Iterator<Item = (Space, PathBuf)> {
+    let mut directories = vec![config.node.data.clone(), config.audit_directory()];
+    directories.dedup_by_key(|directory| fs::metadata(directory).map(|it| it.dev()).ok());
+    directories
+        .into_iter()
+        .filter_map(|directory| Some((Space::of(&directory, config)?, directory)))
+}
+
+fn release(file: &Path) {
+    if fs::remove_file(file).is_ok() {
+        tracing::warn!(file = %file.display(), "the disk is full, so this node uses the space of its ballast");
+    }
+}
+
+/// Frees the ballast on full disks, for a start. Blocks.
+pub(crate) fn make_room(config: &Config) {
+    for (_, directory) in disks(config).filter(|(space, _)| space.free < 2 * space.ballast()) {
+        BALLAST.iter().for_each(|name| release(&directory.join(name)));
+    }
+}
+
+/// Returns a size for audit segments with which the node can start. Blocks.
+pub(crate) fn segment_bytes(config: &Config) -> u64 {
+    let short = Space::of(&config.audit_directory(), config).filter(|it| it.free < it.reserve);
+    config.audit.segment_bytes.min(short.map_or(u64::MAX, |space| (space.free / 8).max(1 << 20)))
+}
+
+/// Allocates or frees ballast. Returns whether only the reserve is left of the audit trail's disk. Blocks.
+pub(crate) fn maintain(config: &Config) -> bool {
+    for (space, directory) in disks(config) {
+        let files = BALLAST.map(|name| directory.join(name));
+        let useful = space.reserve.saturating_add(space.ballast())
+            ..space.reserve.saturating_mul(AMPLE_RESERVES);
+        if space.free < space.ballast() {
+            release(&files[0]);
+        } else if useful.contains(&space.free)
+            && let Some(path) = files.iter().rfind(|file| {
+                !fs::metadata(file).is_ok_and(|it| it.blocks() * 512 >= space.ballast())
+            })
+        {
+            // The file stays empty, so a copy of the directory does not grow.
+            let allocate =
+                |file| Ok(fallocate(file, FallocateFlags::KEEP_SIZE, 0, space.ballast())?);
+            if let Err(error) = fs::File::create(path).and_then(allocate) {
+                tracing::debug!(%error, "failed to allocate ballast");
+            }
+        }
+    }
+    Space::of(&config.audit_directory(), config).is_some_and(|space| space.free < space.reserve)
+}
