@@ -91,7 +91,7 @@ impl Compute {
     ) -> Result<Option<Generated>, KmsError> {
         let left = order.deadline.saturating_sub(env.boot_now());
         match RSA_SPECS.iter().position(|rsa| *rsa == spec) {
-            Some(size) => Ok(env.timeout(left, self.rsa_keys[size].take(env, order.payer)).await),
+            Some(size) => self.rsa_keys[size].take_within(env, order.payer, left).await,
             None => self.run(env, order, spec, generator(env, spec)).await.map(Some),
         }
     }

@@ -18,6 +18,7 @@ use crate::issuers::Issuers;
 use crate::key_stores::KeyStores;
 use crate::keys::Keys;
 use crate::links::RegionLinks;
+use crate::pipeline::change_queue::ChangeQueue;
 use crate::pipeline::load::InFlight;
 use crate::pipeline::metrics::CallMetrics;
 use crate::quota::Quotas;
@@ -44,6 +45,7 @@ pub struct Kms<E: Env> {
     pub usage: Arc<Usage<E>>,
     pub(crate) analyses: Arc<Analyses<E>>,
     pub(crate) in_flight: InFlight,
+    pub(crate) changes: ChangeQueue,
     pub(crate) metrics: CallMetrics,
     /// Whether the node serves calls. Otherwise it runs only to join the Region.
     pub(crate) serve: bool,
@@ -88,6 +90,7 @@ impl<E: Env> Kms<E> {
                 usage,
                 trails,
                 in_flight: InFlight::default(),
+                changes: ChangeQueue::default(),
                 metrics: CallMetrics::default(),
                 serve,
                 stopping: AtomicBool::new(false),

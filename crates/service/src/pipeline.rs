@@ -2,6 +2,7 @@
 //! steps, in order. A [`Kind`] of call says what a step means for it.
 
 pub(crate) mod action_call;
+pub(crate) mod change_queue;
 pub(crate) mod failed_authentication;
 pub(crate) mod kms_call;
 pub(crate) mod load;
@@ -237,6 +238,12 @@ async fn under_lease<E: Env, K: Kind<E>>(
                 (attempt.invocation, attempt.state) = (Some(invocation), state);
             }
             let permit = call.authorize(attempt).await?;
+            // Load shedding of changes, before one uses up its approval.
+            let queued = caller.filter(|_| changes && attempt.receipt().is_none());
+            let enter = |it: &Caller| {
+                kms.changes.enter((it.payer, name.index()), deadline, || host.boot_now())
+            };
+            let _queued = queued.map(enter).transpose()?;
             progress.permit(attempt.identity.as_ref());
             let has_author =
                 changes && lease.is_some() && state.version() >= RegionVersion::JOURNAL;

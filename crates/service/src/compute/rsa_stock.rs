@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::Env;
-use keyward_model::AccountId;
+use keyward_model::{AccountId, KmsError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::backlog::{Backlog, WorkKind};
 use super::queues::Pool;
 
 /// The keys that are kept of a size that no call has needed yet.
@@ -21,6 +22,8 @@ const KEYS_IN_USE: usize = 8;
 const HURRY_AFTER: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1500)];
 /// The same time while no call waits, so that the stock also fills on a host that is never idle.
 const REFILL_HURRY_AFTER: Duration = Duration::from_secs(10);
+
+const WORK: WorkKind = ("Generate", "RSA");
 
 /// The priority of a thread that generates a key.
 #[derive(Clone, Copy)]
@@ -45,6 +48,7 @@ pub(super) struct Stock<T> {
     added: Notify,
     /// One call waits for the next key. Behind it, accounts take turns.
     queue: Pool,
+    backlog: Backlog,
 }
 
 impl<T: Send + 'static> Stock<T> {
@@ -57,12 +61,27 @@ impl<T: Send + 'static> Stock<T> {
             shelf: Mutex::new(shelf),
             added: Notify::new(),
             queue: Pool::new(1, 1),
+            backlog: Backlog::new(HURRY_AFTER.len()),
         })
+    }
+
+    /// Like [`Self::take`], for at most the time that is `left`. Fails at once if the calls before this one
+    /// should take longer than that.
+    pub(super) async fn take_within(
+        self: &Arc<Self>,
+        env: &impl Env,
+        payer: AccountId,
+        left: Duration,
+    ) -> Result<Option<T>, KmsError> {
+        let is_empty = self.shelf.lock().keys.is_empty();
+        // No key is wasted on a call that has ended, so the estimate needs no margin.
+        let _admitted = is_empty.then(|| self.backlog.admit(payer, WORK, left * 2)).transpose()?;
+        Ok(env.timeout(left, self.take(env, payer)).await)
     }
 
     /// Takes a key, and waits if there is none. If the caller gives up, the work for it goes on, so
     /// a retry makes progress.
-    pub(super) async fn take(self: &Arc<Self>, env: &impl Env, payer: AccountId) -> T {
+    async fn take(self: &Arc<Self>, env: &impl Env, payer: AccountId) -> T {
         let began = env.boot_now();
         let _turn = self.queue.enter(payer).await;
         loop {
@@ -128,7 +147,12 @@ impl<T: Send + 'static> Stock<T> {
                 // A thread of the lowest priority must never hold the lock.
                 let key = match priority {
                     Priority::Idle => own_env.when_idle(generate).await,
-                    Priority::Normal => own_env.blocking(generate).await,
+                    Priority::Normal => {
+                        let began = own_env.boot_now();
+                        let key = own_env.blocking(generate).await;
+                        this.backlog.measure(WORK, own_env.boot_now().saturating_sub(began));
+                        key
+                    }
                 };
                 let mut shelf = this.shelf.lock();
                 shelf.keys.push(key);
@@ -212,6 +236,16 @@ mod tests {
         for _ in 0..KEYS_AT_FIRST {
             assert!(stock.take(&BusyHost, account()).now_or_never().is_some());
         }
+    }
+
+    #[tokio::test]
+    async fn calls_that_would_wait_beyond_their_deadlines_are_throttled_at_once() {
+        let stock = numbers();
+        stock.backlog.measure(WORK, Duration::from_secs(2));
+        let call = |_| Box::pin(stock.take_within(&BusyHost, account(), Duration::from_secs(10)));
+        let mut calls: Vec<_> = (0..30).map(call).collect();
+        let errors = calls.iter_mut().filter_map(|call| Some(call.now_or_never()?.err()?.code));
+        assert_eq!(Vec::from_iter(errors), [keyward_model::ErrorCode::ThrottlingException; 21]);
     }
 
     #[tokio::test]

@@ -18,7 +18,7 @@ pub(crate) enum CallName {
 
 impl CallName {
     /// Returns a number that no other call has.
-    fn index(self) -> Option<usize> {
+    pub(super) fn index(self) -> Option<usize> {
         let (operations, actions) = (Operation::ALL.len(), ACTIONS.len());
         Some(match self {
             Self::Operation(operation) => operation as usize,
