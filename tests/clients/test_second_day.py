@@ -72,6 +72,15 @@ def test_a_node_returns_once_its_mistyped_address_is_corrected(binary, tmp_path)
         wait_until(lambda: wrong not in region.operator_text("cluster", "status"))
 
 
+def test_config_check_compares_the_region_with_the_data_of_a_running_node(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        config = site.node / "keyward.toml"
+        run(binary, "config", "check", "--config", config)
+        config.write_text(config.read_text().replace(f'region = "{REGION}"', f'region = "{OTHER_REGION}"'))
+        with pytest.raises(AssertionError, match=f"belongs to Region {REGION}"):
+            run(binary, "config", "check", "--config", config)
+
+
 @pytest.fixture
 def small_disk(tmp_path):
     disk = tmp_path / "disk"

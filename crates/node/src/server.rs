@@ -82,9 +82,30 @@ pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
     let tls = Terminator::new(&files).map_err(Failure::from_error)?;
     // The state of a member holds the Region's current authority, which may be newer than the file.
     if config.node.data.join("state").exists() {
-        return Ok(());
+        // Only a start can tell damage from the writes of a running node.
+        return match keyward_raft::region_of_data(&config.node.data) {
+            Ok(region) => check_region(config, region.as_ref()),
+            Err(error) => {
+                keyward_console::output::errln!(
+                    "warning: cannot compare node.region with the data: {error}"
+                );
+                Ok(())
+            }
+        };
     }
     tls.check(&State::default()).map_err(Failure::from_error)
+}
+
+/// Fails if the data directory belongs to another Region than the configuration.
+fn check_region(config: &Config, of_data: Option<&keyward_model::Region>) -> Result<(), Failure> {
+    let Some(other) = of_data.filter(|region| **region != config.node.region) else {
+        return Ok(());
+    };
+    Err(Failure::new(format!(
+        "the data directory belongs to Region {other}, but the configuration says {}",
+        config.node.region
+    ))
+    .next("correct node.region or node.data"))
 }
 
 /// Replaces the certificates of a running node.
@@ -307,14 +328,7 @@ async fn run_node(
         ))
         .next("check `date`; if the clock is right, join the node again"));
     }
-    if let Some(facts) = &state.region
-        && facts.region != config.node.region
-    {
-        return Err(Failure::new(format!(
-            "the data directory belongs to Region {}, but the configuration says {}",
-            facts.region, config.node.region
-        )));
-    }
+    check_region(&config, state.region.as_ref().map(|facts| &facts.region))?;
     drop(state);
     let audit = open_trail(&config, id).await?;
     let kms = Kms::new(node, hsm, roots, audit, mode == RunMode::Serve);

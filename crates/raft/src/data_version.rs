@@ -1,4 +1,4 @@
-//! Finds out which Region version a data directory needs, without changing it.
+//! Finds out which Region a data directory has, and which version it needs, without changing it.
 
 use std::io;
 use std::path::Path;
@@ -26,4 +26,17 @@ pub fn data_version(data: &Path) -> io::Result<RegionVersion> {
         })
     })?;
     Ok(version)
+}
+
+/// Returns the name of the Region whose state is in `data`.
+///
+/// # Errors
+/// Fails if there is no state, or if it cannot be read.
+pub fn region_of_data(data: &Path) -> io::Result<Option<keyward_model::Region>> {
+    let mut region = None;
+    read_closed_store(&data.join("state"), &[Table::Meta], &mut |rows| {
+        region = RegionSummary::name(rows)?;
+        Ok(())
+    })?;
+    Ok(region)
 }

@@ -52,7 +52,7 @@ mod atomic {
 }
 
 pub use addresses::readdress;
-pub use data_version::data_version;
+pub use data_version::{data_version, region_of_data};
 pub use exclusion::{Exclusion, resume};
 pub use lease::CLOCK_DRIFT_MAX_PERCENT;
 pub use messages::{BoxFuture, Member, NodeStatus, ProposeError, Transport, TransportError};

@@ -25,6 +25,7 @@
 mod access;
 mod audit;
 mod budgets;
+mod cluster_status;
 mod common;
 mod connection;
 mod data_plane;
@@ -48,6 +49,7 @@ mod secrets;
 mod server;
 mod snapshot;
 
+pub use cluster_status::status_response;
 pub use errors::status;
 pub use link::GrpcRegionTransport;
 pub use peer::GrpcTransport;

@@ -53,6 +53,17 @@ fn count(rows: &dyn StoreSnapshot, table: Table) -> io::Result<u64> {
 }
 
 impl RegionSummary {
+    /// Reads only the name of the Region.
+    ///
+    /// # Errors
+    /// The row cannot be read.
+    pub fn name(rows: &dyn StoreSnapshot) -> io::Result<Option<keyward_model::Region>> {
+        let facts = rows
+            .get(Table::Meta, META_REGION)?
+            .map(|row| crate::codec::decode::<RegionFacts>(&row));
+        Ok(facts.transpose().map_err(io::Error::other)?.map(|facts| facts.region))
+    }
+
     /// Reads the Region's version. This works even if the version is too new for this build.
     ///
     /// # Errors

@@ -74,6 +74,16 @@ pub struct SecretRenewal {
 }
 
 impl State {
+    /// Returns when the first long-term access key of another Region runs out of signing keys.
+    #[must_use]
+    pub fn signing_keys_end(&self) -> Option<Timestamp> {
+        self.peer_regions().next()?;
+        let lasting = self.access_keys.values().filter(|key| key.session.is_none() && key.active);
+        let last_day =
+            lasting.filter_map(|key| Some(key.signing_scopes.as_ref()?.last_day)).min()?;
+        Some(Timestamp((i64::from(last_day) + 1) * DAY_MS))
+    }
+
     /// Returns the scopes for which another Region should have signing keys of an access key.
     /// `now` is the time by which signatures are dated, without the offset of Region time.
     #[must_use]

@@ -15,6 +15,8 @@ const DAY: i64 = 24 * HOUR;
 const NAMES_MAX: usize = 5;
 /// A node with the default lifetime of certificates has then failed to renew for three days.
 const NODE_CERTIFICATE_LEFT_MIN: i64 = 7 * DAY;
+/// Every TLS library accepts the files of so many former CAs, except for GnuTLS.
+const FORMER_AUTHORITIES_MAX: u32 = 6;
 /// The lag of a link that counts as a problem.
 const LAG_MAX_MS: u64 = 60_000;
 
@@ -146,7 +148,20 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     }));
     findings
         .extend(Check::run("authorities", &facts.authorities, |c, all| authorities(c, all, soon)));
-    findings.extend(Check::run("links", &facts.links, links));
+    findings.extend(Check::run("links", &facts.links, |c, region| {
+        if let Some(end) =
+            status.and_then(|it| it.signing_keys_end).filter(|end| end.seconds < now + 7 * DAY)
+        {
+            let detail =
+                format!("access keys of another Region stop working here at {}", date(Some(&end)));
+            c.add(
+                Severity::Problem,
+                detail,
+                "repair the link, or give their users access keys of this Region",
+            );
+        }
+        links(c, region)
+    }));
     findings.extend(Check::run("budgets", &facts.budgets, |c, all| budgets(c, all)));
     let can_have_stores = status.is_none_or(|status| {
         Versions(status).region() >= u32::from(RegionVersion::KEY_STORES.number())
@@ -187,6 +202,17 @@ fn nodes(check: &mut Check, status: &v1::ClusterStatusResponse, now: i64) -> Str
         &unrenewed,
         "unless tls.certificate_seconds is that short, the node's log says why it does not renew",
     );
+    if status.former_authorities > FORMER_AUTHORITIES_MAX {
+        let detail = format!(
+            "the CA was replaced {} times, so clients may fail, above all with an older CA file",
+            status.former_authorities
+        );
+        check.add(
+            Severity::Warning,
+            detail,
+            "see docs/reference/certificates.md#former-cas, and prefer `keyward cluster retire`",
+        );
+    }
     if status.purpose == "dev" {
         check.add(
             Severity::Warning,

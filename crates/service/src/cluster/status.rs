@@ -40,6 +40,8 @@ pub struct ClusterStatus {
     pub version: RegionVersion,
     /// Whether the Region is a copy that was restored only to test a backup.
     pub is_rehearsal: bool,
+    pub former_authorities: usize,
+    pub signing_keys_end: Option<Timestamp>,
 }
 
 /// The status of one node. `status` is None if the node does not respond.
@@ -114,6 +116,8 @@ impl<E: Env> Cluster<E> {
             operators_expire: operators_expire(&state),
             version: state.version(),
             is_rehearsal: state.is_rehearsal(),
+            former_authorities: state.former_authorities.get(&facts.region_id).map_or(0, Vec::len),
+            signing_keys_end: state.signing_keys_end(),
         })
     }
 

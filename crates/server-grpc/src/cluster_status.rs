@@ -1,0 +1,64 @@
+//! The status of the cluster, as operators receive it.
+
+use keyward_api::date;
+use keyward_proto::v1;
+use keyward_service::ClusterStatus;
+
+/// Returns the response of ClusterStatus.
+#[must_use]
+pub fn status_response(cluster: ClusterStatus) -> v1::ClusterStatusResponse {
+    v1::ClusterStatusResponse {
+        region: cluster.region,
+        region_id: cluster.region_id,
+        leader_id: cluster.leader,
+        nodes: cluster
+            .nodes
+            .into_iter()
+            .map(|member| {
+                let reachable = member.status.is_some();
+                let status = member.status.unwrap_or_default();
+                v1::NodeStatus {
+                    node_id: member.node,
+                    address: member.address,
+                    role: if member.voter { "voter" } else { "learner" }.to_owned(),
+                    leader: cluster.leader == Some(member.node),
+                    reachable,
+                    term: status.term,
+                    last_log: status.last_log,
+                    committed: status.committed,
+                    applied: status.applied,
+                    lease: status.lease,
+                    lease_ms: status.lease_ms,
+                    fence: status.fence,
+                    root_ids: member.roots,
+                    outage: member.faults.outage,
+                    failing_root_ids: member.faults.failing_roots,
+                    findings: member
+                        .faults
+                        .findings
+                        .into_iter()
+                        .map(|(name, text)| v1::NodeFinding { name, text })
+                        .collect(),
+                    version: status.version,
+                    clock_off_ms: member.clock_off_ms,
+                    cpu_microseconds: status.cpu_us,
+                    resident_bytes: status.resident_bytes,
+                    certificate_not_after: member.certificate_expires.map(date),
+                    newest_region_version: member.newest_version.map(|v| v.number().into()),
+                }
+            })
+            .collect(),
+        keys: cluster.keys as u64,
+        active_domain_key_id: cluster.active_domain_key,
+        domain_keys: u32::try_from(cluster.domain_keys).unwrap_or(u32::MAX),
+        purpose: cluster.purpose.name().to_owned(),
+        time: Some(date(cluster.time)),
+        clock_offset_ms: cluster.clock_offset_ms,
+        voters_change: cluster.voters_change,
+        operators_not_after: cluster.operators_expire.map(date),
+        region_version: cluster.version.number().into(),
+        rehearsal: cluster.is_rehearsal,
+        former_authorities: u32::try_from(cluster.former_authorities).unwrap_or(u32::MAX),
+        signing_keys_end: cluster.signing_keys_end.map(date),
+    }
+}
