@@ -40,6 +40,14 @@ def test_the_check_fails_while_multi_region_keys_wait_for_a_link(binary):
         site(f"key encrypt {key}")
 
 
+def test_a_node_that_is_cut_off_does_not_decide_that_the_region_is_down(binary, tmp_path):
+    with protected(binary, tmp_path, "--nodes=3") as site:
+        site.regions.fault("isolate", f"{REGION}/1")
+        first = site.env["KEYWARD_ENDPOINTS"].split(",")[0]
+        wait_until(lambda: "no majority" in site.run(f"{CHECK} --endpoint={first}", status=None).stderr)
+        until_check_says(site, "degraded: node 1 does not respond")
+
+
 def test_a_revocation_overtakes_the_replicas_before_it(binary, tmp_path):
     with protected(binary, tmp_path, names=(REGION, OTHER_REGION)) as site:
         other, kms, app = Site(site.regions, OTHER_REGION), site.kms(), site.principal("visitor")
@@ -118,7 +126,7 @@ def test_nodes_on_nearly_full_disks_start_and_serve_operators(binary, tmp_path, 
 
 
 def test_nodes_start_on_disks_that_another_program_has_filled(binary, tmp_path, small_disk):
-    with production.Region(binary, small_disk) as region:
+    with production.Region(binary, small_disk, KEYWARD_AUDIT_SEGMENT_BYTES="1000000") as region:
         wait_until(lambda: len(list(small_disk.glob("*/data/ballast-2"))) == 3)
         for node in region.nodes:
             node.stop()

@@ -16,7 +16,7 @@ use keyward_proto::v1;
 use serde_json::{Value, json};
 
 use crate::ca_file::{AFTER_REMOVAL, current_authority};
-use crate::cluster_health::{Health, Verdict, judge, without_status};
+use crate::cluster_health::{Health, Verdict, fetch_status, judge, status_to_judge};
 use crate::upgrade::{UpgradeCommand, Versions, upgrade};
 
 /// The commands of `keyward cluster`.
@@ -162,11 +162,10 @@ pub async fn cluster(
         ClusterCommand::Invite { valid } => invite(&operator()?, format, valid).await?,
         ClusterCommand::Upgrade(command) => upgrade(&operator()?, format, command).await?,
         ClusterCommand::Status { check, voters } => {
-            let request = v1::ClusterStatusRequest {};
-            let status = operator()?
-                .operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await })
-                .await
-                .map_err(if check { without_status } else { Failure::from })?;
+            let status = match check {
+                true => status_to_judge(connect).await?,
+                false => fetch_status(&operator()?).await?,
+            };
             let verdict = check.then(|| judge(&status, voters.unwrap_or(0)));
             print_status(format, &status, verdict.as_ref());
             verdict.map_or(Ok(()), Verdict::into_result)?;

@@ -1,8 +1,12 @@
 //! Judges the status of a cluster: `keyward cluster status --check`.
 
-use keyward_console::{Exit, Failure};
+use keyward_client::{CallError, Client, Retry};
+use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_node::CLOCK_OFFSET_WARNING_MS;
 use keyward_proto::v1;
+
+/// How long the check waits for a second opinion.
+const OTHERS_TIMEOUT_SECONDS: u64 = 2;
 
 /// How well a Region works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,8 +104,38 @@ pub fn outage(node: &v1::NodeStatus) -> Option<String> {
     }
 }
 
+/// Asks for the status of the cluster.
+pub async fn fetch_status(client: &Client) -> Result<v1::ClusterStatusResponse, CallError> {
+    let request = v1::ClusterStatusRequest {};
+    client.operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await }).await
+}
+
+/// Returns the status to judge. A node that is cut off sees no majority, although the others may
+/// serve. So before the verdict is "not serving", each endpoint is asked.
+pub async fn status_to_judge(connect: &ConnectArgs) -> Result<v1::ClusterStatusResponse, Failure> {
+    let serves = |status: &v1::ClusterStatusResponse| judge(status, 0).health != Health::NotServing;
+    let first = fetch_status(&connect.operator()?).await.map_err(without_status)?;
+    if serves(&first) || first.nodes.iter().all(|node| node.reachable) {
+        return Ok(first);
+    }
+    let others = connect.endpoint.iter().map(|endpoint| async {
+        let one = ConnectArgs {
+            endpoint: vec![endpoint.clone()],
+            timeout: OTHERS_TIMEOUT_SECONDS,
+            ..connect.clone()
+        };
+        fetch_status(&one.operator().ok()?).await.ok()
+    });
+    let mut others = futures_util::future::join_all(others).await.into_iter().flatten();
+    // Whoever calls it healthy does not know the first node, and is a restored copy.
+    let is_degraded = |it: &v1::ClusterStatusResponse| {
+        it.region_id == first.region_id && judge(it, 0).health == Health::Degraded
+    };
+    Ok(others.find(is_degraded).unwrap_or(first))
+}
+
 /// Returns the failure of a check that got no status. If no node responds, none serves this caller.
-pub fn without_status(error: keyward_client::CallError) -> Failure {
+fn without_status(error: CallError) -> Failure {
     let is_unavailable = (error.retryable || error.outcome_unknown)
         && matches!(error.code.as_deref(), None | Some("DependencyTimeoutException"));
     match is_unavailable {
