@@ -8,8 +8,8 @@ use keyward_proto::v1;
 /// How long the check waits for a second opinion.
 const OTHERS_TIMEOUT_SECONDS: u64 = 2;
 
-/// How well a Region works.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How well a Region works, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
     Healthy,
     /// The Region serves calls, but something has failed.

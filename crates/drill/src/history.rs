@@ -146,6 +146,17 @@ pub struct RegionSample {
     pub headroom_lost_ppm: BTreeMap<String, u64>,
 }
 
+/// What `cluster status --check` says of a Region, through the endpoint that has the best opinion.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HealthSample {
+    /// When the check began, in microseconds from the beginning of the drill.
+    pub at_us: u64,
+    pub region: String,
+    /// `None` if no node has responded.
+    pub health: Option<keyward_commands::Health>,
+    pub reason: Option<String>,
+}
+
 /// All records of a drill.
 #[derive(Clone, Debug, Default)]
 pub struct DrillHistory {
@@ -154,6 +165,7 @@ pub struct DrillHistory {
     pub calls: Vec<CallRecord>,
     pub steps: Vec<StepRecord>,
     pub samples: Vec<RegionSample>,
+    pub checks: Vec<HealthSample>,
     /// How long the loads made calls.
     pub duration: Duration,
 }

@@ -24,6 +24,7 @@ mod final_checks;
 #[cfg(test)]
 #[path = "../../../tests/support/fuzz.rs"]
 mod fuzz;
+mod health_monitor;
 mod history;
 mod invariants;
 mod key_store;

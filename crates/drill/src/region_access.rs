@@ -146,6 +146,13 @@ impl RegionAccess {
         self.connect(credentials, &[], timeout)
     }
 
+    /// Returns a client of the operator for each endpoint.
+    pub fn operator_clients(&self, timeout: Duration) -> Result<Vec<Client>, Failure> {
+        let credentials = (self.get("KEYWARD_OPERATOR_CERT")?, self.get("KEYWARD_OPERATOR_KEY")?);
+        let nodes = (1..).zip(self.get("KEYWARD_ENDPOINTS")?.split(','));
+        nodes.map(|(node, _)| self.connect(credentials, &[node], timeout)).collect()
+    }
+
     /// Returns the operator's certificate and private key, as PEM.
     pub fn operator_pem(&self) -> Result<(String, String), Failure> {
         let certificate = pem::read_chain(self.get("KEYWARD_OPERATOR_CERT")?.as_ref())?;

@@ -233,6 +233,7 @@ pub async fn run(
     let end = LoadEnd::new(duration);
     let began = RealEnv.boot_now();
     region_monitor::start(deployment, began, &end, &samples)?;
+    let checks = super::health_monitor::start(deployment, began, &end)?;
     for load in generators.loads {
         RealEnv.spawn(load.run(began, end.clone(), Arc::clone(&records)));
     }
@@ -274,7 +275,8 @@ pub async fn run(
     calls.extend(unfinished);
     let samples = std::mem::take(&mut *samples.lock());
     let steps = step_records.into_inner();
-    let mut history = DrillHistory { calls, steps, samples, sources, duration };
+    let checks = std::mem::take(&mut *checks.lock());
+    let mut history = DrillHistory { calls, steps, samples, checks, sources, duration };
     history.sort();
     Ok(history)
 }

@@ -1,6 +1,7 @@
 //! The invariants that every drill checks, whatever it promises. The checkers are those of the
 //! simulator (`crates/check`).
 
+mod health;
 mod lost_changes;
 mod quotas;
 #[cfg(test)]
@@ -36,6 +37,7 @@ pub fn check_all(history: &DrillHistory, names: &ResourceNames) -> Vec<Verdict> 
     verdicts.extend(check_linearizability(history, names));
     verdicts.extend(quotas::check_quotas(history, names));
     verdicts.extend(lost_changes::check_changes(history));
+    verdicts.extend(health::check_health(history, names));
     verdicts
 }
 

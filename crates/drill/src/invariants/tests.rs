@@ -284,3 +284,24 @@ fn finds_lost_changes_and_regions_that_disagree() {
     history.steps = vec![step(1000, "region promote --lost us-east-1")];
     assert!(broken(&history).is_empty());
 }
+
+#[test]
+fn the_health_check_may_disagree_with_the_callers_only_briefly() {
+    use keyward_commands::Health::{Degraded, Healthy, NotServing};
+    let holds = |outcome: &str, seconds: u64, health| {
+        let check = |second: u64| crate::history::HealthSample {
+            at_us: second * 1_000_000,
+            region: "us-east-1".to_owned(),
+            health: Some(health),
+            reason: None,
+        };
+        let calls = (0..seconds).map(|second| call(0, "Encrypt", second * 1000, outcome)).collect();
+        let history =
+            DrillHistory { calls, checks: (0..seconds).map(check).collect(), ..history() };
+        health::check_health(&history, &names()).unwrap().held
+    };
+    let failure = "KeyUnavailableException";
+    assert!(!holds(failure, 15, Healthy) && !holds(SUCCEEDED, 15, NotServing));
+    assert!(holds(failure, 9, Healthy) && holds(SUCCEEDED, 9, NotServing));
+    assert!(holds(failure, 15, Degraded) && holds("DisabledException", 15, Healthy));
+}
