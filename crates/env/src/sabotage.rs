@@ -62,6 +62,8 @@ bugs! {
     FenceNotAwaited "fence-not-awaited"
     /// A node does not check its lease again before a response leaves.
     NoLeaseRecheck "no-lease-recheck"
+    /// The status counts each node that has a lease as healthy.
+    LeaseMeansHealthy "lease-means-healthy"
     // Rule 4: the leader's own first entry.
     /// A leader serves and grants leases before its own first entry is committed and applied.
     GrantBeforeOwnEntry "grant-before-own-entry"

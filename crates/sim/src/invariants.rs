@@ -7,6 +7,7 @@ mod audit_heads;
 pub mod ciphertexts;
 mod deleted_replicas;
 mod deletion_dates;
+pub mod health;
 pub mod invalid_decrypts;
 pub mod invalid_input;
 mod linearizability;
@@ -56,6 +57,8 @@ pub struct Invariants {
     rules: Mutex<NodeInvariants>,
     meters: Mutex<QuotaMeters>,
     trails: Mutex<AuditTrails>,
+    /// The nodes that fail their callers.
+    pub outages: health::Outages,
 }
 
 #[derive(Debug, Default)]

@@ -215,6 +215,7 @@ async fn run_scenario(sim: &Arc<Simulation>, seed: u64, plan: &Plan, options: &O
     );
     clients.push(world.spawn_in(HARNESS, invalid_requests));
     drop(world.spawn_in(HARNESS, invariants::watch(Arc::clone(sim))));
+    drop(world.spawn_in(HARNESS, invariants::health::watch(Arc::clone(sim))));
     let mut quota_callers = quota_callers;
     match scene {
         Some(scene) => {
@@ -266,6 +267,7 @@ async fn run_scenario(sim: &Arc<Simulation>, seed: u64, plan: &Plan, options: &O
     if plan.root_faults {
         final_checks::restart_all(sim).await;
     }
+    invariants::health::must_recover(sim).await;
     final_checks::deleted_keys_are_purged(sim).await;
     invariants::acknowledged::nothing_is_lost(sim).await;
     invariants::ciphertexts::all_decrypt(sim).await;

@@ -14,6 +14,7 @@ mod leases;
 mod members;
 mod quotas;
 mod retries;
+mod second_day;
 mod transfers;
 
 use std::sync::Arc;
@@ -61,6 +62,10 @@ pub enum Scene {
     LostLeader,
     /// A follower catches up over a slow link.
     SlowLink,
+    /// A follower's disk hangs, its audit disk fails, or its roots are gone, for longer than the check may take.
+    LastingFault,
+    /// All wall clocks are days ahead, beyond the date of a deletion, and are then corrected.
+    AllClocksAhead,
     /// The leader crashes when a removal is half done, and the next one as soon as it has completed
     /// the removal.
     HalfRemoved,
@@ -134,12 +139,14 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 46] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
         Self::LostLeader,
         Self::SlowLink,
+        Self::LastingFault,
+        Self::AllClocksAhead,
         Self::HalfRemoved,
         Self::UncommittedRemoval,
         Self::StaleDisk,
@@ -178,6 +185,7 @@ impl Scene {
         Self::Regions(RegionsScene::DeclinedOffer),
         Self::Regions(RegionsScene::FormerLeader),
         Self::Regions(RegionsScene::RestoredRegion),
+        Self::Regions(RegionsScene::SlowLink),
     ];
 
     /// Returns the name of the scene, as `keyward-sim --scene` takes it.
@@ -189,6 +197,8 @@ impl Scene {
             Self::EarlyFence => "early-fence",
             Self::LostLeader => "lost-leader",
             Self::SlowLink => "slow-link",
+            Self::LastingFault => "lasting-fault",
+            Self::AllClocksAhead => "all-clocks-ahead",
             Self::HalfRemoved => "half-removed",
             Self::UncommittedRemoval => "uncommitted-removal",
             Self::StaleDisk => "stale-disk",
@@ -227,6 +237,7 @@ impl Scene {
             Self::Regions(RegionsScene::DeclinedOffer) => "declined-offer",
             Self::Regions(RegionsScene::FormerLeader) => "former-leader",
             Self::Regions(RegionsScene::RestoredRegion) => "restored-region",
+            Self::Regions(RegionsScene::SlowLink) => "slow-link-between-regions",
         }
     }
 
@@ -288,6 +299,8 @@ impl Scene {
             (Self::EarlyFence, _) => context.a_fence_before_the_vote().await,
             (Self::LostLeader, _) => context.a_lost_leader().await,
             (Self::SlowLink, _) => context.a_slow_link().await,
+            (Self::LastingFault, _) => context.a_lasting_fault(seed).await,
+            (Self::AllClocksAhead, _) => context.all_clocks_ahead().await,
             (Self::HalfRemoved, _) => context.a_removal_half_done().await,
             (Self::UncommittedRemoval, _) => context.an_uncommitted_removal().await,
             (Self::StaleDisk, _) => context.a_stale_disk_that_waits().await,

@@ -386,6 +386,13 @@ impl Simulation {
             Ok(_) => 2,
             Err(error) => code_number(error) << 8 | 1,
         });
+        if matches!(used.usage, KeyUse::Encrypt(_) | KeyUse::Decrypt(_)) {
+            self.invariants.outages.record(
+                running.kms.node().id(),
+                result.as_ref().err(),
+                world.now(),
+            );
+        }
         let source = format!("node {} ({:?})", self.cluster.id(index), used.usage);
         if self.is_root_failure(index, running, result.as_ref().err(), used.roots, &source) {
             self.model.lock().counters.without_lease += 1;

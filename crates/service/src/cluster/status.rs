@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use keyward_env::Env;
+use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, NodeId, Timestamp};
 use keyward_raft::{Member, NodeStatus};
 use keyward_state::{Purpose, RegionVersion};
@@ -142,6 +143,9 @@ impl<E: Env> Cluster<E> {
     /// Returns what has failed on this node.
     #[must_use]
     pub fn own_faults(&self) -> NodeFaults {
+        if on(Bug::LeaseMeansHealthy) {
+            return NodeFaults::default();
+        }
         let (hsm, roots) = (&self.host.hsm, self.list_roots());
         let failing = roots.iter().filter(|root| root.is_failing());
         let failing_roots: Vec<_> = failing.map(|root| root.id.to_string()).collect();

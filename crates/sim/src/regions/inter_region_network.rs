@@ -65,6 +65,12 @@ impl InterRegionNetwork {
         self.links(from, to).for_each(|(from, to)| self.network.block_connections(from, to));
     }
 
+    /// Limits the bandwidth from each node of one Region to each node of another.
+    pub fn limit_bandwidth(&self, from: usize, to: usize, bytes_a_second: u64) {
+        self.links(from, to)
+            .for_each(|(from, to)| self.network.limit_bandwidth(from, to, bytes_a_second));
+    }
+
     /// Returns the addresses at both ends of each link from one Region to another.
     fn links(&self, from: usize, to: usize) -> impl Iterator<Item = (NodeId, NodeId)> {
         let addresses = move |number: usize| {

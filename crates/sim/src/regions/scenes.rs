@@ -29,6 +29,9 @@ const LONG_POLL_OVER: Duration = Duration::from_millis(1100);
 /// The changes that a Region loses with its disks: more than it makes until the scene ends.
 const LOST_CHANGES: i32 = 30;
 
+/// The replicas that wait before a revocation.
+const BULK_KEYS: usize = 40;
+
 /// A staged moment between Regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegionsScene {
@@ -44,6 +47,8 @@ pub enum RegionsScene {
     FormerLeader,
     /// A Region comes back with old disks, and makes a change.
     RestoredRegion,
+    /// A revocation follows many new replicas over a slow link.
+    SlowLink,
 }
 
 impl RegionsScene {
@@ -51,7 +56,7 @@ impl RegionsScene {
     /// scene needs.
     pub(super) fn plan(self, seed: u64) -> RegionsPlan {
         let machines = if self == Self::FormerLeader { [3, 1, 1] } else { [1, 1, 1] };
-        let cross_region_callers = self == Self::LateEnabling;
+        let cross_region_callers = matches!(self, Self::LateEnabling | Self::SlowLink);
         RegionsPlan { cross_region_callers, ..RegionsPlan::calm(seed, machines) }
     }
 
@@ -87,6 +92,7 @@ impl SceneContext<'_> {
             RegionsScene::DeclinedOffer => self.a_declined_offer(replicated).await,
             RegionsScene::FormerLeader => self.a_former_leader(replicated).await,
             RegionsScene::RestoredRegion => self.a_restored_region(single).await,
+            RegionsScene::SlowLink => self.a_slow_link().await,
         }
     }
 
@@ -178,6 +184,37 @@ impl SceneContext<'_> {
         self.until_pulled(HERE, THIRD).await?;
         faults::restore(self.regions, &mut self.rng, THIRD, &copy).await;
         self.change(THIRD, MultiRegionChange::Replicate(key, HERE)).await
+    }
+
+    /// The link has 100 kbit/s. The revocation must arrive first, and then all the keys.
+    async fn a_slow_link(&self) -> Option<()> {
+        let (regions, network) = (self.regions, &self.regions.inter_region);
+        self.block_pulls(&[(THERE, HERE), (THERE, THIRD)]).await;
+        for _ in 0..BULK_KEYS {
+            self.change(HERE, MultiRegionChange::Create).await?;
+            let key = *regions.model.lock().keys.last()?;
+            self.change(HERE, MultiRegionChange::Replicate(key, THERE)).await?;
+        }
+        regions.set_disabled(HERE, HERE, true).await.then_some(())?;
+        let (home, before) =
+            (regions.leaders_state(HERE)?, regions.leaders_state(THERE)?.key_count());
+        let revoked = home.principals().find(|it| it.is_disabled())?.arn.clone();
+        network.network.heal();
+        network.block_connections(THERE, THIRD);
+        network.limit_bandwidth(HERE, THERE, 12_500);
+        let is_known = || {
+            Some(
+                regions
+                    .leaders_state(THERE)?
+                    .principal_of(&home.region_id(), &revoked)?
+                    .is_disabled(),
+            )
+        };
+        self.until(|| is_known() == Some(true)).await?;
+        if regions.leaders_state(THERE)?.key_count() > before {
+            regions.add_violation("A REVOCATION WAITS BEHIND NEW REPLICAS".to_owned());
+        }
+        self.until_pulled(THERE, HERE).await
     }
 
     // --- Steps.

@@ -176,6 +176,7 @@ const FOUND: &[Case] = &[
     staged(Bug::StopIgnoresTransfer, Scene::StopDuringTransfer, "A PLANNED STOP DISRUPTS"),
     staged(Bug::LeaseFromResponse, Scene::LateGrant, "STALE"),
     staged(Bug::NoLeaseRecheck, Scene::HeldCall, "A HELD CALL OUTLIVES ITS LEASE"),
+    staged(Bug::LeaseMeansHealthy, Scene::LastingFault, "THE CHECK SAYS HEALTHY"),
     staged(Bug::GrantBesideFence, Scene::EarlyRequest, "STALE"),
     staged(Bug::NoQuorumBound, Scene::MinorityFollower, "STALE"),
     staged(Bug::DifferentTimers, Scene::MinorityFollower, "STALE"),
