@@ -131,6 +131,17 @@ def test_a_volume_a_majority_and_all_volumes_are_lost(operator):
     operator.shell(f"helm upgrade keyward {CHART} --reuse-values --set bootstrap.found=false; helm test keyward")
     operator.start_application()
 
+    # A certificate that the Region no longer accepts, as if it had expired.
+    arn = f"arn:aws:iam::{ACCOUNT}:user/operator"
+    serial = operator.shell("openssl x509 -in certificate.pem -noout -serial").strip().removeprefix("serial=")
+    operator.keyward(f"principal create {arn}2 --kind operator --out second")
+    operator.keyward(f"principal revoke {arn} {serial}")
+    with pytest.raises(AssertionError, match="no valid certificate"):
+        operator.claim()
+    for value in ["true", "false"]:
+        operator.shell(f"helm upgrade keyward {CHART} --reuse-values --wait --set recoverOperator={value}")
+        operator.claim()
+
     ids = {node["Address"].split(".")[0]: node["Node"] for node in operator.wait_healthy()["Nodes"]}
     operator.keyward(f"cluster transfer --to {ids[NODES[0]]}")
     with port_forward(operator.namespace, NODES[0], 7100):

@@ -29,6 +29,7 @@ use keyward_service::Kms;
 
 pub use self::claim::{ClaimArgs, claim};
 use self::founder::Draft;
+pub use self::inputs::public_key;
 pub use self::prepare::{PrepareArgs, prepare};
 use self::responder::{Responder, Role};
 pub use self::section::BootstrapSection;

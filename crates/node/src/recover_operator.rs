@@ -9,7 +9,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use keyward_authority::signing_request;
+use keyward_authority::{Subject, requested_key, signing_request};
 use keyward_console::output::{Format, objects, outln, print_fields, print_list};
 use keyward_console::{Failure, NewFile, pem};
 use keyward_env::{Env, RealEnv};
@@ -41,6 +41,9 @@ pub struct RecoverOperatorArgs {
     /// Directory for the new files operator.pem and operator.key
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
+    /// Certify the public key in this PEM file, and write no operator.key
+    #[arg(long, value_name = "FILE")]
+    public_key: Option<PathBuf>,
 }
 
 /// Issues an operator certificate on the host of a stopped node.
@@ -77,20 +80,35 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
     let offline_hsm = OfflineHsm::open(&config, &args.node.roots, false).await?;
     OfflineHsm::open_domain_keys(&offline_hsm.hsm, &state).await?;
     let authority = open_authority(&offline_hsm.hsm, &facts).map_err(Failure::from_error)?;
-    let (key, request) = signing_request().map_err(Failure::from_error)?;
+    let (key, public_key) = match &args.public_key {
+        Some(file) => (None, crate::bootstrap::public_key(file)?),
+        None => {
+            let (key, request) = signing_request().map_err(Failure::from_error)?;
+            (Some(key), requested_key(&request).map_err(Failure::from_error)?)
+        }
+    };
     let now = Timestamp(RealEnv.wall_now_ms());
     // The certificate must also work in a Region whose time is stuck in the future.
     let ends = now.max(Timestamp(state.date().0 - state.clock_offset_ms)).plus_days(OPERATOR_DAYS);
     let issued = authority
-        .issue_until(&request, &arn, ends, &*RealEnv.entropy(), now)
+        .issue_for_key(
+            &public_key,
+            &Subject::Principal(arn.clone()),
+            &[],
+            ends,
+            &*RealEnv.entropy(),
+            now,
+        )
         .map_err(Failure::from_error)?;
     fs::create_dir_all(&args.out)
         .map_err(|e| Failure::new(format!("cannot create {}: {e}", args.out.display())))?;
-    let (cert_path, key_path) = (args.out.join("operator.pem"), args.out.join("operator.key"));
-    let (cert_file, key_file) =
-        (NewFile::open(&cert_path, 0o644)?, NewFile::open(&key_path, 0o600)?);
+    let (cert_path, key_path) =
+        (args.out.join("operator.pem"), key.as_ref().map(|_| args.out.join("operator.key")));
+    let cert_file = NewFile::open(&cert_path, 0o644)?;
+    if let Some((path, key)) = key_path.as_ref().zip(key) {
+        NewFile::open(path, 0o600)?.write(pem::encode("PRIVATE KEY", &key).as_bytes())?;
+    }
     cert_file.write(pem::encode("CERTIFICATE", &issued.certificate).as_bytes())?;
-    key_file.write(pem::encode("PRIVATE KEY", &key).as_bytes())?;
     let queued = QueuedOperator { arn, serial: issued.serial, not_after: issued.not_after };
     queue_operator(&data, &queued)?;
     let earlier = valid_certificates(&state, now);
@@ -105,7 +123,8 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
             ],
         ),
         Format::Table => {
-            outln!("wrote {} and {}", cert_path.display(), key_path.display());
+            let and_key = key_path.map(|path| format!(" and {}", path.display()));
+            outln!("wrote {}{}", cert_path.display(), and_key.unwrap_or_default());
             outln!(
                 "Start this node: it registers {} as soon as the Region has a leader.",
                 queued.arn

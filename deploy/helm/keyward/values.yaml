@@ -104,6 +104,9 @@ restore:
   directory: ""         # a new directory of that volume, so that its data stays; default: storage.directory
   merge: ""             # pods whose old data is merged, separated by spaces: POD, or POD/DIRECTORY
 
+# true: each node that starts issues a new certificate for the first operator's key. Set it back once you have claimed one.
+recoverOperator: false
+
 # Objects for the Prometheus Operator.
 monitoring:
   serviceMonitor: false

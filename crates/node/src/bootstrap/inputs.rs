@@ -41,7 +41,7 @@ pub fn secret(file: Option<&Path>) -> Result<Option<BootstrapSecret>, Failure> {
 }
 
 /// Reads a public key, or takes it from a certificate.
-fn public_key(file: &Path) -> Result<Key, Failure> {
+pub fn public_key(file: &Path) -> Result<Key, Failure> {
     let input = Input::file(file, Kind::PEM)?;
     if input.private_key().is_ok() {
         return Err(Failure::from(input.error("it holds a private key, which no node should see"))

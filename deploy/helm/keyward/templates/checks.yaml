@@ -45,7 +45,7 @@
 {{- $pods := dig "spec" "replicas" 0 $running | int }}
 {{- $step := print $pods "-to-" $values.replicas }}
 {{- if and (gt $pods (int $values.replicas)) (not $values.restore.keySecret) (ne $step ($values.scaleDown | default "")) }}
-{{- fail (print "the nodes of the pods from " $name "-" $values.replicas " on count towards the majority until they are removed: run `keyward cluster remove` for each, and then pass --set scaleDown=" $step) }}
+{{- fail (print "the nodes of the pods from " $name "-" $values.replicas " on count towards the majority until they are removed: run `keyward cluster retire` for each, and then pass --set scaleDown=" $step) }}
 {{- end }}
 {{- if and $values.scaleDown (not (hasSuffix (print "-" $values.replicas) $values.scaleDown)) }}
 {{- fail "scaleDown is from an earlier change of replicas: pass --set scaleDown=" }}

@@ -31,6 +31,22 @@ spec:
             - weight: 100
               podAffinityTerm: {topologyKey: {{ . }}, labelSelector: {{ $selector }}}
             {{- end }}
+      {{- if .Values.recoverOperator }}
+      initContainers:
+        - name: recover-operator
+          {{- include "keyward.container" . | nindent 10 }}
+          args: [cluster, recover-operator, --account={{ .Values.account }}, --public-key=/etc/keyward/bootstrap/operator.pub, --out=/run/discarded]
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- include "keyward.settings" . | trim | nindent 12 }}
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            {{- include "keyward.nodeMounts" (list . .Values.storage.directory) | trim | nindent 12 }}
+            {{- include "keyward.mount" "bootstrap" | nindent 12 }}
+            - {name: discarded, mountPath: /run/discarded}
+            {{- include "keyward.rootMounts" . | indent 12 }}
+      {{- end }}
       containers:
         - name: keyward
           {{- include "keyward.container" . | nindent 10 }}
@@ -71,6 +87,9 @@ spec:
             {{- end }}
             {{- include "keyward.rootMounts" . | indent 12 }}
       volumes:
+        {{- if .Values.recoverOperator }}
+        - {name: discarded, emptyDir: {medium: Memory}}
+        {{- end }}
         {{- include "keyward.secretVolume" (list "bootstrap" (include "keyward.bootstrapSecret" .) "bootstrap.secret" "operator.pub" "backup.pub") | nindent 8 }}
         - name: founding
           configMap: {name: {{ $name }}-founding}
