@@ -27,7 +27,7 @@ NOT_RUN = {
     "keyward drill vault-of-files": "it is hidden, and only a drill calls it",
     "keyward dev": "it prints text, and is only for development",
     "keyward bench": "serde_types.py has its report and its comparison",
-    "keyward cluster (add|remove)": "it prints no fields",
+    "keyward cluster (add|remove|retire)": "it prints no fields",
     "keyward audit tail": "it does not end, and prints the records of `audit query`",
     "keyward root (add|rotate) (passphrase|pkcs11|shamir|tpm|aws-kms)": "it prints the same as with the provider `file`",
 }

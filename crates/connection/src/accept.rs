@@ -181,8 +181,10 @@ impl Terminator {
         let is_terminating_proxy = mode != TlsMode::Mutual
             && header == Header::Absent
             && proxies.forwarded_for_from.contains(peer.ip());
+        // Such a node must not use up the connections of the member that it claims to be.
+        let is_unregistered = self.clock.node().is_some_and(|own| info.is_unregistered_node(&own));
         let limits = match &info.identity {
-            _ if mode != TlsMode::Mutual => self.limits().of_address(peer.ip()),
+            _ if mode != TlsMode::Mutual || is_unregistered => self.limits().of_address(peer.ip()),
             identity @ (PeerIdentity::Node(_) | PeerIdentity::Region(..)) => {
                 if let PeerIdentity::Node(_) = identity {
                     self.limits().add_node_address(peer.ip());
@@ -199,7 +201,7 @@ impl Terminator {
             record_rejection("too_many_connections", &why, peer);
             return None;
         };
-        let count = usize::from(!self.runs_the_region(&info.identity));
+        let count = usize::from(is_unregistered || !self.runs_the_region(&info.identity));
         let Some(place) = self.limits().reserve_in_all(count) else {
             let why = "this node has too many connections open: see limits.connections";
             record_rejection("node_full", &why, peer);

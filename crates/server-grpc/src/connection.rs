@@ -65,12 +65,13 @@ impl Services {
     /// Rejects a caller of the wrong kind before any of the body is read. The declarations in
     /// `proto/` decide who may call what, and an RPC without one is rejected. [`dispatch`] then
     /// authorizes a principal.
-    fn routes_for(&self, identity: &PeerIdentity, rpc: &Rpc) -> Result<&Routes, KmsError> {
+    fn routes_for(&self, peer: &PeerInfo, rpc: &Rpc) -> Result<&Routes, KmsError> {
         let denied =
             |why: &str| Err(KmsError::new(ErrorCode::AccessDeniedException, why.to_owned()));
-        let is_removed = |node| self.key_service.kms.node().state().was_removed(node);
+        let (own, identity) = (self.key_service.kms.node(), &peer.identity);
+        let is_trusted = |node| !own.state().was_removed(node) && !peer.is_unregistered_node(own);
         match (rpc.access, identity) {
-            (Access::Node, PeerIdentity::Node(node)) if !is_removed(*node) => Ok(&self.routes),
+            (Access::Node, PeerIdentity::Node(node)) if is_trusted(*node) => Ok(&self.routes),
             (
                 Access::Node,
                 PeerIdentity::Node(_) | PeerIdentity::RemovedNode(_) | PeerIdentity::JoiningNode(_),
@@ -95,22 +96,21 @@ impl Services {
             ) => Ok(&self.routes),
         }
     }
+}
 
-    /// Returns whether the authority behind a node's certificate was replaced since the connection
-    /// began.
-    fn is_outdated(&self, peer: &PeerInfo) -> bool {
-        let state = self.key_service.kms.node().state();
-        let latest = match &peer.identity {
-            PeerIdentity::Node(_) | PeerIdentity::JoiningNode(_) => {
-                state.region.as_ref().map(|facts| &facts.ca_certificate)
-            }
-            PeerIdentity::Region(region, _) => {
-                state.peer_region(region).map(|peer| &peer.ca_certificate)
-            }
-            _ => return false,
-        };
-        latest.is_some_and(|latest| *latest != *peer.authority)
-    }
+/// Returns whether the authority behind a node's certificate was replaced since the connection
+/// began.
+pub(crate) fn is_outdated(state: &keyward_state::State, peer: &PeerInfo) -> bool {
+    let latest = match &peer.identity {
+        PeerIdentity::Node(_) | PeerIdentity::JoiningNode(_) => {
+            state.region.as_ref().map(|facts| &facts.ca_certificate)
+        }
+        PeerIdentity::Region(region, _) => {
+            state.peer_region(region).map(|peer| &peer.ca_certificate)
+        }
+        _ => return false,
+    };
+    latest.is_some_and(|latest| *latest != *peer.authority)
 }
 
 /// What the requests on one connection share.
@@ -252,7 +252,7 @@ impl RequestRouter {
     /// Calls another service than the key service.
     fn call_other(&self, mut request: Request<Incoming>) -> Result<ResponseFuture, KmsError> {
         let (connection, services) = (&self.connection, &self.services);
-        if services.is_outdated(&connection.peer) {
+        if is_outdated(&services.key_service.kms.node().state(), &connection.peer) {
             // The node connects again, with a certificate of the new authority.
             connection.finish.notify_one();
             let why = "the Region's authority was replaced: connect again";
@@ -264,7 +264,7 @@ impl RequestRouter {
         let path = request.uri().path();
         let rpc = Rpc::at(path);
         let routes = match rpc {
-            Some(rpc) => services.routes_for(&connection.peer.identity, rpc)?.clone(),
+            Some(rpc) => services.routes_for(&connection.peer, rpc)?.clone(),
             None if PUBLIC_SERVICES.iter().any(|prefix| path.starts_with(prefix)) => {
                 services.routes.clone()
             }

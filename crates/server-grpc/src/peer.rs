@@ -19,6 +19,7 @@ use tonic::{Code, Request, Response, Status};
 use tower::service_fn;
 
 use crate::common::RequestHead;
+use crate::connection::is_outdated;
 use crate::errors::status;
 use keyward_connection::{PeerIdentity, Terminator};
 
@@ -55,6 +56,10 @@ impl PeerService for PeerServiceHandler {
         }
         let is_unregistered =
             request.peer().is_some_and(|peer| peer.is_unregistered_node(&self.node));
+        // A new authority ends the check above, and the body may have come long after the headers.
+        if request.peer().is_some_and(|peer| is_outdated(&self.node.state(), peer)) {
+            return Err(Status::unavailable("the Region's authority was replaced: connect again"));
+        }
         let body = request.into_inner().body;
         if is_unregistered && !self.node.is_open_to_unregistered(&body) {
             return reject("the key of this certificate is not registered for its node".to_owned());

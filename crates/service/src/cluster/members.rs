@@ -75,6 +75,12 @@ impl<E: Env> Cluster<E> {
                 format!("node {node} is a member already"),
             ));
         }
+        let state = self.host.node.state();
+        if state.checks_node_keys(self.host.node.id()) && state.node_key(node).is_none() {
+            return Err(invalid_state(format!(
+                "a node has retired, so node {node} needs an invitation: use `keyward cluster invite`"
+            )));
+        }
         let sent = self.host.boot_now();
         let hello =
             self.host.call_peer(node, address, &AppRequest::Hello, STATUS_TIMEOUT * 4).await;

@@ -265,6 +265,17 @@ impl Tx<'_> {
         DONE
     }
 
+    /// A node that has retired from a merged state knows the key of the restored authority too.
+    pub(super) fn keep_retirements(&mut self, later: &crate::State) {
+        if let (Some(own), Some(later)) = (self.state.region.clone(), &later.region)
+            && later.has_retired
+            && later.ca_certificate == own.ca_certificate
+            && own.version >= crate::RegionVersion::RETIREMENT
+        {
+            self.put_region(RegionFacts { has_retired: true, ..RegionFacts::clone(&own) });
+        }
+    }
+
     pub(super) fn remove_registered_root(&mut self, id: &RootId) -> Outcome {
         let Some(root) = self.state.roots.get(id).cloned() else { return DONE };
         let others: Vec<RootId> = self

@@ -146,6 +146,7 @@ impl Tx<'_> {
             self.keep_revoked(later, &mut ended)?;
             self.keep_store_restrictions(later, &certainly_deleted);
             self.keep_authors(later);
+            self.keep_retirements(later);
         }
         if !plan.later.is_empty() {
             self.merge_entities(&timeline, &mut ended);
