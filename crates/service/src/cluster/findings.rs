@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyward_env::Env;
+use keyward_raft::NotServing;
 use keyward_state::State;
 
 use super::Cluster;
@@ -31,6 +32,7 @@ pub(super) struct Observations {
     /// Since when each fault has lasted.
     since: BTreeMap<&'static str, Duration>,
     log: Lag,
+    outage: Outage,
     trail: Lag,
     /// The positions in the feeds of other Regions, at the last look.
     cursors: BTreeMap<keyward_model::Region, keyward_state::Cursor>,
@@ -55,6 +57,31 @@ impl Lag {
             *self = Self { goal: (done < due).then_some((due, now)), was_late: is_late };
         }
         is_late || self.was_late
+    }
+}
+
+/// Measures how long a node has not served, whatever the causes.
+#[derive(Default)]
+struct Outage {
+    since: Option<Duration>,
+    /// What calls waited for at the last look.
+    fence: Option<u64>,
+}
+
+impl Outage {
+    /// Returns whether the node is behind, and has not served for the whole grace period.
+    fn continues(
+        &mut self,
+        why: Option<NotServing>,
+        applied: u64,
+        fence: u64,
+        now: Duration,
+    ) -> bool {
+        if why.is_none() || self.fence.is_some_and(|fence| fence <= applied) {
+            self.since = None;
+        }
+        self.fence = (why == Some(NotServing::Behind)).then_some(fence);
+        now >= *self.since.get_or_insert(now) + GRACE && self.fence.is_some()
     }
 }
 
@@ -84,7 +111,9 @@ impl<E: Env> Cluster<E> {
         now: Duration,
     ) -> [(&'static str, Duration, Option<String>); FINDINGS.len()] {
         let node = &self.host.node;
-        let serves = node.admit_now().is_ok();
+        let rejection = node.admit_now().err();
+        let serves = rejection.is_none();
+        let is_still_out = seen.outage.continues(rejection, state.applied, node.fence_index(), now);
         let is_behind = seen.log.is_late(state.applied, node.fence_index(), now);
         let trail = self.host.audit.trail.as_ref().filter(|trail| trail.check().is_ok());
         let is_unsynced = trail.is_some_and(|it| {
@@ -103,9 +132,9 @@ impl<E: Env> Cluster<E> {
         [
             (
                 BEHIND,
-                GRACE,
+                if is_still_out { Duration::ZERO } else { GRACE },
                 if_so(
-                    is_behind,
+                    is_behind || is_still_out,
                     "it has not applied the latest changes: check its disk, and its link to the leader",
                 ),
             ),
@@ -172,6 +201,18 @@ impl<E: Env> Cluster<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_lease_does_not_end_an_outage_but_reaching_a_fence_does() {
+        let mut outage = Outage::default();
+        let mut look = |why, applied, fence, second| {
+            outage.continues(Some(why), applied, fence, Duration::from_secs(second))
+        };
+        assert!(!look(NotServing::NoLease, 1, 1, 0));
+        assert!(!look(NotServing::NoLease, 1, 1, 6));
+        assert!(look(NotServing::Behind, 1, 9, 7));
+        assert!(!look(NotServing::Behind, 9, 10, 8));
+    }
 
     #[test]
     fn a_steady_lag_is_late_without_a_break_and_a_short_one_never() {
