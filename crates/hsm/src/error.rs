@@ -61,6 +61,9 @@ pub enum HsmError {
     /// The sealed copy contains another domain key.
     #[error("the sealed copy of domain key {0} contains another key")]
     WrongDomainKey(DomainKeyId),
+    /// An open domain key has changed in memory.
+    #[error("domain key {0} was damaged in this node's memory, and is opened again")]
+    DamagedDomainKey(DomainKeyId),
     /// The token is truncated, or of an unknown version, or of the wrong kind.
     #[error("invalid sealed token: {0}")]
     TokenFormat(&'static str),

@@ -79,6 +79,7 @@ pub struct Hsm {
     /// Open domain keys. There are few: a Region creates about one a day, and only recent ones are
     /// in use.
     domains: RwLock<BTreeMap<DomainKeyId, Arc<Secret>>>,
+    damaged_domains: AtomicU64,
     /// Unsealed symmetric encryption keys.
     cache: Cache,
     /// Unsealed asymmetric and HMAC keys.
@@ -122,6 +123,7 @@ impl Hsm {
                 allow_unlocked,
             })?,
             domains: RwLock::default(),
+            damaged_domains: 0.into(),
             cache: Cache::new(entries_max),
             parsed_keys: Cache::new(entries_max.min(PARSED_KEYS_MAX)),
         }))
@@ -338,7 +340,8 @@ impl Hsm {
     ) -> Result<RootCopy, HsmError> {
         let root = self.find_root(root)?;
         let secret = self.domain_key(id)?;
-        self.wrap(&root, id, &secret).await
+        let copy = self.wrap(&root, id, &secret).await;
+        self.check_still_intact(id, &secret).and(copy)
     }
 
     /// Returns whether key material is locked into memory.
@@ -356,7 +359,9 @@ impl Hsm {
             hits: symmetric.hits + parsed.hits,
             misses: symmetric.misses + parsed.misses,
             evictions: symmetric.evictions + parsed.evictions,
-            damaged: symmetric.damaged + parsed.damaged,
+            damaged: symmetric.damaged
+                + parsed.damaged
+                + self.damaged_domains.load(Ordering::Relaxed),
         }
     }
 
@@ -465,6 +470,19 @@ impl Hsm {
         self.domains.read().get(&id).cloned().ok_or(HsmError::DomainKeyNotOpen(id))
     }
 
+    /// Fails if an open domain key has changed in memory, and closes it. A root then opens it again.
+    /// Called after a use, so that damage during the use counts too.
+    fn check_still_intact(&self, id: DomainKeyId, secret: &Arc<Secret>) -> Result<(), HsmError> {
+        self.check_domain_key(id, secret).map_err(|_| {
+            let mut domains = self.domains.write();
+            if domains.get(&id).is_some_and(|open| Arc::ptr_eq(open, secret)) {
+                domains.remove(&id);
+                self.damaged_domains.fetch_add(1, Ordering::Relaxed);
+            }
+            HsmError::DamagedDomainKey(id)
+        })
+    }
+
     // --- Domain keys for another node's root. A joining node requests them from a member, which is
     // a node of the Region that has them.
 
@@ -486,7 +504,8 @@ impl Hsm {
         request: &ResealRequest,
     ) -> Result<Vec<u8>, HsmError> {
         let secret = self.domain_key(id)?;
-        reseal::export(&*self.entropy, id, secret.expose(), request)
+        let message = reseal::export(&*self.entropy, id, secret.expose(), request);
+        self.check_still_intact(id, &secret).and(message)
     }
 
     /// Opens a domain key that a member sealed, seals it for the root of the request, and keeps it
@@ -526,6 +545,7 @@ impl Hsm {
         let keys: Vec<_> = ids.iter().map(|id| self.domain_key(*id)).collect::<Result<_, _>>()?;
         let message = recovery::seal(&*self.entropy, public_key, &keys);
         scrub_stack();
+        ids.iter().zip(&keys).try_for_each(|(id, key)| self.check_still_intact(*id, key))?;
         message
     }
 
@@ -563,7 +583,8 @@ impl Hsm {
         plaintext: &[u8],
     ) -> Result<SealedToken, HsmError> {
         let sealer = self.domain_key(domain)?;
-        token::seal(&*self.crypto, domain, &sealer, &self.salt(), binding, plaintext)
+        let token = token::seal(&*self.crypto, domain, &sealer, &self.salt(), binding, plaintext);
+        self.check_still_intact(domain, &sealer).and(token)
     }
 
     /// Opens a token into locked memory. Its plaintext must have `bytes` bytes.
@@ -576,7 +597,8 @@ impl Hsm {
         let domain = sealed.domain_key_id().ok_or(HsmError::TokenFormat("unreadable"))?;
         let opener = self.domain_key(domain)?;
         let mut secret = self.allocate(|arena| arena.zeroed(bytes))?;
-        token::open(&*self.crypto, &opener, sealed, binding, secret.expose_mut())?;
+        token::open(&*self.crypto, &opener, sealed, binding, secret.expose_mut())
+            .map_err(|error| self.check_still_intact(domain, &opener).err().unwrap_or(error))?;
         Ok(secret)
     }
 
@@ -839,9 +861,7 @@ impl Hsm {
                 bytes_max: crate::SEALED_SECRET_BYTES_MAX,
             });
         }
-        let sealer = self.domain_key(domain)?;
-        let binding = TokenBinding::Secret(label);
-        token::seal(&*self.crypto, domain, &sealer, &self.salt(), binding, bytes)
+        self.seal_with_binding(domain, TokenBinding::Secret(label), bytes)
     }
 
     /// Opens a small secret that was sealed for the purpose `label`.
@@ -861,7 +881,8 @@ impl Hsm {
         let domain = sealed.domain_key_id().ok_or(HsmError::TokenFormat("unreadable"))?;
         let opener = self.domain_key(domain)?;
         let mut secret = SecretVec::zeroed(sealed.sealed_bytes()?);
-        token::open(&*self.crypto, &opener, sealed, binding, secret.expose_mut())?;
+        token::open(&*self.crypto, &opener, sealed, binding, secret.expose_mut())
+            .map_err(|error| self.check_still_intact(domain, &opener).err().unwrap_or(error))?;
         Ok(secret)
     }
 
@@ -1020,6 +1041,31 @@ mod tests {
             assert!(matches!(hsm.operations(&damaged), Err(HsmError::DamagedKey { .. })));
             assert_eq!(hsm.cache_stats().damaged, 1);
             assert!(hsm.operations(&hsm.unseal(key, material, &token).unwrap()).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_damaged_domain_key_seals_nothing_and_opens_again() {
+        let hsm = hsm(1);
+        let sealed = block_on(hsm.generate_domain_key()).unwrap();
+        let (id, key) = (sealed.id, KeyId::from_random([1; 16]));
+        let token = hsm.seal_secret(id, "label", b"secret").unwrap();
+        let material = hsm.symmetric_material(&[7; 32]).unwrap();
+        let uses: [&dyn Fn() -> Option<HsmError>; 6] = [
+            &|| hsm.seal_material(id, key, &material).err(),
+            &|| hsm.seal_secret(id, "label", b"secret").err(),
+            &|| hsm.open_secret(&token, "label").err(),
+            &|| hsm.open_lasting_secret(&token, "label").err(),
+            &|| hsm.export_domain_key(id, &hsm.reseal_request().1).err(),
+            &|| block_on(hsm.copy_for_root(id, &hsm.root_id())).err(),
+        ];
+        for (number, error) in uses.into_iter().enumerate() {
+            Arc::get_mut(hsm.domains.write().get_mut(&id).unwrap()).unwrap().expose_mut()
+                [number] ^= 1;
+            assert!(matches!(error(), Some(HsmError::DamagedDomainKey(_))), "use {number}");
+            assert_eq!(hsm.cache_stats().damaged, number as u64 + 1);
+            block_on(hsm.open_domain_key(&sealed)).unwrap();
+            assert!(error().is_none(), "use {number}");
         }
     }
 
