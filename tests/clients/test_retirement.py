@@ -20,6 +20,7 @@ def id_of(region, node):
 
 def retire(region, node):
     region.operator("cluster", "retire", id_of(region, node))
+    assert not any(member["Address"] == node.address and member["Role"] == "voter" for member in region.members())
     assert not list(node.directory.rglob("MANIFEST*"))
     node.process.wait(TIMEOUT_SECONDS)
     assert "EraseNodeData" in run(region.binary, "audit", "query", "--config", node.config, "--event=EraseNodeData")

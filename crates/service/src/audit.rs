@@ -20,7 +20,7 @@ use unreported::Unreported;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const IN_RESERVE: &str = "only the reserve for operators and backups is left of its disk: enlarge the disk, or \
-                          run `keyward audit prune`";
+                          run `keyward audit prune --keep-days DAYS`";
 
 /// The origin and the id of a call.
 #[derive(Clone, Debug, Default)]

@@ -49,6 +49,7 @@ pub struct Cluster<E: Env> {
     /// Removals share this. Between their steps, a node that is still joining must not be added again.
     removals: tokio::sync::RwLock<()>,
     eraser: std::sync::OnceLock<retirement::Eraser>,
+    is_erased: std::sync::atomic::AtomicBool,
     taking_snapshot: Arc<AtomicBool>,
     /// When this node started, by its own clock, as a stamp.
     started: Timestamp,
@@ -73,6 +74,7 @@ impl<E: Env> Cluster<E> {
             voters_change_rounds: AtomicU32::new(0),
             removals: tokio::sync::RwLock::default(),
             eraser: std::sync::OnceLock::new(),
+            is_erased: false.into(),
             taking_snapshot: Arc::default(),
             started: Timestamp(state.stamp_at(now).0 - state.clock_offset_ms),
         })

@@ -37,12 +37,15 @@ pub async fn prune(connect: &ConnectArgs, args: PruneArgs) -> Result<(), Failure
                 Failure::new(format!(
                     "the disk of node {node_id} is nearly full, and none of its files may go"
                 ))
-                .next(match without_backup {
-                    true => "lower --keep-days, or enlarge the disk",
-                    false => {
-                        "run `keyward backup run` first, lower --keep-days, or enlarge the disk"
-                    }
-                }),
+                .next(format!(
+                    "{}{}enlarge the disk",
+                    if without_backup {
+                        ""
+                    } else {
+                        "run `keyward backup run` at least ten seconds from now, or "
+                    },
+                    if keep_days == 0 { "" } else { "lower --keep-days, or " }
+                )),
             ),
             Ok(removed) => rows.push(vec![
                 json!(node_id),

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyward_env::{AsyncRuntime, Env};
-use keyward_model::{KmsError, NodeId};
+use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_raft::Member;
 use keyward_state::{Command, NodeKey, RegionVersion, State};
 
@@ -136,7 +137,17 @@ impl<E: Env> Cluster<E> {
         let erase = Arc::clone(self.eraser.get().ok_or("this node cannot erase its data")?);
         self.host.audit.event("EraseNodeData", self.host.now(), "", &[]);
         env.blocking(move || erase()).await.map_err(|error| error.to_string())?;
+        self.is_erased.store(true, Ordering::Relaxed);
         node.retire();
+        Ok(())
+    }
+
+    /// No member responds to a retired node, so its status would say that the Region is down.
+    pub(super) fn check_not_retired(&self) -> Result<(), KmsError> {
+        if self.is_erased.load(Ordering::Relaxed) {
+            let why = "this node has retired: use the address of another one";
+            return Err(KmsError::new(ErrorCode::DependencyTimeoutException, why));
+        }
         Ok(())
     }
 

@@ -78,6 +78,7 @@ impl<E: Env> Cluster<E> {
             self.newest_versions(&members, STATUS_TIMEOUT),
             futures_util::future::join_all(faults)
         );
+        self.check_not_retired()?;
         let clocks: Vec<(NodeId, i64)> = statuses
             .iter()
             .flatten()
