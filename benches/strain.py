@@ -8,6 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import catch_up
 import figures
 from console import report, send_all
 
@@ -84,6 +85,7 @@ def main() -> None:
         met = measure_link(regions)
     with support.Regions(binary, names=[support.REGION], flag="--region") as regions:
         met += [measure_overload(regions, spec) for spec in SPECS]
+    met += catch_up.measure(binary)
     figures.finish()
     if not all(met):
         sys.exit("error: a limit is not met")

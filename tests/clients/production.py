@@ -23,8 +23,9 @@ class Node:
         self.grpc_port, self.aws_port, self.observe_port = itertools.islice(region.ports, 3)
         self.address = f"127.0.0.1:{self.grpc_port}"
 
-    def set_up(self, *command, **options):
-        addresses = ["--address", self.address, "--listen", self.address, "--observe", f"127.0.0.1:{self.observe_port}"]
+    def set_up(self, *command, advertise=None, **options):
+        observe = f"127.0.0.1:{self.observe_port}"
+        addresses = ["--address", advertise or self.address, "--listen", self.address, "--observe", observe]
         files = ["--config", self.config, "--data", self.directory / "data"]
         run(self.region.binary, "cluster", *command, *files, *addresses, **options)
         text = self.config.read_text().replace("[aws]\n", f'[aws]\nlisten = "127.0.0.1:{self.aws_port}"\n')
