@@ -17,11 +17,6 @@ const THREADS: usize = 2;
 /// Regression seeds beyond those of the sweep. A change of the code gives each seed another run, so
 /// a moment that must stay covered needs a scene.
 const FOUND: [u64; 10] = [204, 464, 541, 625, 809, 912, 914, 1431, 1448, 1653];
-/// An open defect (`docs/internals/tested-faults.md`, "Known limits"). The seed must show exactly this.
-const OPEN_DEFECT: (u64, &str) = (
-    164,
-    "MORE THAN THE QUOTA: a small quota: 1 more than 17 calls a second (burst 6) in a window that begins at 4.008551554s",
-);
 /// How often each scene is played.
 const SCENES: u64 = 8;
 /// Set this environment variable to names of scenes, separated by commas, to play only these.
@@ -90,9 +85,7 @@ fn no_seed_violates_an_invariant() {
     let mut broken = String::new();
     for outcome in &outcomes {
         sum.add(&outcome.counters);
-        if outcome.seed == OPEN_DEFECT.0 {
-            assert_eq!(outcome.violations, [OPEN_DEFECT.1]);
-        } else if !outcome.violations.is_empty() {
+        if !outcome.violations.is_empty() {
             let (seed, violations) = (outcome.seed, outcome.violations.join("\n  "));
             broken += &format!(
                 "\nreplay: cargo run --profile long -p keyward-sim -- --seed {seed}\n  {violations}"
