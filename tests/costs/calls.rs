@@ -25,6 +25,7 @@ const SAMPLES: usize = 11;
 pub const PART: &str = "part: ";
 const PATIENCE: Duration = Duration::from_secs(120);
 const MESSAGE: [u8; 32] = [7; 32];
+const P256_SIGNATURE_BYTES_MAX: usize = 72;
 
 /// Creates keys and quotas, and stops the node. Returns the settings for [`run`].
 pub async fn prepare(region: &mut Region) -> Value {
@@ -148,7 +149,12 @@ async fn sign(client: &Client, signing_key: &str, mac_key: &str) {
         signing_algorithm: "ECDSA_SHA_256".to_owned(),
         ..Default::default()
     };
-    count("Sign with P-256", async || call!(client.sign(request))).await;
+    // Signatures have random lengths, and all but the longest cost an allocation that shrinks them.
+    count("Sign with P-256", async || match call!(client.sign(request)) {
+        Ok(signed) if signed.signature.len() == P256_SIGNATURE_BYTES_MAX => Ok(()),
+        other => Err(other.map(drop)),
+    })
+    .await;
 
     let request = v1::GenerateMacRequest {
         key_id: mac_key.to_owned(),
