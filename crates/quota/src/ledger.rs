@@ -10,7 +10,7 @@ use crate::definition::{Limit, Window};
 
 /// How long allocated tokens of a rate are valid. Until they expire, they count against the burst.
 /// So the tokens on nodes and those in the ledger together never exceed the burst.
-const RATE_TOKEN_LIFETIME: Duration = Duration::from_millis(500);
+pub const RATE_TOKEN_LIFETIME: Duration = Duration::from_millis(500);
 /// How long allocated tokens of a minute or a day are valid, at most until the window ends. Nodes
 /// return unused tokens.
 const WINDOW_TOKEN_LIFETIME: Duration = Duration::from_secs(5);
@@ -54,9 +54,9 @@ pub enum Ledger {
 }
 
 impl Ledger {
-    /// Returns the ledger of a new leader. A rate begins without tokens, because nodes may have
-    /// unspent tokens from the previous leader. A window continues from the use that the replicated
-    /// state recorded.
+    /// Returns the ledger of a new leader. A rate begins without tokens, because callers may have
+    /// just spent the burst. No token of an earlier leader may be spent after `now`. A window
+    /// continues from the use that the replicated state recorded.
     #[must_use]
     pub fn new(limit: &Limit, recorded: Option<WindowUse>, now: Duration) -> Self {
         match limit.window {

@@ -38,7 +38,7 @@ pub use definition::{
     BucketId, Covers, Holder, Limit, Quota, QuotaError, QuotaName, Scope, Window,
 };
 pub use divide::{divide, divide_share};
-pub use ledger::{Allocation, Ledger, WindowUse};
+pub use ledger::{Allocation, Ledger, RATE_TOKEN_LIFETIME, WindowUse};
 pub use pool::Pool;
 pub use prepaid::PrepaidTokens;
 pub use profile::{PROFILES_AS_OF, Profile, ProfileError};

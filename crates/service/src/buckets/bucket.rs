@@ -93,6 +93,8 @@ pub(crate) struct Bucket {
     leader_empty_until_ns: AtomicU64,
     /// When the node asks the leader again all the same.
     ask_again_at_ns: AtomicU64,
+    /// The lease epoch in which the prepaid tokens were requested.
+    prepaid_epoch: AtomicU64,
     pub(crate) shortage: Shortage,
     /// Whether a request for more tokens is queued.
     pub(crate) is_requested: AtomicBool,
@@ -173,6 +175,7 @@ impl Bucket {
             waiters: AtomicU64::new(0),
             leader_empty_until_ns: AtomicU64::new(0),
             ask_again_at_ns: AtomicU64::new(0),
+            prepaid_epoch: AtomicU64::new(0),
             shortage: Shortage::default(),
             is_requested: AtomicBool::new(false),
             sync: Mutex::new(LeaderSync {
@@ -191,8 +194,8 @@ impl Bucket {
 
     // --- Calls.
 
-    /// Takes a token. It reads the lease epoch after that, because a share is void once the node
-    /// was without a lease.
+    /// Takes a token. It reads the lease epoch after that, because the shares and tokens of a rate
+    /// are void once the node was without a lease.
     pub(crate) fn take(&self, now: Duration, epoch_now: impl Fn() -> u64) -> Result<(), Exhausted> {
         loop {
             let state = self.state.load();
@@ -208,7 +211,13 @@ impl Bucket {
                     // try again with the new state.
                     TakeResult::Closed => drop(self.sync.lock()),
                 },
-                TokenSource::Prepaid(prepaid) if prepaid.take(1, now) => return Ok(()),
+                TokenSource::Prepaid(prepaid) if prepaid.take(1, now) => {
+                    let epoch = self.prepaid_epoch.load(Ordering::Acquire);
+                    if state.limit.window != Window::Second || epoch == epoch_now() {
+                        return Ok(());
+                    }
+                    prepaid.drain(now);
+                }
                 TokenSource::Prepaid(_) => return Err(self.exhausted(Duration::MAX, true, now)),
             }
         }
@@ -419,13 +428,23 @@ impl Bucket {
         result
     }
 
-    /// Adds prepaid tokens, which expire after `lasts`.
-    pub(crate) fn add_prepaid(&self, definition: u64, tokens: u64, lasts: Duration, now: Duration) {
+    /// Adds prepaid tokens that the leader counts for `lasts`. It may have granted them as soon as the
+    /// node had `asked`, in the lease epoch `epoch`.
+    pub(crate) fn add_prepaid(
+        &self,
+        definition: u64,
+        (tokens, lasts): (u64, Duration),
+        (asked, epoch): (Duration, u64),
+    ) {
         let state = self.state.load_full();
         if state.definition == definition
             && let TokenSource::Prepaid(prepaid) = &state.source
         {
-            prepaid.fill(tokens, now + lasts);
+            // The leader's clock may be faster, and it saves up other tokens of a rate once these expire.
+            let margin =
+                if state.limit.window == Window::Second { lasts / 10 } else { Duration::ZERO };
+            self.prepaid_epoch.store(epoch, Ordering::Release);
+            prepaid.fill(tokens, asked + lasts - margin);
         }
         self.updated.notify_waiters();
     }

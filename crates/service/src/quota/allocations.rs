@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyward_model::NodeId;
-use keyward_quota::{BucketId, Ledger, Limit, RateCell, Share, WindowUse, divide_share};
+use keyward_quota::{
+    BucketId, Ledger, Limit, RATE_TOKEN_LIFETIME, RateCell, Share, WindowUse, divide_share,
+};
 use keyward_raft::LeaderId;
 use keyward_state::DiskCounter;
 
@@ -175,6 +177,12 @@ impl TermAllocations {
         }
     }
 
+    /// Returns from when no node can spend prepaid tokens of a rate that an earlier leader has granted.
+    /// A node drops them when it reports its shares, and otherwise they expire.
+    pub(super) fn earlier_tokens_end(&self) -> Duration {
+        (self.started + RATE_TOKEN_LIFETIME).min(self.complete.unwrap_or(Duration::MAX))
+    }
+
     /// Returns the usage of each limit per minute or per day.
     pub(super) fn window_uses(&self) -> Vec<(BucketId, WindowUse)> {
         let ledgers = self.ledgers.iter();
@@ -299,6 +307,18 @@ mod tests {
         bucket.release(2);
         bucket.accept_report(2, &demand(Share::NONE, None), LEADER, at(4));
         assert_eq!(bucket.unallocated_share(), share(30, 10));
+    }
+
+    #[test]
+    fn tokens_of_earlier_leaders_end_with_the_last_report_or_expire() {
+        for (reported, end) in [(30, 30), (2000, 500)] {
+            let mut term = TermAllocations::new(LEADER, BTreeSet::from([2]), at(0));
+            term.check_complete(at(10));
+            assert_eq!(term.earlier_tokens_end(), at(500));
+            term.unreported.clear();
+            term.check_complete(at(reported));
+            assert_eq!(term.earlier_tokens_end(), at(end));
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::time::Duration;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::NodeId;
-use keyward_quota::{Allocation, BucketId, Ledger, Limit, RateCell, Share, WindowUse};
+use keyward_quota::{Allocation, BucketId, Ledger, Limit, RateCell, Share, Window, WindowUse};
 use keyward_raft::LeaderId;
 use keyward_state::{Command, DiskCounter, RegionVersion, State};
 use parking_lot::Mutex;
@@ -266,9 +266,16 @@ impl<E: Env> Quotas<E> {
         let nodes = self.host.node.members().len() as u64;
         self.local.allocator.in_term(leader, |term| {
             let recorded = state.quota_use(&demand.bucket);
-            // A new leader's ledger begins without tokens, because nodes may still hold tokens that
-            // an earlier leader granted. The ledger of a changed quota begins without tokens too.
-            let since = term.started;
+            // A rate must save up no tokens in the place of those that nodes may still spend.
+            let since = match limit.window {
+                Window::Second => term.earlier_tokens_end(),
+                Window::Minute | Window::Day => term.started,
+            };
+            if now < since {
+                let grant = TokenGrant::RetryAfter(UNDECIDED_RETRY_MS);
+                return (demand.tokens > 0)
+                    .then(|| (demand.bucket.clone(), demand.definition, grant));
+            }
             let (definition, kept_limit, ledger) =
                 term.ledgers.entry(demand.bucket.clone()).or_insert_with(|| {
                     (demand.definition, *limit, Ledger::new(limit, recorded, since))

@@ -184,7 +184,7 @@ impl<E: Env> Quotas<E> {
     /// Requests tokens from the leader, which may be this node. Returns true if the response
     /// changed no share and granted nothing else.
     async fn request_shares(self: &Arc<Self>, demands: Vec<Demand>) -> Result<bool, String> {
-        let epoch = self.host.node.lease_epoch();
+        let (asked, epoch) = (self.host.boot_now(), self.host.node.lease_epoch());
         let mark = self.host.node.disk_counter_at_start();
         let number = self.local.last_request.fetch_add(1, Ordering::Relaxed) + 1;
         let response = if self.host.node.serving_term().is_some() {
@@ -219,7 +219,11 @@ impl<E: Env> Quotas<E> {
                 }
                 TokenGrant::Tokens(tokens, lasts) => {
                     changed = true;
-                    bucket.add_prepaid(definition, tokens, Duration::from_millis(lasts), now);
+                    bucket.add_prepaid(
+                        definition,
+                        (tokens, Duration::from_millis(lasts)),
+                        (asked, epoch),
+                    );
                     self.local.prepaid.lock().insert(bucket.id.clone(), bucket);
                 }
                 TokenGrant::RetryAfter(_) if !bucket.state().limit.is_prepaid() => {
@@ -285,7 +289,13 @@ impl<E: Env> Quotas<E> {
                 }
                 *acknowledged = Some(leader);
                 quotas.last_response.store(0, Ordering::SeqCst);
-                let shares = quotas.known_buckets().into_iter().filter_map(|bucket| {
+                let buckets = quotas.known_buckets();
+                // The new leader does not count these tokens against the burst.
+                for bucket in buckets.iter().filter(|it| it.state().limit.window == Window::Second)
+                {
+                    bucket.take_prepaid(now);
+                }
+                let shares = buckets.into_iter().filter_map(|bucket| {
                     let share = bucket.share(epoch);
                     (share != Share::NONE).then(|| (bucket.id.clone(), share))
                 });
