@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 
 use crate::bounds::{bound, either, scenarios};
 use crate::patient::{create_key, encrypt};
-use crate::support::{PATIENCE, Region, wait_until};
+use crate::support::{KEYWARD, PATIENCE, Region, wait_until};
 
 fn pem(label: &str, der: &[u8]) -> String {
     use base64::Engine;
@@ -78,6 +79,54 @@ async fn a_removed_node_cannot_act_as_a_node_or_a_principal() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retired_node_cannot_act_as_a_node_or_a_principal() {
     attack_after("retire").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retired_node_cannot_pose_as_a_member_to_a_joining_node() {
+    let mut region = Region::start(3);
+    region.wait_serving(3).await;
+    let [member, retired] = [1, 3].map(|node| {
+        ["node.pem", "node.key"]
+            .map(|file| fs::read_to_string(region.node_dir(node).join(file)).expect("PEM"))
+    });
+    region.kill(3);
+    let authority = steal_authority(&region.node_dir(3)).await;
+    region.start_node(3);
+    region.wait_serving(3).await;
+    region.run_ok(&["cluster", "retire", "3"]);
+    region.wait_serving(2).await;
+    let added = region.run(&["cluster", "add", "9", &region.endpoint(9)]);
+    assert!(String::from_utf8_lossy(&added.stderr).contains("needs an invitation"), "{added:?}");
+
+    // Nothing listens at the new node's address, so the Region sends it no state.
+    let (new, invitation) = (region.reserve_node(), region.dir.path().join("invitation"));
+    fs::write(&invitation, region.run_ok(&["cluster", "invite"])).expect("written");
+    wait_until("the new node has started once", PATIENCE, async || {
+        let data = region.node_dir(new).join("data");
+        let mut join = Command::new(KEYWARD);
+        join.args(["cluster", "join", "--timeout=2"]).arg(&invitation);
+        join.arg("--config").arg(region.config(new)).arg("--data").arg(&data);
+        join.args(["--address", &region.endpoint(8), "--listen", &region.endpoint(new)]);
+        assert!(!join.output().expect("keyward runs").status.success());
+        data.join("state").exists()
+    })
+    .await;
+    region.start_node(new);
+    wait_until("a member is accepted", PATIENCE, async || {
+        send_as_node(&region, new, &member[0], &member[1]).await.is_ok()
+    })
+    .await;
+
+    let (private_key, request) = signing_request().expect("a key");
+    let (entropy, now) = (RealEnv.entropy(), Timestamp(RealEnv.wall_now_ms()));
+    let forged = [1, 99].map(|id| {
+        let issued = authority.issue_node(&request, id, &["localhost".to_owned()], &*entropy, now);
+        [pem("CERTIFICATE", &issued.expect("issued").certificate), pem("PRIVATE KEY", &private_key)]
+    });
+    for [certificate, key] in forged.iter().chain([&retired]) {
+        let why = send_as_node(&region, new, certificate, key).await.expect_err("rejected");
+        assert!(why.contains("invitation lacks the key"), "{why}");
+    }
 }
 
 async fn attack_after(command: &str) {

@@ -110,10 +110,12 @@ impl PeerInfo {
 
 /// Returns whether `own` accepts a key as that of `node`, or `None` if it needs a registration and has none.
 pub(super) fn is_accepted(own: &Node<RealEnv>, node: NodeId, key: &[u8]) -> Option<bool> {
-    if !own.state().checks_node_keys(own.id()) {
+    if !own.checks_node_keys() {
         return Some(true);
     }
-    Some(match own.key_of(node)? {
+    // An old state leads a joining node to the addresses of retired ones.
+    let Some(known) = own.key_of(node) else { return own.expects_members().then_some(false) };
+    Some(match known {
         NodeKey::Certified(it) => is_serial_of(&it.serial, &Subject::Node(node), key, it.not_after),
         NodeKey::Invited(known) => known == fingerprint(key),
     })

@@ -297,6 +297,11 @@ async fn run_node(
         transport = wrap(id, transport);
     }
     let node = start_node(&config, id, transport).await?;
+    if let Some(record) = crate::setup::record::Record::load(&config)?
+        && let Some(keys) = record.member_keys()?
+    {
+        node.expect_members(keys);
+    }
     let certificate_reloader = CertificateReloader { id, tls: grpc_server.terminator() };
     let state = node.state();
     // No listener has accepted a connection yet.

@@ -132,6 +132,8 @@ pub struct Node<E: Env> {
     /// Whether the Region exists twice: it was recovered or restored on another node, although this
     /// node belongs to a running majority.
     contested: AtomicBool,
+    /// See [`Self::expect_members`].
+    expects_members: AtomicBool,
     /// See [`Self::add_reported_keys`].
     reported_keys: Mutex<BTreeMap<NodeId, keyward_state::NodeKey>>,
     /// How often such a node has said that this node is lost, and this node continued.
@@ -260,6 +262,7 @@ impl<E: Env> Node<E> {
             recovery: record.recovery,
             is_recovery_recorded: AtomicBool::new(false),
             contested: AtomicBool::new(false),
+            expects_members: AtomicBool::new(false),
             reported_keys: Mutex::default(),
             rejected_exclusions: AtomicU64::new(0),
             given_up_by: Mutex::new(None),

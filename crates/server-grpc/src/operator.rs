@@ -226,6 +226,7 @@ impl OperatorService for OperatorServiceHandler {
                 ca_certificate: invited.authority,
                 certificate: invited.certificate,
                 private_key: invited.private_key.to_vec(),
+                member_keys: invited.member_keys,
                 region_version: self.kms.node().state().version().number().into(),
             })
         })

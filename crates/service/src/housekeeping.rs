@@ -192,7 +192,7 @@ impl<E: Env> Kms<E> {
     async fn run_round(self: &Arc<Self>) {
         let state = self.host.node.state();
         let Some(facts) = &state.region else { return };
-        self.cluster.learn_node_keys(&state).await;
+        self.cluster.learn_node_keys().await;
         let mut results = vec![
             self.cluster.fetch_domain_keys(&state).await,
             self.host.open_domain_key(&state, facts.active_domain_key).await,

@@ -28,6 +28,12 @@ impl State {
         })
     }
 
+    /// Returns whether a node is a part of the Region, or was one.
+    #[must_use]
+    pub fn has_admitted(&self, node: NodeId) -> bool {
+        self.roots_of(node).next().is_some() || self.was_removed(node)
+    }
+
     /// Returns whether the node `own` accepts only registered keys from others. While it replays the
     /// time before it joined, it knows none of today's members.
     #[must_use]

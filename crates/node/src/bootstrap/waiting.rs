@@ -225,7 +225,10 @@ impl Rounds<'_> {
                     tracing::info!("the Region is founded, and this node enters it");
                     return self
                         .waiting
-                        .admit(Entry { admission, invitation_key, endpoints }, None)
+                        .admit(
+                            Entry { admission, invitation_key, endpoints, member_keys: Vec::new() },
+                            None,
+                        )
                         .await;
                 }
             };

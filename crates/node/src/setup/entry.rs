@@ -30,6 +30,9 @@ pub struct Entry {
     pub invitation_key: PrivateKey,
     /// The addresses of members.
     pub endpoints: Vec<String>,
+    /// The invitation's `MemberKeys`.
+    #[serde(default)]
+    pub member_keys: Vec<u8>,
 }
 
 fn has_code(error: &CallError, code: ErrorCode) -> bool {
@@ -53,6 +56,7 @@ impl Entry {
             },
             invitation_key: PrivateKey(invited.private_key.clone()),
             endpoints: invited.endpoints.clone(),
+            member_keys: invited.member_keys.clone(),
         }
     }
 

@@ -3,6 +3,7 @@
 //!
 //! The record is in the data directory. So a node that loses its data also loses its key.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -10,6 +11,8 @@ use std::path::{Path, PathBuf};
 use keyward_authority::{requested_key, signing_request, signing_request_for};
 use keyward_console::{AtomicFile, Failure, pem};
 use keyward_founding::{Disk, Key, Standing};
+use keyward_model::NodeId;
+use keyward_state::{NodeKey, codec};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
@@ -41,11 +44,19 @@ pub struct Record {
     pub invitation: Option<[u8; 32]>,
     /// What the node needs to enter. `None` before it has a certificate, and once it has entered.
     pub entry: Option<Entry>,
+    /// These outlast the entry, because a retired node could say that this one has entered.
+    #[serde(default)]
+    member_keys: Vec<u8>,
 }
 
 /// Returns whether a node has ever started with this data directory.
 pub fn has_stores(config: &Config) -> bool {
     ["log", "state"].iter().any(|store| config.node.data.join(store).exists())
+}
+
+fn damaged(path: &Path) -> Failure {
+    Failure::new(format!("{} is damaged", path.display()))
+        .next("if this node is a voter, delete the file. Otherwise move the data directory aside")
 }
 
 impl Record {
@@ -57,7 +68,14 @@ impl Record {
     pub fn new(config: &Config) -> Result<Self, Failure> {
         let key = PrivateKey(signing_request().map_err(Failure::from_error)?.0.to_vec());
         let path = Self::path(config);
-        Ok(Self { path, standing: Standing::Empty, key, invitation: None, entry: None })
+        Ok(Self {
+            path,
+            standing: Standing::Empty,
+            key,
+            invitation: None,
+            entry: None,
+            member_keys: Vec::new(),
+        })
     }
 
     pub fn load(config: &Config) -> Result<Option<Self>, Failure> {
@@ -70,12 +88,14 @@ impl Record {
             Err(e) => return Err(Failure::new(format!("cannot read {}: {e}", path.display()))),
         };
         // The parser's message could quote the key.
-        let record: Self = serde_json::from_slice(&bytes).map_err(|_| {
-            Failure::new(format!("{} is damaged", path.display())).next(
-                "if this node is a voter, delete the file. Otherwise move the data directory aside",
-            )
-        })?;
+        let record: Self = serde_json::from_slice(&bytes).map_err(|_| damaged(&path))?;
         Ok(Some(Self { path, ..record }))
+    }
+
+    /// Returns the keys of the members, if the node's invitation has named them.
+    pub fn member_keys(&self) -> Result<Option<BTreeMap<NodeId, NodeKey>>, Failure> {
+        let keys = self.entry.as_ref().map_or(&self.member_keys, |entry| &entry.member_keys);
+        (!keys.is_empty()).then(|| codec::decode(keys)).transpose().map_err(|_| damaged(&self.path))
     }
 
     pub fn is_member(&self) -> bool {
@@ -104,7 +124,10 @@ impl Record {
 
     /// Records that the node has entered, and forgets the private keys.
     pub fn finish(&mut self) -> Result<(), Failure> {
-        (self.key, self.entry) = (PrivateKey::default(), None);
+        self.key = PrivateKey::default();
+        if let Some(entry) = self.entry.take() {
+            self.member_keys = entry.member_keys;
+        }
         self.write()
     }
 

@@ -5,10 +5,36 @@ use keyward_state::NodeKey;
 use super::*;
 
 impl<E: Env> Node<E> {
+    /// Accepts only these members, and those that they report, until the state has this node's addition.
+    /// Before that, the state is empty, or so old that it has the keys of retired nodes.
+    pub fn expect_members(&self, keys: BTreeMap<NodeId, NodeKey>) {
+        if !self.state().has_admitted(self.id()) {
+            self.add_reported_keys(keys);
+            self.expects_members.store(true, Ordering::Release);
+        }
+    }
+
+    /// Returns whether [`Self::expect_members`] is in force.
+    #[must_use]
+    pub fn expects_members(&self) -> bool {
+        self.expects_members.load(Ordering::Acquire) && !self.state().has_admitted(self.id())
+    }
+
+    /// Returns whether a certificate alone proves no node to this one.
+    #[must_use]
+    pub fn checks_node_keys(&self) -> bool {
+        self.expects_members() || self.state().checks_node_keys(self.id())
+    }
+
     /// Returns what identifies the public key of another node.
     #[must_use]
     pub fn key_of(&self, node: NodeId) -> Option<NodeKey> {
-        self.state().node_key(node).or_else(|| self.reported_keys.lock().get(&node).cloned())
+        let reported = || self.reported_keys.lock().get(&node).cloned();
+        if self.expects_members() {
+            return reported();
+        }
+        let state = self.state();
+        state.node_key(node).or_else(|| reported().filter(|_| !state.was_removed(node)))
     }
 
     /// Notes the keys that a member has reported. Their nodes may have joined while this one was away.

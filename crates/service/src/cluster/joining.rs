@@ -8,7 +8,7 @@ use keyward_authority::{fingerprint, requested_key, signing_request};
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
 use keyward_raft::CLOCK_OFFSET_MAX_MS;
-use keyward_state::{Command, InvitationId, RegionVersion, Reply, State};
+use keyward_state::{Command, InvitationId, RegionVersion, Reply, State, codec};
 
 use super::Cluster;
 use super::upgrade::check_joining_version;
@@ -39,6 +39,8 @@ pub struct InvitationBundle {
     pub certificate: Vec<u8>,
     /// The private key of that certificate, PKCS #8 DER.
     pub private_key: zeroize::Zeroizing<Vec<u8>>,
+    /// The encoded keys of the members. Empty unless a retired node knows the key of the authority.
+    pub member_keys: Vec<u8>,
 }
 
 /// The identity that a machine gets for its invitation.
@@ -88,6 +90,11 @@ impl<E: Env> Cluster<E> {
             authority: facts.ca_certificate.clone(),
             certificate: issued.certificate,
             private_key,
+            // The state is read after the change, and any later retirement ends the invitation.
+            member_keys: match self.host.node.checks_node_keys() {
+                true => codec::encode(&self.keys_of_members()),
+                false => Vec::new(),
+            },
         })
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use keyward_env::{AsyncRuntime, Env};
 use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_raft::Member;
-use keyward_state::{Command, NodeKey, RegionVersion, State};
+use keyward_state::{Command, NodeKey, RegionVersion};
 
 use super::Cluster;
 use super::status::STATUS_TIMEOUT;
@@ -157,9 +157,9 @@ impl<E: Env> Cluster<E> {
     }
 
     /// Asks the known members for the keys of the others, because the leader may be one of those.
-    pub(crate) async fn learn_node_keys(&self, state: &State) {
+    pub(crate) async fn learn_node_keys(&self) {
         let (host, node) = (&self.host, &self.host.node);
-        if !state.checks_node_keys(node.id()) || node.still_serving() {
+        if !node.checks_node_keys() || node.still_serving() {
             return;
         }
         for Member { node: id, address, .. } in node.members() {

@@ -257,8 +257,8 @@ impl Tx<'_> {
 
     pub(super) fn retire_node(&mut self, node: NodeId) -> Outcome {
         self.remove_node_roots(node)?;
-        // The node knew their ids.
-        self.remove_invitations(|one| one.used_by_address.is_none() || one.node == node);
+        // The node knew their ids, and their machines would take it for a member.
+        self.remove_invitations(|_| true);
         if let Some(facts) = self.state.region.clone() {
             self.put_region(RegionFacts { has_retired: true, ..RegionFacts::clone(&facts) });
         }
