@@ -83,6 +83,7 @@ def test_no_node_retires_while_its_data_may_be_needed(binary, tmp_path):
         third.start()
         third.wait_ready()
         retire(region, third)
+        refused("3", "already retired")
         first.move_root(away=True)
         region.wait_for_failing_roots(1)
         refused("2", "node 1 is not in order")

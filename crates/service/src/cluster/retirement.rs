@@ -54,6 +54,9 @@ impl<E: Env> Cluster<E> {
         let Some(leaving) = members.iter().find(|member| member.node == node) else {
             return Err(match state.roots_of(node).next() {
                 Some(_) => unfinished(node, "it may still have its data"),
+                None if state.was_removed(node) => KmsError::not_found(format!(
+                    "node {node} has already retired, or was removed: nothing is left to do"
+                )),
                 None => KmsError::not_found(format!(
                     "node {node} is not a member; `keyward cluster status` lists them"
                 )),
