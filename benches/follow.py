@@ -5,11 +5,13 @@ The same three nodes without a job, measured in the same run, are the baseline. 
 
 import argparse
 import concurrent.futures
+import contextlib
 import os
 import statistics
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -24,7 +26,7 @@ import support  # type: ignore[import-not-found]
 CLIENTS, CALLS_EACH, SINGLE_CALLS, IDLE_CALLS, ENCRYPTIONS = 64, 50, 200, 5, 50_000
 # After this pause, CreateKey first tests whether the job runs.
 IDLE_SECONDS = 1.2
-KEYS = 100_000
+KEYS, ROUNDS = 100_000, 10
 
 
 class Speed(NamedTuple):
@@ -43,6 +45,7 @@ class Region:
     def __init__(self, regions: Any) -> None:
         self.kms = stubs.services.KeyServiceStub(stubs.channels(regions.env[support.REGION])[0])
         self.nodes: list[str] = support.run("pgrep", "-f", "--", f"--config {regions.data}/").split()
+        self.keyward = regions.keyward
         self.keys: list[str] = []
 
     def create(self, pause: float = 0) -> float:
@@ -82,21 +85,35 @@ def peak_megabytes(pid: int) -> float:
     return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) * 1024 / 1e6
 
 
-def measure(regions: Any, directory: Path, keys: int) -> list[bool]:
-    regions.keyward("quota", "budget", "set", f"--account={support.ACCOUNT}", "--limit=4GiB")
-    regions.keyward("recovery-key", "create", str(directory / "recovery.key"))
-    regions.keyward("recovery-key", "set", str(directory / "recovery.key.pub"))
-    region, job = Region(regions), backup_support.Job(regions, directory)
-    base = region.speed()
-    with job.following() as process:
-        regions.keyward("backup", "rule", "enable")
-        ruled = region.speed()
-        region.fill(keys // 10 - SINGLE_CALLS)
-        few = region.change(job, process.pid)
-        region.fill(keys - SINGLE_CALLS)
-        peak = peak_megabytes(process.pid)
-    with job.following() as process:
-        many, peak = region.change(job, process.pid), max(peak, peak_megabytes(process.pid))
+@contextlib.contextmanager
+def start(binary: str) -> Iterator[tuple[Region, Any]]:
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        support.Regions(binary, "--nodes=3", names=[support.REGION], flag="--region") as regions,
+    ):
+        regions.keyward("quota", "budget", "set", f"--account={support.ACCOUNT}", "--limit=4GiB")
+        regions.keyward("recovery-key", "create", f"{directory}/recovery.key")
+        regions.keyward("recovery-key", "set", f"{directory}/recovery.key.pub")
+        yield Region(regions), backup_support.Job(regions, Path(directory))
+
+
+def measure(binary: str, keys: int) -> list[bool]:
+    with start(binary) as (region, job):
+        base = region.speed()
+        with job.following() as process:
+            region.keyward("backup", "rule", "enable")
+            ruled = region.speed()
+            region.fill(keys - ROUNDS * SINGLE_CALLS)
+            peak = peak_megabytes(process.pid)
+        with start(binary) as (small, small_job):
+            small.fill(keys // 10 - ROUNDS * SINGLE_CALLS)
+            with job.following() as process, small_job.following() as other:
+                small.keyward("backup", "rule", "enable")
+                # The two Regions take turns, because a machine's speed drifts while one of them grows.
+                rounds = [(small.change(small_job, other.pid), region.change(job, process.pid)) for _ in range(ROUNDS)]
+                peak = max(peak, peak_megabytes(process.pid))
+    log(f"ms of CPU time in each round, with few and many keys: {[(round(a[0], 1), round(b[0], 1)) for a, b in rounds]}")
+    few, many = ([statistics.mean(one[size][cost] for one in rounds) for cost in (0, 1)] for size in (0, 1))
     met = []
     for name, before, after in [("one after the other", base[0], ruled[0]), ("after a pause", base[1], ruled[1])]:
         shown = f"{after:.1f} ms; without a job {before:.1f} ms"
@@ -117,11 +134,7 @@ def main() -> None:
     support.ignore_aws_configuration()
     # Otherwise the nodes generate RSA keys while the baseline is measured.
     os.environ["KEYWARD_LAZY_RSA_STOCK"] = "1"
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        support.Regions(binary, "--nodes=3", names=[support.REGION], flag="--region") as regions,
-    ):
-        met = measure(regions, Path(directory), KEYS)
+    met = measure(binary, KEYS)
     figures.finish()
     if not all(met):
         sys.exit("error: a limit is not met")
