@@ -153,6 +153,8 @@ impl<E: Env> Cluster<E> {
         let active = self.host.node.state().region.as_ref().map(|facts| facts.active_domain_key);
         let is_sealed =
             failing_roots.len() == roots.len() && active.is_some_and(|id| !hsm.has_domain_key(id));
+        // A fault can have become another one since the last round.
+        self.update_findings(&self.host.node.state());
         let findings = self.observations.lock().findings.clone();
         let audit = self.host.audit.failing();
         let outage = (audit.map(|why| format!("cannot write the audit trail: {why}")))

@@ -50,7 +50,6 @@ pub async fn check(sim: &Simulation, index: usize) -> Option<(Verdict, Vec<NodeI
 /// Runs the check whenever an outage lasts, through each machine in turn.
 pub async fn watch(sim: Arc<Simulation>) {
     let (outages, world) = (&sim.invariants.outages.0, &sim.cluster.world);
-    let mut passed = 0;
     for index in sim.cluster.machines().cycle() {
         let mut lasting = outages.lock().clone();
         lasting
@@ -59,14 +58,8 @@ pub async fn watch(sim: Arc<Simulation>) {
         let ended = world.now();
         sleep(INTERVAL).await;
         let Some((Verdict { health: Health::Healthy, .. }, members)) = checked else {
-            passed = 0;
             continue;
         };
-        // A node may serve for a moment in which nobody calls it.
-        passed += 1;
-        if passed < 2 {
-            continue;
-        }
         for (node, (first, _)) in lasting.into_iter().filter(|(node, _)| members.contains(node)) {
             if outages
                 .lock()
