@@ -10,7 +10,7 @@ use std::sync::Arc;
 use keyward_model::limits::{ENTITIES_MAX, ENTITY_BYTES_MAX};
 use keyward_model::{AccountId, EntityKind, KmsError, PrincipalArn, Region, Timestamp};
 use ring::digest::{SHA256, digest};
-use rpds::RedBlackTreeMapSync;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -257,9 +257,20 @@ impl Entity {
 pub(crate) struct Entities {
     /// By ARN, including tombstones.
     pub(crate) rows: NamedRows<Entity>,
+    /// The [`folded_name`] and the ARN of each row.
+    names: RedBlackTreeSetSync<(String, String)>,
     pub(crate) bytes: usize,
     /// The rows and bytes of each account.
     pub(crate) accounts: RedBlackTreeMapSync<AccountId, (usize, usize)>,
+}
+
+/// Returns an ARN without its path, and with the name in lower case.
+fn folded_name(kind: EntityKind, account: AccountId, name: &str) -> String {
+    kind.arn(account, "/") + &name.to_ascii_lowercase()
+}
+
+fn name_entry(entity: &Entity) -> (String, String) {
+    (folded_name(entity.kind, entity.account, entity.name()), entity.arn.clone())
 }
 
 impl Entities {
@@ -345,8 +356,15 @@ impl State {
         account: AccountId,
         name: &str,
     ) -> Option<&Arc<Entity>> {
-        self.entities_below(kind.arn(account, "/"))
-            .filter(|entity| entity.name().eq_ignore_ascii_case(name))
+        let first = (folded_name(kind, account, name), String::new());
+        self.homes()
+            .filter(|home| self.counts_for(home, account))
+            .filter_map(|home| self.entities.get(&home))
+            .flat_map(|all| {
+                let names = all.names.range(first.clone()..).take_while(|one| one.0 == first.0);
+                names.filter_map(|(_, arn)| all.rows.get(arn))
+            })
+            .filter(|entity| !entity.deleted)
             .min_by_key(|entity| {
                 (entity.home != self.region_id(), entity.name() != name, entity.arn.len())
             })
@@ -398,12 +416,14 @@ impl State {
         }
         let empty = || Entities {
             rows: NamedRows::new(),
+            names: RedBlackTreeSetSync::new_sync(),
             bytes: 0,
             accounts: RedBlackTreeMapSync::new_sync(),
         };
         let entities = Arc::make_mut(&mut self.entities).entry(entity.home).or_insert_with(empty);
         entities.count(&entity, usize::saturating_add);
         self.footprint.put(None, &*entity);
+        entities.names.insert_mut(name_entry(&entity));
         entities.rows.insert(entity.arn.as_str().into(), entity);
     }
 
@@ -416,6 +436,7 @@ impl State {
         let homes = Arc::make_mut(&mut self.entities);
         if let Some(entities) = homes.get_mut(home) {
             entities.count(&old, usize::saturating_sub);
+            entities.names.remove_mut(&name_entry(&old));
             entities.rows.remove(arn);
         }
         homes.retain(|_, entities| entities.rows.size() > 0);
