@@ -30,6 +30,7 @@ pub(crate) struct CountedCall<'a> {
     /// `None` if the caller could not be identified.
     principal: Option<&'a PrincipalArn>,
     payer: Payer,
+    has_token: bool,
     name: &'a str,
     /// `None` if the call succeeded.
     error: Option<CountedError>,
@@ -47,18 +48,19 @@ impl<'a> CountedCall<'a> {
         Self {
             principal: actor.map(|actor| &actor.principal),
             payer: actor.map(|actor| actor.payer),
+            has_token: actor.is_some_and(|actor| actor.has_token),
             name: record.name,
             error: record.failure.map(|failure| failure.code).zip(record.error_name()),
         }
     }
 
     /// Returns the index of the budget that pays. Busy applications are throttled a lot. That has
-    /// its own budget, so that it does not hide denials. So do web identities: whoever gets a token
-    /// from a public issuer can be denied in the account's name.
+    /// its own budget, so that it does not hide denials. So do web identities and their sessions: whoever
+    /// gets a token from a public issuer can be denied in the account's name.
     fn budget(&self) -> usize {
-        match self.payer {
-            Some(_) if self.name == "AssumeRoleWithWebIdentity" => 2,
-            _ => usize::from(self.error.is_some_and(|(code, _)| code.is_retryable())),
+        match self.has_token {
+            true => 2,
+            false => usize::from(self.error.is_some_and(|(code, _)| code.is_retryable())),
         }
     }
 }
@@ -223,7 +225,7 @@ mod tests {
     fn call(principal: &PrincipalArn, error: ErrorCode) -> CountedCall<'_> {
         let payer = Some(principal.account());
         let error = Some((error, crate::error_code(error)));
-        CountedCall { principal: Some(principal), payer, name: "Decrypt", error }
+        CountedCall { principal: Some(principal), payer, has_token: false, name: "Decrypt", error }
     }
 
     /// Returns how many records of 1,000 bytes the budget allows.
@@ -237,12 +239,34 @@ mod tests {
         let (budgets, users) = (Budgets::new(500_000), [user(1), user(2)]);
         let denied = users.each_ref().map(|user| call(user, ErrorCode::AccessDeniedException));
         let throttled = call(&users[0], ErrorCode::ThrottlingException);
-        let web_identity = CountedCall { name: "AssumeRoleWithWebIdentity", ..denied[0] };
+        let web_identity = CountedCall { has_token: true, ..denied[0] };
         for call in [&web_identity, &throttled, &denied[0], &denied[1]] {
             assert_eq!(spend(&budgets, call, START), 500);
         }
         assert_eq!(spend(&budgets, &denied[0], START + Duration::from_secs(10)), 5);
         assert_eq!(spend(&budgets, &denied[0], START + 9 * REFILL_TIME), 500);
+    }
+
+    #[test]
+    fn the_session_of_a_web_identity_does_not_spend_the_budget_of_other_sessions() {
+        let (budgets, user, region) =
+            (Budgets::new(500_000), user(1), "eu-west-1".parse().unwrap());
+        let token = crate::TokenSubject { provider: "p", issuer: "i", subject: "s", audience: "a" };
+        for token in [Some(token), None] {
+            let actor = crate::Actor::of_session(
+                &user,
+                "ASIA",
+                None,
+                &user,
+                None,
+                ("id", Timestamp(0)),
+                token,
+            );
+            let identity = UserIdentity::Principal(&actor);
+            let record =
+                Record { identity, ..Record::service_event("Decrypt", Timestamp(0), &region, &[]) };
+            assert_eq!(spend(&budgets, &CountedCall::of(&record), START), 500);
+        }
     }
 
     #[test]

@@ -61,6 +61,8 @@ pub struct Actor {
     pub(crate) principal: PrincipalArn,
     /// The account whose budgets the records use. By default, that of the principal.
     pub payer: AccountId,
+    /// Whether this is a web identity, or a session that derives from one.
+    pub(crate) has_token: bool,
     /// `,"certificateSerial":"..."`. Empty for an access key.
     pub(crate) serial: Box<[u8]>,
     /// `{"type":...}`.
@@ -165,6 +167,7 @@ impl Actor {
         Self {
             identity: serialize(|out| json::object(out, &identity)),
             has_id: true,
+            has_token: token.is_some(),
             ..Self::of_access_key(arn, access_key_id)
         }
     }
@@ -184,6 +187,7 @@ impl Actor {
         Self {
             identity: serialize(|out| json::object(out, &identity)),
             has_id: true,
+            has_token: true,
             ..Self::from_parts(role, None, Box::default())
         }
     }
@@ -220,6 +224,7 @@ impl Actor {
             payer: arn.account(),
             serial,
             has_id: false,
+            has_token: false,
             identity: serialize(|out| json::object(out, &identity)),
             account: serialize(|out| json::member(out, "recipientAccountId", account)),
         }
