@@ -173,6 +173,11 @@ def test_each_side_needs_its_permission(dev, operator, key):
     assert "AccessDenied" in nobody.fails(f"key access {key}")
 
 
+def test_usage_alone_does_not_show_the_state_of_a_key(operator, auditor, key):
+    assert auditor(f"key access {key}")["KeyState"] == "Enabled"
+    assert person_with(operator, allow("keyward:GetUsage"))(f"key access {key}").get("KeyState") is None
+
+
 def test_other_accounts_stay_hidden(dev, operator, auditor, key):
     caller, silent = (person_with(operator, allow(["kms:*", "keyward:*"]), account=OTHER_ACCOUNT) for _ in range(2))
     shared = allow("kms:Encrypt", to=root(OTHER_ACCOUNT))

@@ -136,7 +136,7 @@ impl Analysis {
             is_listed.then(|| self.row(target, subject, &can, calls.is_some()))
         })?;
         response["KeyArn"] = target.arn.as_str().into();
-        response["KeyState"] = self.state.key_state(&target.key).name().into();
+        response["KeyState"] = sees_access.then(|| self.state.key_state(&target.key).name()).into();
         response["AccessHidden"] = (!sees_access).into();
         KeyCalls::describe(calls, &mut response);
         Ok(response)
