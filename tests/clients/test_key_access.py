@@ -319,3 +319,13 @@ def test_old_calls_and_a_node_that_is_down(regions, dev, operator, key):
 
     regions.fault("down", f"{REGION}/3")
     wait_until(lambda: "not covered: node 3 did not respond" in operator.run(f"key access {key}").stderr)
+
+
+def test_the_trail_of_a_key_has_the_deletion_of_its_alias(regions, dev, key):
+    dev.CreateAlias(AliasName="alias/short-lived", TargetKeyId=key)
+    dev.DeleteAlias(AliasName="alias/short-lived")
+    assert key in regions.keyward("audit", "query", "--event=DeleteAlias", "--output=json")
+
+
+def test_a_domain_key_leaves_a_node_with_a_record(regions):
+    assert regions.keyward("audit", "query", "--event=ExportDomainKey", "--output=json").count('"rootId"') >= 2

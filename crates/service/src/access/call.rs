@@ -174,8 +174,9 @@ impl Caller {
 pub struct CallRequest {
     request: Request,
     pub(crate) decisions: Decisions,
-    /// The key that the call has proposed to create.
-    pub(crate) new_key: OnceLock<KeyId>,
+    /// The key that the call has proposed to create, or whose alias it has proposed to delete. The
+    /// request does not lead to it afterwards.
+    pub(crate) unnamed_key: OnceLock<KeyId>,
     /// The request id of the earlier attempt that has made the change.
     pub(crate) retry_of: OnceLock<String>,
     /// The custom key store that a cryptographic call uses.
@@ -226,7 +227,7 @@ impl Call {
             request: Arc::new(CallRequest {
                 request,
                 decisions: Decisions::default(),
-                new_key: OnceLock::new(),
+                unnamed_key: OnceLock::new(),
                 key_store: OnceLock::new(),
                 retry_of: OnceLock::new(),
             }),

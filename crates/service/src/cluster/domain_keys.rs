@@ -182,6 +182,15 @@ impl<E: Env> Cluster<E> {
         for id in domain_keys {
             self.host.open_domain_key(&state, *id).await.map_err(|e| e.to_string())?;
             let bytes = self.host.hsm.export_domain_key(*id, request).map_err(|e| e.to_string())?;
+            let (node, key) = (from.to_string(), id.to_string());
+            let details = [
+                ("nodeId", node.as_str().into()),
+                ("rootId", request.root.as_str().into()),
+                ("domainKeyId", key.as_str().into()),
+            ];
+            let recorded =
+                self.host.audit.required_event(self.host.env(), "ExportDomainKey", "", &details);
+            recorded.await.map_err(|e| e.to_string())?;
             sealed.push((*id, bytes));
         }
         Ok(sealed)

@@ -84,7 +84,7 @@ impl<E: Env> Keys<E> {
                 }
             }
         };
-        ctx.request.new_key.get_or_init(|| key);
+        ctx.request.unnamed_key.get_or_init(|| key);
         self.host.change(ctx.deadline, command).await?;
         self.created(ctx, key).await
     }
@@ -259,6 +259,8 @@ impl<E: Env> Keys<E> {
     ) -> Result<DeleteAliasResponse, KmsError> {
         let name = resolve::alias_name(&request.alias_name)?;
         let account = ctx.requester.account();
+        let target = ctx.key()?.key.id;
+        ctx.request.unnamed_key.get_or_init(|| target);
         self.host.change(ctx.deadline, Command::DeleteAlias { account, name }).await?;
         Ok(DeleteAliasResponse {})
     }

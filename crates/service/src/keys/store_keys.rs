@@ -198,7 +198,7 @@ impl<E: Env> Keys<E> {
     }
 
     async fn commit_key(&self, ctx: &CallContext<'_>, new: NewStoredKey) -> Result<(), KmsError> {
-        ctx.request.new_key.get_or_init(|| new.key);
+        ctx.request.unnamed_key.get_or_init(|| new.key);
         self.host.change(ctx.deadline, KeyStoreCommand::CreateKey(new).into()).await.map(drop)
     }
 }

@@ -255,7 +255,7 @@ impl<E: Env> Kind<E> for Call {
         let caller = &*self.caller;
         let operation = self.request.operation();
         let changes = operation.plane() == Plane::Manage;
-        let (keys, new_key);
+        let (keys, unnamed_key);
         let material: Value<'_> = result.ok().and_then(Response::used_material).into();
         let mut date = Value::Absent;
         let [first, second] = match result {
@@ -269,12 +269,11 @@ impl<E: Env> Kind<E> for Call {
                 [Some(r.key_id.as_str()), None]
             }
             Ok(Response::GetKeyDeletionStatus(r)) => [Some(r.key_id.as_str()), None],
-            Err(error)
-                if error.outcome_unknown
-                    && let Some(key) = self.request.new_key.get() =>
+            _ if result.err().is_none_or(|error| error.outcome_unknown)
+                && let Some(key) = self.request.unnamed_key.get() =>
             {
-                new_key = key_arn(&kms.host.audit.region, caller.principal.account(), *key);
-                [Some(new_key.as_str()), None]
+                unnamed_key = key_arn(&kms.host.audit.region, caller.principal.account(), *key);
+                [Some(unnamed_key.as_str()), None]
             }
             _ => {
                 keys = arns_of(&kms.host.node.state(), caller, &self.request);
