@@ -173,6 +173,20 @@ def test_each_side_needs_its_permission(dev, operator, key):
     assert "AccessDenied" in nobody.fails(f"key access {key}")
 
 
+def test_the_trail_of_a_key_has_the_deletion_of_its_alias(regions, dev, key):
+    dev.CreateAlias(AliasName="alias/short-lived", TargetKeyId=key)
+    dev.DeleteAlias(AliasName="alias/short-lived")
+    assert key in regions.keyward("audit", "query", "--event=DeleteAlias", "--output=json")
+
+
+def test_a_domain_key_leaves_a_node_with_a_record(regions):
+    assert regions.keyward("audit", "query", "--event=ExportDomainKey", "--output=json").count('"rootId"') >= 2
+
+
+def test_a_certificate_on_the_command_line_wins_over_the_operator(operator, auditor):
+    assert "AccessDenied" in operator.fails(f"principal list --cert {auditor.name}.pem --key {auditor.name}.key")
+
+
 def test_usage_alone_does_not_show_the_state_of_a_key(operator, auditor, key):
     assert auditor(f"key access {key}")["KeyState"] == "Enabled"
     assert person_with(operator, allow("keyward:GetUsage"))(f"key access {key}").get("KeyState") is None
@@ -319,13 +333,3 @@ def test_old_calls_and_a_node_that_is_down(regions, dev, operator, key):
 
     regions.fault("down", f"{REGION}/3")
     wait_until(lambda: "not covered: node 3 did not respond" in operator.run(f"key access {key}").stderr)
-
-
-def test_the_trail_of_a_key_has_the_deletion_of_its_alias(regions, dev, key):
-    dev.CreateAlias(AliasName="alias/short-lived", TargetKeyId=key)
-    dev.DeleteAlias(AliasName="alias/short-lived")
-    assert key in regions.keyward("audit", "query", "--event=DeleteAlias", "--output=json")
-
-
-def test_a_domain_key_leaves_a_node_with_a_record(regions):
-    assert regions.keyward("audit", "query", "--event=ExportDomainKey", "--output=json").count('"rootId"') >= 2

@@ -146,11 +146,7 @@ impl Actions {
         connect: &ConnectArgs,
         account: Option<AccountId>,
     ) -> Result<Self, Failure> {
-        let client = match connect.cert_overrides_operator() {
-            true => connect.client(),
-            false => connect.operator_or_caller(),
-        };
-        Ok(Self { client: client?, account, format: connect.output })
+        Ok(Self { client: connect.operator_or_caller()?, account, format: connect.output })
     }
 
     /// Calls with `--cert`.

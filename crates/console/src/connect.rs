@@ -121,11 +121,11 @@ impl ConnectArgs {
         if self.has_session() { self.session_client() } else { self.operator() }
     }
 
-    /// Returns a client that calls as an operator.
+    /// Returns a client that calls as an operator. `--cert` wins over an operator in the environment.
     pub fn operator(&self) -> Result<Client, Failure> {
         self.refuse_session()?;
         match (&self.operator_cert, &self.operator_key) {
-            (Some(_), Some(_)) => {
+            (Some(_), Some(_)) if !self.cert_overrides_operator() => {
                 client(&self.operator_config()?, [&self.operator_cert, &self.operator_key])
             }
             _ => self.client(),
