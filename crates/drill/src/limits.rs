@@ -7,7 +7,7 @@ use keyward_check::QuotaChecker;
 use keyward_quota::{Limit, Window};
 
 use super::definition::QuotaDefinition;
-use super::history::CallRecord;
+use super::history::{CallRecord, DrillHistory, SourceKind};
 use super::verdict::seconds;
 
 /// Whether a promise held, the promise in words, and the measured result.
@@ -63,13 +63,7 @@ pub fn allowed_errors(calls: &[&CallRecord], allowed: &[String]) -> LimitResult 
 }
 
 /// No outage is longer than `limit`.
-pub fn outage(
-    calls: &[&CallRecord],
-    limit: Duration,
-    from: Duration,
-    until: Duration,
-) -> LimitResult {
-    let (longest, began) = longest_outage(calls, from, until);
+pub fn outage((longest, began): (Duration, Duration), limit: Duration) -> LimitResult {
     let promised = format!("no outage is longer than {} s", seconds(limit));
     let measured = match longest.is_zero() {
         true => "no outage".to_owned(),
@@ -78,13 +72,34 @@ pub fn outage(
     (longest <= limit, promised, measured)
 }
 
-/// Returns the longest outage and its beginning. An outage lasts from the first call that failed
-/// to the end of the next successful call.
+/// Returns the longest outage and its beginning. A program that hangs reports no failure, so if all
+/// calls are those of programs, any time without a success is an outage too.
 pub fn longest_outage(
+    history: &DrillHistory,
     calls: &[&CallRecord],
     from: Duration,
     until: Duration,
 ) -> (Duration, Duration) {
+    let failing = longest_failure(calls, from, until);
+    match !calls.is_empty()
+        && calls.iter().all(|call| history.sources[call.source].kind == SourceKind::Program)
+    {
+        true => failing.max(longest_silence(calls, from, until)),
+        false => failing,
+    }
+}
+
+/// Returns the longest time in which no call ends with a success, and its beginning.
+fn longest_silence(calls: &[&CallRecord], from: Duration, until: Duration) -> (Duration, Duration) {
+    let successes = calls.iter().filter(|call| call.succeeded());
+    let ends = successes.map(|call| Duration::from_micros(call.ended_us()).min(until));
+    let mut times: Vec<_> = ends.chain([from, until]).collect();
+    times.sort_unstable();
+    times.windows(2).map(|pair| (pair[1] - pair[0], pair[0])).max().unwrap_or_default()
+}
+
+/// Returns the longest time from a failed call to the end of the next successful one, and its beginning.
+fn longest_failure(calls: &[&CallRecord], from: Duration, until: Duration) -> (Duration, Duration) {
     let (mut longest, mut outage_began) = ((Duration::ZERO, from), None);
     for call in calls {
         let began = Duration::from_micros(call.scheduled_us);
@@ -220,12 +235,23 @@ mod tests {
             call(950, "no response"),
         ];
         let calls: Vec<&CallRecord> = calls.iter().collect();
-        let (longest, began) = longest_outage(&calls, Duration::ZERO, END);
+        let (longest, began) = longest_failure(&calls, Duration::ZERO, END);
         // The second outage lasts until the end.
         assert_eq!((longest.as_millis(), began.as_millis()), (1050, 950));
-        let (longest, began) = longest_outage(&calls[..3], Duration::ZERO, END);
+        let (longest, began) = longest_failure(&calls[..3], Duration::ZERO, END);
         assert_eq!((longest.as_millis(), began.as_millis()), (810, 100));
-        assert!(longest_outage(&calls[..1], Duration::ZERO, END).0.is_zero());
+        assert!(longest_failure(&calls[..1], Duration::ZERO, END).0.is_zero());
+    }
+
+    #[test]
+    fn silence_counts_at_the_beginning_in_the_middle_and_at_the_end() {
+        for (times, expected) in
+            [([1500, 1800], (1510, 0)), ([0, 1800], (1800, 10)), ([0, 90], (1900, 100))]
+        {
+            let [first, second] = times.map(|ms| call(ms, "succeeded"));
+            let (longest, began) = longest_silence(&[&first, &second], Duration::ZERO, END);
+            assert_eq!((longest.as_millis(), began.as_millis()), expected);
+        }
     }
 
     #[test]

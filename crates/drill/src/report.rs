@@ -120,7 +120,7 @@ fn load_report(name: &str, region: &str, drill: &Drill, history: &DrillHistory) 
     for call in calls.iter().filter(|call| !call.succeeded()) {
         *errors.entry(call.outcome.clone()).or_default() += 1;
     }
-    let (outage, began) = longest_outage(&calls, Duration::ZERO, drill.load_duration());
+    let (outage, began) = longest_outage(history, &calls, Duration::ZERO, drill.load_duration());
     let load = drill.load.iter().find(|load| load.name.get_ref() == name && load.program.is_none());
     LoadResult {
         name: name.to_owned(),
@@ -138,7 +138,7 @@ fn load_report(name: &str, region: &str, drill: &Drill, history: &DrillHistory) 
 
 fn region_report(region: &str, drill: &Drill, history: &DrillHistory) -> RegionResult {
     let (rto, began) =
-        longest_outage(&history.calls_in(region), Duration::ZERO, drill.load_duration());
+        longest_outage(history, &history.calls_in(region), Duration::ZERO, drill.load_duration());
     let results = change_results(history);
     let in_region = || results.iter().filter(|result| result.source.region == region);
     let lost_period_us = |result: &ChangeResult<'_>| {

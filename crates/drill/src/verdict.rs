@@ -99,7 +99,10 @@ fn check_limit(promise: &PromiseDefinition, scope: &PromiseScope<'_>) -> LimitRe
     } else if let Some(allowed) = &promise.allowed_errors {
         limits::allowed_errors(calls, allowed)
     } else if let Some(limit) = promise.outage_max.as_ref().or(promise.rto_max.as_ref()) {
-        limits::outage(calls, duration_of(limit), scope.from, scope.until)
+        limits::outage(
+            limits::longest_outage(scope.history, calls, scope.from, scope.until),
+            duration_of(limit),
+        )
     } else if let Some(limit) = &promise.p99_max {
         limits::p99(calls, duration_of(limit))
     } else if let Some(limit) = &promise.last_success_max {
