@@ -222,8 +222,11 @@ impl DrillHistory {
     }
 }
 
-/// Quotes a field of CSV if necessary (RFC 4180).
+/// Quotes a field of CSV if necessary (RFC 4180). A spreadsheet must not take it for a formula.
 fn csv_field(text: &str) -> Cow<'_, str> {
+    if text.trim_start().starts_with(['=', '+', '-', '@']) {
+        return Cow::Owned(csv_field(&format!("'{text}")).into_owned());
+    }
     match text.contains([',', '"', '\n', '\r']) {
         true => Cow::Owned(format!("\"{}\"", text.replace('"', "\"\""))),
         false => Cow::Borrowed(text),
