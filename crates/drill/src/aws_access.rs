@@ -21,6 +21,7 @@ use super::provision::REPLICATION_TIMEOUT;
 const CONNECTIONS_MAX: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
 /// A node throttles an address that has more than ten rejected calls a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const ACCESS_KEY: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 
 pub fn connect(config: &AwsConfig) -> Result<ClientConnection, Failure> {
     AwsClient::new(config.clone()).map(ClientConnection::aws).map_err(Failure::from_error)
@@ -29,25 +30,20 @@ pub fn connect(config: &AwsConfig) -> Result<ClientConnection, Failure> {
 impl Deployment {
     /// Prepares the loads in Regions that the drill has started. Its principals get access keys.
     pub async fn provision_aws_loads(&mut self, drill: &Drill) -> Result<(), Failure> {
-        let mut created: BTreeMap<&str, Credentials> = BTreeMap::new();
-        for load in drill.aws_loads() {
+        let mut created = BTreeMap::new();
+        for load in drill.load.iter().filter(|load| load.uses_aws() || load.program.is_some()) {
             let Some(dev) = &self.dev else { break };
-            let (urls, variables) = dev.aws_access(load.region.get_ref())?;
-            let credentials = match load.principal.as_ref().map(|name| name.get_ref().as_str()) {
-                Some(name) if created.contains_key(name) => created[name].clone(),
-                Some(name) => {
-                    created.entry(name).or_insert(self.create_access_key(name).await?).clone()
+            let (urls, mut variables) = dev.aws_access(load.region.get_ref())?;
+            if let Some(name) = load.principal.as_ref().map(|name| name.get_ref().as_str()) {
+                if !created.contains_key(name) {
+                    created.insert(name, self.create_access_key(name).await?);
                 }
-                None => {
-                    let value = |name| variables.get(name).map_or("", String::as_str);
-                    Credentials::new(
-                        value("AWS_ACCESS_KEY_ID"),
-                        value("AWS_SECRET_ACCESS_KEY"),
-                        None,
-                    )
-                    .map_err(Failure::from_error)?
-                }
-            };
+                variables.extend(ACCESS_KEY.into_iter().zip(created[name].clone()));
+            }
+            let [id, secret] =
+                ACCESS_KEY.map(|name| variables.get(name).map_or("", String::as_str));
+            let credentials = Credentials::new(id, secret, None).map_err(Failure::from_error)?;
+            self.aws_variables.insert(load.name.get_ref().clone(), variables);
             let config = config(load, &urls, credentials, Vec::new())?;
             self.add_aws_load(load, config, REPLICATION_TIMEOUT).await?;
         }
@@ -77,7 +73,7 @@ impl Deployment {
     }
 
     /// Creates an access key in the principal's home, the first Region.
-    async fn create_access_key(&self, principal: &str) -> Result<Credentials, Failure> {
+    async fn create_access_key(&self, principal: &str) -> Result<[String; 2], Failure> {
         let operator = self.regions[0].operator_client(COMMAND_TIMEOUT)?;
         let request = v1::CreateAccessKeyRequest {
             arn: self.principals[principal].arn.clone(),
@@ -89,8 +85,7 @@ impl Deployment {
                     c.create_access_key(r).await
                 })
                 .await?;
-        Credentials::new(&key.access_key_id, &key.secret_access_key, None)
-            .map_err(Failure::from_error)
+        Ok([key.access_key_id, key.secret_access_key])
     }
 
     /// Keeps the settings of a load, if its Region accepts them within `patience`.

@@ -49,6 +49,8 @@ pub struct Deployment {
     pub principals: BTreeMap<String, DrillPrincipal>,
     /// The settings of the loads that call in AWS's protocol, by name.
     pub aws_loads: BTreeMap<String, AwsConfig>,
+    /// The variables that lead an AWS SDK to the Region of each load, if the drill has started it.
+    pub aws_variables: BTreeMap<String, BTreeMap<&'static str, String>>,
     /// The process of the Regions, if the drill has started them.
     pub dev: Option<DevProcess>,
     /// The upgrade, if the drill has steps for one.
@@ -103,6 +105,7 @@ impl Deployment {
             key_stores: KeyStores::default(),
             principals: principals.collect(),
             aws_loads: BTreeMap::new(),
+            aws_variables: BTreeMap::new(),
             dev: None,
             upgrade: None,
         };

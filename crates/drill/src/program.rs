@@ -23,6 +23,12 @@ use super::load_generator::{CallRecords, micros_since};
 pub const EXAMPLE: &str = "vault-of-files";
 /// The environment variable with the id of the load's key.
 const KEY_ID_VARIABLE: &str = "KEYWARD_KEY_ID";
+/// Keeps an AWS SDK from finding other endpoints or credentials.
+const NO_OTHER_SOURCES: [(&str, &str); 3] = [
+    ("AWS_CONFIG_FILE", "/dev/null"),
+    ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
+    ("AWS_EC2_METADATA_DISABLED", "true"),
+];
 /// How long a program may take to end after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most recorded operations of one program.
@@ -71,7 +77,15 @@ impl LoadProgram {
         };
         let principal = definition.principal.as_ref().map(|name| name.get_ref().as_str());
         let credentials = deployment.credentials(principal);
-        let process = Command::new(&program)
+        let mut command = Command::new(&program);
+        if let Some(variables) = deployment.aws_variables.get(load) {
+            let inherited = std::env::vars_os().map(|(name, _)| name);
+            for name in inherited.filter(|name| name.as_encoded_bytes().starts_with(b"AWS_")) {
+                command.env_remove(name);
+            }
+            command.envs(NO_OTHER_SOURCES).envs(variables);
+        }
+        let process = command
             .args(subcommand)
             .args(arguments)
             .envs(deployment.region(definition.region.get_ref())?.environment(credentials))

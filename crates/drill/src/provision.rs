@@ -185,6 +185,7 @@ impl Deployment {
             key_stores,
             principals: BTreeMap::new(),
             aws_loads: BTreeMap::new(),
+            aws_variables: BTreeMap::new(),
             dev: Some(dev),
             upgrade: None,
         };
