@@ -1,0 +1,154 @@
+//! Tests of faulty memory, and of inputs that only a faulty or malicious root or member could produce.
+
+use super::*;
+use crate::root::MemoryRoot;
+use crate::testing::{SeededEntropy, block_on};
+
+fn hsm(seed: u64) -> Arc<Hsm> {
+    let entropy = SeededEntropy::shared(seed);
+    let root = MemoryRoot::new(&seed.to_be_bytes(), Arc::clone(&entropy), true).unwrap();
+    let arena = ArenaConfig { bytes: ARENA_BYTES_MIN, grows: false, allow_unlocked: true };
+    let config = HsmConfig { cache_max_entries: 64, arena };
+    Hsm::new(Arc::new(root), entropy, &config).unwrap()
+}
+
+#[test]
+fn a_copy_that_contains_another_key_is_not_accepted_as_the_domain_key() {
+    let hsm = hsm(1);
+    let claimed = DomainKeyId::new([9; 16]);
+    for bytes in [DOMAIN_KEY_BYTES, DOMAIN_KEY_BYTES - 1, DOMAIN_KEY_BYTES + 1] {
+        let impostor = hsm.arena.zeroed(bytes).unwrap();
+        let sealed = block_on(hsm.root().wrap(&impostor, &wrap_aad(claimed))).unwrap();
+        let copies = vec![RootCopy { root: hsm.root_id(), sealed }];
+        let result = block_on(hsm.open_domain_key(&SealedDomainKey { id: claimed, copies }));
+        assert!(matches!(result, Err(HsmError::WrongDomainKey(id)) if id == claimed));
+    }
+    assert!(!hsm.has_domain_key(claimed));
+}
+
+#[test]
+fn a_member_cannot_send_another_key_under_the_id_of_a_domain_key() {
+    let hsm = hsm(1);
+    let claimed = DomainKeyId::new([9; 16]);
+    let (secret, request) = hsm.reseal_request();
+    let export = |key: &[u8]| reseal::export(&*hsm.entropy, claimed, key, &request).unwrap();
+    let import = |message: &[u8]| block_on(hsm.import_domain_key(claimed, &secret, message));
+    for bytes in [DOMAIN_KEY_BYTES - 1, DOMAIN_KEY_BYTES, DOMAIN_KEY_BYTES + 1] {
+        let result = import(&export(&vec![7; bytes]));
+        assert!(matches!(result, Err(HsmError::WrongDomainKey(id)) if id == claimed));
+    }
+    // Keys that do not fit a slot return an error instead of a panic.
+    for bytes in [0, 65, 300] {
+        assert!(matches!(import(&export(&vec![7; bytes])), Err(HsmError::Arena(_))));
+    }
+    assert!(!hsm.has_domain_key(claimed));
+}
+
+/// Returns the ids and the token of a new key.
+fn sealed_key(hsm: &Hsm, plain: &PlainMaterial) -> (KeyId, KeyMaterialId, SealedToken) {
+    let domain = block_on(hsm.generate_domain_key()).unwrap().id;
+    let key = KeyId::from_random([1; 16]);
+    let (material, token) = hsm.seal_material(domain, key, plain).unwrap();
+    (key, material, token)
+}
+
+#[test]
+fn a_key_with_any_flipped_bit_gives_no_result_and_is_unsealed_again() {
+    let (hsm, context) = (hsm(1), CanonicalContext::new([]).unwrap());
+    let (key, material, token) = sealed_key(&hsm, &hsm.symmetric_material(&[7; 32]).unwrap());
+    let unseal = || hsm.unseal(key, material, &token).unwrap();
+    let blob = hsm.encrypt(&unseal(), b"data", &context).unwrap();
+    let blob = ParsedCiphertext::parse(&blob).unwrap();
+    let damage = |bit| {
+        drop(unseal());
+        hsm.cache.change(&material, |key| key.flip(bit));
+        hsm.cached_key(&material).unwrap()
+    };
+    for bit in 0..BackingKey::BITS {
+        let damaged = damage(bit);
+        // Two calls can hold the same key.
+        for _ in 0..2 {
+            let result = hsm.encrypt(&damaged, b"data", &context);
+            assert!(matches!(result, Err(HsmError::DamagedKey { .. })), "bit {bit}");
+            assert_eq!(hsm.decrypt(&unseal(), &blob, &context).unwrap().expose(), b"data");
+        }
+        assert_eq!(hsm.cache_stats().damaged, bit as u64 + 1);
+    }
+    // The caller must not hear that a good ciphertext is invalid.
+    for bit in [0, BackingKey::BITS - 1] {
+        let result = hsm.decrypt(&damage(bit), &blob, &context);
+        assert!(matches!(result, Err(HsmError::DamagedKey { .. })), "bit {bit}");
+        assert!(hsm.cached_key(&material).is_none());
+    }
+}
+
+#[test]
+fn a_changed_public_key_is_not_used_and_is_unsealed_again() {
+    for spec in [KeySpec::MlKem512, KeySpec::Rsa2048] {
+        let hsm = hsm(1);
+        let generate = || PlainMaterial::generate(spec, &*hsm.entropy).unwrap();
+        let (key, material, token) = sealed_key(&hsm, &generate());
+        hsm.unseal(key, material, &token).unwrap();
+        let other = generate().parse().unwrap();
+        hsm.parsed_keys.change(&material, |key| key.replace_parsed(other));
+        let damaged = hsm.cached_parsed_key(&material).unwrap();
+        assert!(matches!(hsm.operations(&damaged), Err(HsmError::DamagedKey { .. })));
+        assert_eq!(hsm.cache_stats().damaged, 1);
+        assert!(hsm.operations(&hsm.unseal(key, material, &token).unwrap()).is_ok());
+    }
+}
+
+#[test]
+fn a_damaged_domain_key_seals_nothing_and_opens_again() {
+    let hsm = hsm(1);
+    let sealed = block_on(hsm.generate_domain_key()).unwrap();
+    let (id, key) = (sealed.id, KeyId::from_random([1; 16]));
+    let token = hsm.seal_secret(id, "label", b"secret").unwrap();
+    let material = hsm.symmetric_material(&[7; 32]).unwrap();
+    let uses: [&dyn Fn() -> Option<HsmError>; 6] = [
+        &|| hsm.seal_material(id, key, &material).err(),
+        &|| hsm.seal_secret(id, "label", b"secret").err(),
+        &|| hsm.open_secret(&token, "label").err(),
+        &|| hsm.open_lasting_secret(&token, "label").err(),
+        &|| hsm.export_domain_key(id, &hsm.reseal_request().1).err(),
+        &|| block_on(hsm.copy_for_root(id, &hsm.root_id())).err(),
+    ];
+    for (number, error) in uses.into_iter().enumerate() {
+        Arc::get_mut(hsm.domains.write().get_mut(&id).unwrap()).unwrap().expose_mut()[number] ^= 1;
+        assert!(matches!(error(), Some(HsmError::DamagedDomainKey(_))), "use {number}");
+        assert_eq!(hsm.cache_stats().damaged, number as u64 + 1);
+        block_on(hsm.open_domain_key(&sealed)).unwrap();
+        assert!(error().is_none(), "use {number}");
+    }
+}
+
+#[test]
+fn a_check_value_is_wiped_with_its_key() {
+    let hsm = hsm(1);
+    let (key, material, token) = sealed_key(&hsm, &hsm.symmetric_material(&[7; 32]).unwrap());
+    let slot = hsm.unseal(key, material, &token).unwrap().secret().unwrap().slot().as_ptr();
+    hsm.evict(&material);
+    let next = hsm.arena.zeroed(SLOT_BYTES).unwrap();
+    assert_eq!((next.slot().as_ptr(), next.slot()), (slot, &[0; SLOT_BYTES]));
+}
+
+/// The id binds a ciphertext to one key material (`docs/decisions/0002-ciphertext-format.md`),
+/// so it is checked even if the token's own tag is right.
+#[test]
+fn a_token_that_contains_another_material_than_it_names_is_rejected() {
+    let hsm = hsm(1);
+    let domain = block_on(hsm.generate_domain_key()).unwrap().id;
+    let (key, claimed) = (KeyId::from_random([1; 16]), KeyMaterialId::new([5; 32]));
+    let sealer = hsm.domain_key(domain).unwrap();
+    let binding = TokenBinding::BackingKey(key, claimed);
+    let seal = |plaintext: &[u8]| {
+        token::seal(&*hsm.crypto, domain, &sealer, &hsm.salt(), binding, plaintext).unwrap()
+    };
+    let result = hsm.unseal(key, claimed, &seal(&[7; BACKING_KEY_BYTES]));
+    assert!(matches!(result, Err(HsmError::WrongMaterial(id)) if id == claimed));
+    for bytes in [0, BACKING_KEY_BYTES - 1, BACKING_KEY_BYTES + 1] {
+        let result = hsm.unseal(key, claimed, &seal(&vec![7; bytes]));
+        assert!(matches!(result, Err(HsmError::TokenFormat(_))), "{bytes}");
+    }
+    assert_eq!(hsm.cache_stats().keys, 0);
+}
