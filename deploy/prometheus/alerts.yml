@@ -146,6 +146,15 @@ groups:
             Set the clock, and let chrony or ntpd keep it right.
           manual: operate/nodes.md#clocks
 
+      - alert: KeywardKeyDamagedInMemory
+        expr: increase(keyward_unsealed_damaged_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A key has changed in the memory of {{ $labels.instance }} in {{ $labels.kms_region }}"
+          description: >-
+            The node has unsealed it again. Test the machine's memory, because the node stops serving if this recurs.
+          manual: operate/troubleshooting.md#a-key-is-damaged-in-memory
+
       - alert: KeywardLastingFault
         expr: keyward_finding{finding=~"node-behind|audit-disk-slow|region-time"} == 1
         for: 1m

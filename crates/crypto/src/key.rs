@@ -46,6 +46,13 @@ impl Key {
         Ok(Self { spec, secret, public: Some(public) })
     }
 
+    /// Takes the secret of another key, and keeps the public key. Tests imitate a fault of memory so,
+    /// because the libraries' memory is opaque.
+    #[doc(hidden)]
+    pub fn replace_secret(&mut self, other: Self) {
+        self.secret = other.secret;
+    }
+
     /// Returns the key spec.
     #[must_use]
     pub fn spec(&self) -> KeySpec {
@@ -58,7 +65,7 @@ impl Key {
         self.public.as_ref().map(PublicKey::spki)
     }
 
-    fn public(&self) -> Result<&PublicKey> {
+    pub(crate) fn public(&self) -> Result<&PublicKey> {
         self.public.as_ref().ok_or(CryptoError::UnsupportedAlgorithm)
     }
 

@@ -35,6 +35,7 @@ mod ml_kem;
 mod operations;
 mod public_key;
 mod rng;
+mod round_trip;
 mod rsa;
 mod rsa_canonical;
 mod stack;

@@ -121,16 +121,18 @@ impl Cache {
     }
 
     /// Removes and counts a damaged key, unless another call has done so. Its id may be the damaged
-    /// part, so this searches for its address.
-    pub(crate) fn remove_damaged(&self, key: &BackingKey) {
+    /// part, so this searches for its address. Returns whether it was there.
+    pub(crate) fn remove_damaged(&self, key: &BackingKey) -> bool {
         for shard in &self.shards {
             let mut entries = shard.entries.write();
             let found = entries.keys.iter().find(|(_, one)| std::ptr::eq(Arc::as_ptr(one), key));
             if let Some((&material, _)) = found {
                 entries.remove(&material);
                 shard.damaged.fetch_add(1, Ordering::Relaxed);
+                return true;
             }
         }
+        false
     }
 
     pub(crate) fn stats(&self) -> CacheStats {

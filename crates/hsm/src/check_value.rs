@@ -2,7 +2,7 @@
 //! detect faults of memory, and are no defence against somebody who can write to it.
 
 use keyward_env::Entropy;
-use keyward_model::{KeyFamily, KeyId, KeyMaterialId};
+use keyward_model::{KeyFamily, KeyId, KeyMaterialId, KeyUsage};
 
 use crate::arena::{SLOT_BYTES, Secret};
 use crate::material::BACKING_KEY_BYTES;
@@ -52,14 +52,16 @@ impl Entropy for NoEntropy {
     }
 }
 
-/// Returns the check value of a key pair with which ciphertexts are made, or `None` for other keys.
-/// It covers the public key that callers get, and for ML-KEM the expanded form that encapsulates.
-/// The form with which AWS-LC encrypts for RSA is out of reach: it is opaque, and OAEP is random.
-pub(crate) fn of_public_key(key: &keyward_crypto::Key) -> Option<[u8; SHA_256_BYTES]> {
-    let ciphertext = match key.spec().family() {
-        KeyFamily::Rsa => Vec::new(),
+/// Returns the check value of an asymmetric or HMAC key. It covers the expanded form of an HMAC key,
+/// the public key that callers get, and for ML-KEM the expanded form that encapsulates. Only a round
+/// trip covers private keys, and the opaque form with which AWS-LC encrypts for RSA.
+pub(crate) fn of_parsed_key(key: &keyward_crypto::Key) -> Option<[u8; SHA_256_BYTES]> {
+    let output = match key.spec().family() {
+        KeyFamily::Hmac => {
+            key.mac(*key.spec().algorithms(KeyUsage::GenerateVerifyMac).first()?, &[]).ok()?
+        }
         KeyFamily::MlKem => key.encapsulate(&NoEntropy).ok()?.1,
-        KeyFamily::Aes | KeyFamily::Hmac | KeyFamily::Ecc | KeyFamily::MlDsa => return None,
+        KeyFamily::Aes | KeyFamily::Rsa | KeyFamily::Ecc | KeyFamily::MlDsa => Vec::new(),
     };
-    Some(RingProvider.sha256(&[key.public_key()?, &ciphertext]))
+    Some(RingProvider.sha256(&[key.public_key().unwrap_or_default(), &output]))
 }

@@ -84,6 +84,11 @@ pub enum HsmError {
         /// Its material.
         material: KeyMaterialId,
     },
+    /// Keys have changed in memory again and again.
+    #[error(
+        "keys were damaged in this node's memory several times, so it uses no more keys: test this machine's memory, and then restart the node"
+    )]
+    FaultyMemory,
     /// The public key of a reseal request is not a point on the curve.
     #[error(
         "the reseal request of root {0} has an invalid public key: create a new request on the \

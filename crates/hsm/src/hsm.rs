@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keyward_env::Entropy;
-use keyward_model::{DomainKeyId, KeyId, KeyMaterialId, KeySpec};
+use keyward_model::{Algorithm, DomainKeyId, KeyId, KeyMaterialId, KeySpec};
 use parking_lot::RwLock;
 
 use crate::arena::{ARENA_BYTES_MIN, Arena, ArenaConfig, ReadableSecret, SLOT_BYTES, Secret};
@@ -44,6 +44,8 @@ const RESERVED_SLOTS: usize = 1024;
 const PARSED_KEYS_MAX: usize = 2048;
 /// Maximum size of key material from another Region, in bytes. An RSA-4096 key has about 2,400.
 const MATERIAL_BYTES_MAX: usize = 4096;
+/// With this many faults of memory, the HSM uses no more keys. The next one may hit what no check covers.
+const MEMORY_FAULTS_MAX: u64 = 3;
 
 /// Configuration of an [`Hsm`].
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +86,8 @@ pub struct Hsm {
     /// in use.
     domains: RwLock<BTreeMap<DomainKeyId, Arc<Secret>>>,
     damaged_domains: AtomicU64,
+    /// How many keys have changed in a way that only a fault of memory explains.
+    memory_faults: AtomicU64,
     /// Unsealed symmetric encryption keys.
     cache: Cache,
     /// Unsealed asymmetric and HMAC keys.
@@ -128,6 +132,7 @@ impl Hsm {
             })?,
             domains: RwLock::default(),
             damaged_domains: 0.into(),
+            memory_faults: 0.into(),
             cache: Cache::new(entries_max),
             parsed_keys: Cache::new(entries_max.min(PARSED_KEYS_MAX)),
         }))
@@ -288,6 +293,8 @@ impl Hsm {
     pub fn check_available(&self) -> Result<(), HsmError> {
         if self.roots_unavailable.load(Ordering::Acquire) {
             self.unavailable_error()
+        } else if self.memory_faults.load(Ordering::Relaxed) >= MEMORY_FAULTS_MAX {
+            Err(HsmError::FaultyMemory)
         } else {
             Ok(())
         }
@@ -514,13 +521,37 @@ impl Hsm {
         key.parsed()
     }
 
+    /// Runs an operation of an asymmetric or HMAC key, and checks the key afterwards. `now` is the time
+    /// since boot.
+    ///
+    /// # Errors
+    /// As [`Hsm::operations`].
+    pub fn operate<T>(
+        &self,
+        key: &BackingKey,
+        algorithm: Algorithm,
+        now: Duration,
+        operation: impl FnOnce(&keyward_crypto::Key, Algorithm) -> T,
+    ) -> Result<T, HsmError> {
+        self.check_available()?;
+        let result = operation(key.parsed()?, algorithm);
+        self.check_intact(key)?;
+        if key.claims_round_trip(now) && !matches!(key.parsed()?.round_trip(algorithm), Ok(true)) {
+            // This must not stop the node: anybody can import an RSA key whose factors are not prime.
+            self.parsed_keys.remove_damaged(key);
+            return Err(HsmError::DamagedKey { key: key.key_id(), material: key.material_id() });
+        }
+        Ok(result)
+    }
+
     /// Fails if a key has changed in memory, and removes it from the cache.
     fn check_intact(&self, key: &BackingKey) -> Result<(), HsmError> {
         if key.is_intact() {
             return Ok(());
         }
-        self.cache.remove_damaged(key);
-        self.parsed_keys.remove_damaged(key);
+        if self.cache.remove_damaged(key) || self.parsed_keys.remove_damaged(key) {
+            self.memory_faults.fetch_add(1, Ordering::Relaxed);
+        }
         Err(HsmError::DamagedKey { key: key.key_id(), material: key.material_id() })
     }
 

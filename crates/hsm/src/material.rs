@@ -1,6 +1,7 @@
 //! Backing keys: the key material of a KMS key, and the id that is derived from it.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use keyward_env::Entropy;
 use keyward_model::{KeyId, KeyMaterialId, KeySpec};
@@ -14,6 +15,8 @@ use crate::secret_vec::SecretVec;
 
 /// Size of a symmetric backing key in bytes.
 pub const BACKING_KEY_BYTES: usize = 32;
+/// The time between two round trips with a key that is in use.
+const ROUND_TRIP_SECONDS: u64 = 5;
 
 const MATERIAL_ID_LABEL: &[u8] = b"keyward key material id v1";
 
@@ -109,6 +112,8 @@ enum Unsealed {
 struct ParsedKey {
     key: keyward_crypto::Key,
     check_value: Option<[u8; SHA_256_BYTES]>,
+    /// When the next round trip is due, in seconds since boot. Zero before the first use.
+    round_trip_at: AtomicU64,
 }
 
 impl BackingKey {
@@ -124,8 +129,8 @@ impl BackingKey {
             }
             Plain::Labeled(..) => {
                 let key = plain.parse()?;
-                let check_value = check_value::of_public_key(&key);
-                Unsealed::Parsed(Box::new(ParsedKey { key, check_value }))
+                let check_value = check_value::of_parsed_key(&key);
+                Unsealed::Parsed(Box::new(ParsedKey { key, check_value, round_trip_at: 0.into() }))
             }
         };
         Ok(Self { key, material, unsealed, used: AtomicBool::new(true) })
@@ -157,9 +162,19 @@ impl BackingKey {
         match &self.unsealed {
             Unsealed::Symmetric(secret) => check_value::fits(secret, self.key, self.material),
             Unsealed::Parsed(parsed) => {
-                check_value::of_public_key(&parsed.key) == parsed.check_value
+                check_value::of_parsed_key(&parsed.key) == parsed.check_value
             }
         }
+    }
+
+    /// Returns true for one call in every [`ROUND_TRIP_SECONDS`], but not for a key that was just unsealed.
+    pub(crate) fn claims_round_trip(&self, now: Duration) -> bool {
+        let (Unsealed::Parsed(parsed), now) = (&self.unsealed, now.as_secs()) else { return false };
+        let next = |due| (due <= now).then_some(now + ROUND_TRIP_SECONDS);
+        parsed
+            .round_trip_at
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+            .is_ok_and(|due| due > 0)
     }
 
     pub(crate) fn secret(&self) -> Result<&Secret, HsmError> {
@@ -215,9 +230,8 @@ impl BackingKey {
         self.key = KeyId::from_parts(kind == [1], key);
     }
 
-    /// The libraries' memory is opaque, so this replaces the whole key.
-    pub(crate) fn replace_parsed(&mut self, other: keyward_crypto::Key) {
+    pub(crate) fn parsed_mut(&mut self) -> &mut keyward_crypto::Key {
         let Unsealed::Parsed(parsed) = &mut self.unsealed else { panic!("not parsed") };
-        parsed.key = other;
+        &mut parsed.key
     }
 }

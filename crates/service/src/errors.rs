@@ -20,7 +20,7 @@ pub(crate) fn not_serving(error: NotServing) -> KmsError {
 /// the cause, and can retry once a root is available again. Other causes are only logged.
 pub(crate) fn hsm_error(error: &HsmError) -> KmsError {
     match error {
-        HsmError::RootsUnavailable { .. } => {
+        HsmError::RootsUnavailable { .. } | HsmError::FaultyMemory => {
             KmsError::new(ErrorCode::KeyUnavailableException, error.to_string())
         }
         _ => internal_error("the HSM failed", error),

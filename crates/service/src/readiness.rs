@@ -39,7 +39,10 @@ pub enum NotReady {
     NotServing(#[from] NotServing),
     /// The grace period of the roots is over.
     #[error("no root responds: {0}")]
-    Roots(#[from] HsmError),
+    Roots(HsmError),
+    /// The HSM distrusts the machine's memory.
+    #[error(transparent)]
+    Memory(HsmError),
     /// No root has opened the domain key, so there is no grace period. Has the errors of the roots.
     #[error("this node has not opened the Region's domain key yet{0}")]
     Sealed(String),
@@ -71,7 +74,10 @@ impl<E: Env> Kms<E> {
             // Before the lease, because a leader gives up its lease when its audit trail fails.
             self.check_running()?;
             let state = host.node.admit(host.remaining(deadline)).await?;
-            host.hsm.check_available()?;
+            host.hsm.check_available().map_err(|error| match error {
+                HsmError::FaultyMemory => NotReady::Memory(error),
+                _ => NotReady::Roots(error),
+            })?;
             let facts = state.region.as_ref().ok_or(NotReady::NoRegion)?;
             let is_open = host.hsm.has_domain_key(facts.active_domain_key);
             if is_open && !self.certificates.awaits_first_renewal() {

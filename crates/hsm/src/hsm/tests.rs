@@ -60,6 +60,7 @@ fn a_key_with_any_flipped_bit_gives_no_result_and_is_unsealed_again() {
     let blob = hsm.encrypt(&unseal(), b"data", &context).unwrap();
     let blob = ParsedCiphertext::parse(&blob).unwrap();
     let damage = |bit| {
+        hsm.memory_faults.store(0, Ordering::Relaxed);
         drop(unseal());
         hsm.cache.change(&material, |key| key.flip(bit));
         hsm.cached_key(&material).unwrap()
@@ -84,13 +85,13 @@ fn a_key_with_any_flipped_bit_gives_no_result_and_is_unsealed_again() {
 
 #[test]
 fn a_changed_public_key_is_not_used_and_is_unsealed_again() {
-    for spec in [KeySpec::MlKem512, KeySpec::Rsa2048] {
+    for spec in [KeySpec::MlKem512, KeySpec::Rsa2048, KeySpec::P256] {
         let hsm = hsm(1);
         let generate = || PlainMaterial::generate(spec, &*hsm.entropy).unwrap();
         let (key, material, token) = sealed_key(&hsm, &generate());
         hsm.unseal(key, material, &token).unwrap();
         let other = generate().parse().unwrap();
-        hsm.parsed_keys.change(&material, |key| key.replace_parsed(other));
+        hsm.parsed_keys.change(&material, |key| *key.parsed_mut() = other);
         let damaged = hsm.cached_parsed_key(&material).unwrap();
         assert!(matches!(hsm.operations(&damaged), Err(HsmError::DamagedKey { .. })));
         assert_eq!(hsm.cache_stats().damaged, 1);
@@ -114,6 +115,7 @@ fn a_damaged_domain_key_seals_nothing_and_opens_again() {
         &|| block_on(hsm.copy_for_root(id, &hsm.root_id())).err(),
     ];
     for (number, error) in uses.into_iter().enumerate() {
+        hsm.memory_faults.store(0, Ordering::Relaxed);
         Arc::get_mut(hsm.domains.write().get_mut(&id).unwrap()).unwrap().expose_mut()[number] ^= 1;
         assert!(matches!(error(), Some(HsmError::DamagedDomainKey(_))), "use {number}");
         assert_eq!(hsm.cache_stats().damaged, number as u64 + 1);
@@ -151,4 +153,45 @@ fn a_token_that_contains_another_material_than_it_names_is_rejected() {
         assert!(matches!(result, Err(HsmError::TokenFormat(_))), "{bytes}");
     }
     assert_eq!(hsm.cache_stats().keys, 0);
+}
+
+#[test]
+fn a_changed_hmac_key_gives_no_result_and_a_private_key_is_replaced_within_five_seconds() {
+    for (spec, algorithm, seconds) in [
+        (KeySpec::Hmac256, Algorithm::HmacSha256, 0),
+        (KeySpec::Rsa2048, Algorithm::RsaOaepSha256, 5),
+        (KeySpec::P256, Algorithm::EcdsaSha256, 5),
+        (KeySpec::P521, Algorithm::Ecdh, 5),
+        (KeySpec::Ed25519, Algorithm::Ed25519Ph, 5),
+        (KeySpec::MlDsa44, Algorithm::MlDsa, 5),
+        (KeySpec::MlKem512, Algorithm::MlKem, 5),
+    ] {
+        let hsm = hsm(1);
+        let generate = || PlainMaterial::generate(spec, &*hsm.entropy).unwrap();
+        let (key, material, token) = sealed_key(&hsm, &generate());
+        let call = |second| {
+            let key = hsm.unseal(key, material, &token).unwrap();
+            hsm.operate(&key, algorithm, Duration::from_secs(second), |_, _| ())
+        };
+        assert!(call(0).is_ok() && call(10).is_ok(), "{spec}");
+        let other = generate().parse().unwrap();
+        hsm.parsed_keys.change(&material, |key| key.parsed_mut().replace_secret(other));
+        assert!(matches!(call(10 + seconds), Err(HsmError::DamagedKey { .. })), "{spec}");
+        assert!(call(20).is_ok() && call(30).is_ok(), "{spec}");
+        assert_eq!(hsm.cache_stats().damaged, 1);
+        assert_eq!(hsm.memory_faults.load(Ordering::Relaxed), u64::from(seconds == 0));
+    }
+}
+
+#[test]
+fn the_third_fault_of_memory_ends_the_use_of_keys() {
+    let (hsm, context) = (hsm(1), CanonicalContext::empty());
+    let (key, material, token) = sealed_key(&hsm, &hsm.symmetric_material(&[7; 32]).unwrap());
+    let encrypt = || hsm.encrypt(&*hsm.unseal(key, material, &token)?, b"data", &context);
+    for bit in 0..3 {
+        encrypt().unwrap();
+        hsm.cache.change(&material, |key| key.flip(bit));
+        assert!(matches!(encrypt(), Err(HsmError::DamagedKey { .. })));
+    }
+    assert!(matches!(encrypt(), Err(HsmError::FaultyMemory)));
 }

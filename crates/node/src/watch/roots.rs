@@ -36,7 +36,10 @@ impl Roots {
             }
         }
 
-        let is_over = kms.hsm().check_available().is_err();
+        let is_over = matches!(
+            kms.hsm().check_available(),
+            Err(keyward_hsm::HsmError::RootsUnavailable { .. })
+        );
         let left = kms.hsm().grace_left().unwrap_or_default();
         metrics::gauge!("keyward_root_grace_remaining_seconds").set(left.as_secs_f64());
         let in_grace = !is_over && roots.iter().all(|root| root.is_failing());

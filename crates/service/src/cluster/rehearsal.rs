@@ -3,12 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_crypto::Key as Operations;
-use keyward_env::{Entropy, Env};
+use keyward_env::Env;
 use keyward_hsm::{BackingKey, CanonicalContext, Hsm, ParsedCiphertext, SealedToken};
-use keyward_model::{
-    AccountId, KeyId, KeyMaterialId, KeyType, KeyUsage, KmsError, MessageType, key_arn,
-};
+use keyward_model::{AccountId, KeyId, KeyMaterialId, KeyType, KmsError, key_arn};
 use keyward_state::{Key, Material, State};
 
 use super::Cluster;
@@ -139,12 +136,12 @@ impl<E: Env> Cluster<E> {
         let token = SealedToken::from_bytes(token.ok_or("its sealed token is missing")?);
         let domain_key = token.domain_key_id().ok_or("its sealed token is damaged")?;
         self.host.open_domain_key(state, domain_key).await.map_err(|error| error.to_string())?;
-        let (hsm, entropy) = (Arc::clone(&self.host.hsm), Arc::clone(&self.host.entropy));
+        let hsm = Arc::clone(&self.host.hsm);
         let (key, key_type) = (key.id, key.key_type);
         let test = move || {
             hsm.evict(&material);
             let unsealed = hsm.unseal(key, material, &token).map_err(|error| error.to_string())?;
-            let result = exercise(&hsm, &unsealed, key_type, &*entropy);
+            let result = exercise(&hsm, &unsealed, key_type);
             hsm.evict(&material);
             result.map_err(|error| error.to_string())
         };
@@ -160,12 +157,7 @@ fn parse_marker(marker: &str) -> Result<(AccountId, KeyId), KmsError> {
 }
 
 /// Runs an operation that fits the key, and then the one that checks its result.
-fn exercise(
-    hsm: &Hsm,
-    unsealed: &BackingKey,
-    key_type: KeyType,
-    entropy: &dyn Entropy,
-) -> Result<(), Cause> {
+fn exercise(hsm: &Hsm, unsealed: &BackingKey, key_type: KeyType) -> Result<(), Cause> {
     if unsealed.spec() != key_type.spec {
         let (found, expected) = (unsealed.spec(), key_type.spec);
         return Err(format!("the material is of spec {found}, but the key of {expected}").into());
@@ -175,35 +167,8 @@ fn exercise(
         let blob = hsm.encrypt(unsealed, MESSAGE, &context)?;
         hsm.decrypt(unsealed, &ParsedCiphertext::parse(&blob)?, &context)?.expose() == MESSAGE
     } else {
-        round_trip(hsm.operations(unsealed)?, key_type, entropy)?
+        let algorithm = key_type.algorithms().first().ok_or("the key has no algorithm")?;
+        hsm.operations(unsealed)?.round_trip(*algorithm)?
     };
     agrees.then_some(()).ok_or_else(|| "an operation and its inverse disagree".into())
-}
-
-/// Returns whether both directions of an asymmetric or HMAC key agree.
-fn round_trip(key: &Operations, key_type: KeyType, entropy: &dyn Entropy) -> Result<bool, Cause> {
-    let algorithm = *key_type.algorithms().first().ok_or("the key has no algorithm")?;
-    Ok(match key_type.usage {
-        KeyUsage::EncryptDecrypt => {
-            key.decrypt(algorithm, &key.encrypt(algorithm, MESSAGE)?)?.as_slice() == MESSAGE
-        }
-        KeyUsage::SignVerify => {
-            let signature = key.sign(algorithm, MessageType::Raw, MESSAGE, entropy)?;
-            key.verify(algorithm, MessageType::Raw, MESSAGE, &signature).is_ok()
-        }
-        KeyUsage::GenerateVerifyMac => {
-            key.verify_mac(algorithm, MESSAGE, &key.mac(algorithm, MESSAGE)?).is_ok()
-        }
-        KeyUsage::KeyAgreement => {
-            let spec = key_type.spec;
-            let peer = Operations::parse(spec, &keyward_crypto::generate(spec, entropy)?)?;
-            let (own_public, peer_public) =
-                key.public_key().zip(peer.public_key()).ok_or("the key has no public key")?;
-            key.derive_shared_secret(peer_public)? == peer.derive_shared_secret(own_public)?
-        }
-        KeyUsage::EncapsulateDecapsulate => {
-            let (secret, ciphertext) = key.encapsulate(entropy)?;
-            key.decapsulate(&ciphertext)? == secret
-        }
-    })
 }

@@ -186,7 +186,8 @@ impl<E: Env> Keys<E> {
         Box::pin(async move {
             let backing_key = self.current_key(ctx, key.permitted).await?;
             let (hsm, algorithm) = (Arc::clone(&self.host.hsm), key.algorithm);
-            let work = move || hsm.operations(&backing_key).map(|key| operation(key, algorithm));
+            let now = self.host.boot_now();
+            let work = move || hsm.operate(&backing_key, algorithm, now, operation);
             let result = self.compute(ctx, key.spec(), work).await?;
             result.map_err(|e| hsm_error(&e))?.map_err(|e| key.error(e))
         })

@@ -226,7 +226,7 @@ impl<E: Env> LocalRegion for RegionLinks<E> {
 /// Converts the error of opening what `peer` has sealed for this Region.
 pub(super) fn transfer_error(peer: &PeerRegion, error: &HsmError) -> KmsError {
     match error {
-        HsmError::RootsUnavailable { .. } => hsm_error(error),
+        HsmError::RootsUnavailable { .. } | HsmError::FaultyMemory => hsm_error(error),
         _ => invalid_state(format!(
             "what {} has sealed does not open ({error}). After `keyward secrets replace` in one of \
              the Regions, the other one needs a new peer bundle",
