@@ -18,6 +18,7 @@
 //! * `operations.rs`: the interface of a family of key specs. Each family has one file, such as
 //!   `rsa.rs` or `ml_kem.rs`.
 //! * `import.rs`: the wrapping of key material for import.
+//! * `round_trip.rs` tests a key, and `known_answers.rs` the algorithms.
 //! * `stack.rs`: overwrites the secrets that the libraries leave on the stack.
 
 #![forbid(unsafe_code)]
@@ -29,6 +30,7 @@ mod error;
 mod hmac;
 mod import;
 mod key;
+mod known_answers;
 mod message;
 mod ml_dsa;
 mod ml_kem;
@@ -47,6 +49,7 @@ use zeroize::Zeroizing;
 pub use error::CryptoError;
 pub use import::wrap_for_import;
 pub use key::Key;
+pub use known_answers::test_algorithms;
 pub use message::{check_message, signing_digest};
 pub use ml_kem::check_kem_ciphertext;
 pub use public_key::{PublicKey, check_public_key};

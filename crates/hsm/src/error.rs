@@ -84,6 +84,11 @@ pub enum HsmError {
         /// Its material.
         material: KeyMaterialId,
     },
+    /// A known-answer test has failed.
+    #[error(
+        "{0} gives a wrong result on this machine: install Keyward again, and test the processor and the memory"
+    )]
+    WrongAnswer(&'static str),
     /// Keys have changed in memory again and again.
     #[error(
         "keys were damaged in this node's memory several times, so it uses no more keys: test this machine's memory, and then restart the node"

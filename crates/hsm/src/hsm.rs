@@ -458,7 +458,23 @@ impl Hsm {
     ) -> Result<(KeyMaterialId, SealedToken), HsmError> {
         let material = material_id(&*self.crypto, key, plain);
         let binding = TokenBinding::BackingKey(key, material);
-        Ok((material, self.seal_with_binding(domain, binding, plain.encoded())?))
+        let token = self.seal_with_binding(domain, binding, plain.encoded())?;
+        // The token may be about to replace the only other copy.
+        self.check_token(key, material, &token)?;
+        Ok((material, token))
+    }
+
+    /// Checks that a token opens, and contains this material. The cache stays as it is.
+    ///
+    /// # Errors
+    /// As [`Hsm::unseal`].
+    pub fn check_token(
+        &self,
+        key: KeyId,
+        material: KeyMaterialId,
+        sealed: &SealedToken,
+    ) -> Result<(), HsmError> {
+        self.open_token(key, material, sealed).map(drop)
     }
 
     /// Copies symmetric key material into locked memory.

@@ -19,7 +19,7 @@
 //!
 //! # Files
 //! * `hsm.rs`: the entry point. `cache.rs` holds the unsealed backing keys, and
-//!   `check_value.rs` notices when one is damaged.
+//!   `check_value.rs` notices when one is damaged. `known_answers.rs` tests the algorithms.
 //! * `ciphertext.rs` and `token.rs`: encrypt data, and seal keys. Both use
 //!   `sealing.rs`. `store_ciphertext.rs` is the format for keys in custom key stores.
 //! * `root/`: one file or directory for each root provider. `watch.rs` stops the use of keys if no
@@ -60,6 +60,7 @@ mod fuzz;
 mod hsm;
 mod import;
 mod kdf;
+mod known_answers;
 mod material;
 mod process;
 mod provider;
@@ -91,6 +92,7 @@ pub use kdf::counter_hmac_sha256;
 pub use keyward_sealed::{
     ROOTS_MAX, RootCopy, SEALED_SECRET_BYTES_MAX, SealedDomainKey, SealedToken, TOKEN_BYTES_MAX,
 };
+pub use known_answers::test_algorithms;
 pub use material::{BACKING_KEY_BYTES, BackingKey, PlainMaterial};
 pub use process::harden_process;
 pub use provider::{

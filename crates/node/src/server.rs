@@ -227,6 +227,7 @@ async fn run_node(
     crate::retired::check(&config.node.data)?;
     crate::reserve::make_room(&config);
     crate::data_version::check(&config.node.data).await?;
+    RealEnv.blocking(keyward_hsm::test_algorithms).await.map_err(Failure::from_error)?;
     let start = match mode {
         RunMode::Serve => match bootstrap::wait(&config, &mut stop).await? {
             None => return Ok(()),

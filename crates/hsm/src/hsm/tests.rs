@@ -1,6 +1,8 @@
 //! Tests of faulty memory, and of inputs that only a faulty or malicious root or member could produce.
 
 use super::*;
+use crate::known_answers::test_primitives;
+use crate::provider::CryptoFailure;
 use crate::root::MemoryRoot;
 use crate::testing::{SeededEntropy, block_on};
 
@@ -194,4 +196,52 @@ fn the_third_fault_of_memory_ends_the_use_of_keys() {
         assert!(matches!(encrypt(), Err(HsmError::DamagedKey { .. })));
     }
     assert!(matches!(encrypt(), Err(HsmError::FaultyMemory)));
+}
+
+/// Flips a bit of each plaintext before it is encrypted.
+struct Flipping;
+
+impl CryptoProvider for Flipping {
+    fn aes_256_gcm_seal(
+        &self,
+        key: &[u8; 32],
+        nonce: &[u8; 12],
+        aad: &[u8],
+        data: &mut [u8],
+    ) -> Result<[u8; 16], CryptoFailure> {
+        data[0] ^= 1;
+        RingProvider.aes_256_gcm_seal(key, nonce, aad, data)
+    }
+
+    fn aes_256_gcm_open(
+        &self,
+        key: &[u8; 32],
+        nonce: &[u8; 12],
+        aad: &[u8],
+        data: &mut [u8],
+        tag: &[u8; 16],
+    ) -> Result<(), CryptoFailure> {
+        RingProvider.aes_256_gcm_open(key, nonce, aad, data, tag)
+    }
+
+    fn hmac_sha256(&self, key: &[u8], parts: &[&[u8]], tag: &mut [u8; 32]) {
+        RingProvider.hmac_sha256(key, parts, tag);
+    }
+
+    fn sha256(&self, parts: &[&[u8]]) -> [u8; 32] {
+        RingProvider.sha256(parts)
+    }
+}
+
+#[test]
+fn a_faulty_cipher_fails_its_test_and_gives_no_token() {
+    assert_eq!(
+        (test_primitives(&RingProvider), test_primitives(&Flipping)),
+        (Ok(()), Err("AES-256-GCM"))
+    );
+    let mut hsm = hsm(1);
+    let domain = block_on(hsm.generate_domain_key()).unwrap().id;
+    Arc::get_mut(&mut hsm).unwrap().crypto = Arc::new(Flipping);
+    let result = hsm.generate_backing_key(domain, KeyId::from_random([1; 16]));
+    assert!(matches!(result, Err(HsmError::WrongMaterial(_))));
 }
