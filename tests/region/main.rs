@@ -38,4 +38,5 @@ mod roots;
 mod secrets;
 mod snapshot;
 mod stale_disks;
+mod stored_material;
 mod streams;

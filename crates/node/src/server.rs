@@ -369,6 +369,7 @@ async fn run_node(
             kms.stock_rsa_keys();
         }
         kms.open_domain_keys_early();
+        kms.cluster.watch_stored_material();
         crate::watch::start(&kms, &config, metrics.as_ref());
         RealEnv.spawn(register_queued_operator(Arc::clone(&kms), config.node.data.clone()));
     }

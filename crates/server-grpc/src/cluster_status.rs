@@ -32,6 +32,7 @@ pub fn status_response(cluster: ClusterStatus) -> v1::ClusterStatusResponse {
                     fence: status.fence,
                     root_ids: member.roots,
                     outage: member.faults.outage,
+                    material_checked: member.faults.material_checked.map(date),
                     failing_root_ids: member.faults.failing_roots,
                     findings: member
                         .faults

@@ -17,6 +17,7 @@ pub(crate) mod roots;
 mod sealing;
 pub(crate) mod snapshot;
 pub(crate) mod status;
+mod stored_material;
 mod time;
 pub(crate) mod upgrade;
 
@@ -44,6 +45,7 @@ pub struct Cluster<E: Env> {
     roots: Arc<dyn RootStore>,
     root_needs: root_needs::RootNeeds,
     observations: parking_lot::Mutex<findings::Observations>,
+    passes: parking_lot::Mutex<stored_material::Passes>,
     /// For how many rounds of housekeeping a change of the voters has been in progress.
     voters_change_rounds: AtomicU32,
     /// Removals share this. Between their steps, a node that is still joining must not be added again.
@@ -70,6 +72,7 @@ impl<E: Env> Cluster<E> {
             links: Arc::clone(links),
             roots: Arc::clone(roots),
             root_needs: root_needs::RootNeeds::default(),
+            passes: parking_lot::Mutex::default(),
             observations: parking_lot::Mutex::default(),
             voters_change_rounds: AtomicU32::new(0),
             removals: tokio::sync::RwLock::default(),

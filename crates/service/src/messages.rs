@@ -197,6 +197,9 @@ pub struct NodeFaults {
     /// What else keeps some calls from being served: a name for programs, and a text with the remedy.
     #[serde(with = "keyward_state::codec::Since::<11>")]
     pub findings: Vec<(String, String)>,
+    /// When the node has last opened all its stored key material.
+    #[serde(with = "keyward_state::codec::Since::<12>")]
+    pub material_checked: Option<keyward_model::Timestamp>,
 }
 
 /// A request about a node's trail. Serialized by position.

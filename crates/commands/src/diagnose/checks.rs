@@ -112,6 +112,7 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(Check::run("nodes", &facts.status, |c, status| nodes(c, status, now)));
     findings.extend(Check::run("roots", &facts.roots, roots));
+    findings.extend(Check::run("stored-material", &facts.status, stored_material));
     if status.is_some_and(|status| status.rehearsal) {
         // It refuses backups and recovery keys, so their checks could give no advice.
         findings.push(Finding {
@@ -179,6 +180,24 @@ fn seconds(time: Option<Timestamp>) -> i64 {
 
 fn date_of(seconds: i64) -> String {
     date(Some(&Timestamp { seconds, nanos: 0 }))
+}
+
+fn stored_material(check: &mut Check, status: &v1::ClusterStatusResponse) -> String {
+    let mut passes = Vec::new();
+    for node @ v1::NodeStatus { node_id: id, .. } in &status.nodes {
+        if let Some(found) = node.findings.iter().find(|it| it.name == check.name) {
+            check.add(
+                Severity::Problem,
+                format!("node {id}: {}", found.text),
+                "keep all backups until this is repaired",
+            );
+        }
+        passes.push(match &node.material_checked {
+            Some(time) => format!("node {id} opened all of it at {}", date(Some(time))),
+            None => format!("node {id} has not reported a check yet"),
+        });
+    }
+    passes.join("; ")
 }
 
 fn nodes(check: &mut Check, status: &v1::ClusterStatusResponse, now: i64) -> String {

@@ -11,7 +11,8 @@ use keyward_state::State;
 use super::Cluster;
 
 /// The names of all findings.
-pub const FINDINGS: [&str; 7] = [BEHIND, AUDIT_DISK, TIME, TWICE, NOT_ADMITTED, LINK, BACKUP];
+pub const FINDINGS: [&str; 8] =
+    [BEHIND, AUDIT_DISK, TIME, TWICE, NOT_ADMITTED, LINK, BACKUP, MATERIAL];
 pub(super) const BEHIND: &str = "node-behind";
 const AUDIT_DISK: &str = "audit-disk-slow";
 const TIME: &str = "region-time";
@@ -19,6 +20,7 @@ const TWICE: &str = "region-exists-twice";
 const NOT_ADMITTED: &str = "multi-region-keys-blocked";
 const LINK: &str = "link-down";
 const BACKUP: &str = "backup-blocks-keys";
+const MATERIAL: &str = "stored-material";
 
 /// How long a fault may last before it is a finding, and the same for a link.
 const GRACE: Duration = Duration::from_secs(5);
@@ -156,6 +158,7 @@ impl<E: Env> Cluster<E> {
                     "multi-Region keys wait for a linked Region, or for `keyward region admit`",
                 ),
             ),
+            (MATERIAL, Duration::ZERO, self.passes.lock().fault(now)),
             (LINK, LINK_GRACE, self.silent_links(state, seen)),
             (
                 BACKUP,

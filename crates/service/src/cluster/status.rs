@@ -162,6 +162,8 @@ impl<E: Env> Cluster<E> {
             .or_else(|| is_sealed.then(|| "no root opens the domain key".to_owned()))
             .or_else(|| findings.get(super::findings::BEHIND).cloned());
         let findings = findings.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
-        NodeFaults { outage, failing_roots, findings }
+        let is_reported = self.host.node.state().version() >= RegionVersion::RETIREMENT;
+        let material_checked = self.passes.lock().passed.filter(|_| is_reported);
+        NodeFaults { outage, failing_roots, findings, material_checked }
     }
 }
