@@ -17,7 +17,7 @@ pub struct Material {
 impl Material {
     /// Reads the header of a ciphertext of Keyward (docs/decisions/0002-ciphertext-format.md).
     pub fn of(blob: &[u8]) -> Option<Self> {
-        let [1, kind @ (0 | 1), rest @ ..] = blob else { return None };
+        let ([1, kind @ (0 | 1), rest @ ..] | [2, kind @ 0, rest @ ..]) = blob else { return None };
         let (key, rest) = rest.split_first_chunk()?;
         let key = keyward_model::KeyId::from_parts(*kind == 1, *key);
         Some(Self { key, id: *rest.first_chunk()? })
