@@ -25,7 +25,7 @@ enum {
 enum {
     CKR_GENERAL_ERROR = 5, CKR_DEVICE_REMOVED = 0x32, CKR_MECHANISM_INVALID = 0x70,
     CKR_OBJECT_HANDLE_INVALID = 0x82, CKR_PIN_LOCKED = 0xa4, CKR_TOKEN_NOT_PRESENT = 0xe0,
-    CKA_EXTRACTABLE = 0x162,
+    CKR_DEVICE_ERROR = 0x30, CKA_EXTRACTABLE = 0x162,
 };
 /* tests/clients/hsm_support.py has the same two lists. */
 enum {
@@ -40,6 +40,7 @@ enum {
     REUSED_HANDLES,       /* the handle of a deleted key names the key that was used last */
     LOCKED,
     BROKEN_LOGIN,
+    ONE_DEVICE_ERROR,     /* in the next C_Decrypt */
 };
 static struct {
     atomic_ulong slot, fault, pulls;
@@ -108,6 +109,10 @@ static ul filter(int function, ul *a) {
     if (function == RANDOM) control->random_bytes += a[2];
     /* Without a buffer, the call only asks for the length. */
     if ((function == ENCRYPT || function == DECRYPT || function == SIGN) && a[3] && result == 0) {
+        if (fault == ONE_DEVICE_ERROR && function == DECRYPT) {
+            control->fault = NONE;
+            return CKR_DEVICE_ERROR;
+        }
         if (function == ENCRYPT) control->encryptions++;
         if (function == DECRYPT) control->decryptions++;
         if (function == SIGN) control->signatures++;

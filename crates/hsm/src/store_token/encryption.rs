@@ -9,6 +9,9 @@ use super::worker::Worker;
 use crate::provider::GCM_NONCE_BYTES;
 use crate::root::pkcs11::gcm;
 
+/// A ciphertext is invalid if it fails this often, while the key passes a test after each failure.
+const DECRYPT_ATTEMPTS: usize = 3;
+
 fn not_authentic() -> StoreError {
     StoreError::new(Fault::InvalidCiphertext, "the token rejects the ciphertext")
 }
@@ -56,14 +59,16 @@ impl Worker<'_> {
         let style = gcm::Iv::ALL.into_iter().find(|style| style.bytes() == sealed.iv.len());
         let style = style.filter(|_| sealed.metadata.is_empty()).ok_or_else(not_authentic)?;
         let joined = [&sealed.iv[..], &sealed.ciphertext, &sealed.tag].concat();
-        match self.checked(gcm::decrypt(self.session, key, style, aad, &joined)) {
-            Ok(mut plaintext) => Ok(std::mem::take(&mut *plaintext)),
-            // Many tokens return a general error for a wrong tag or a wrong length of the IV. If the
-            // key works, the ciphertext was wrong.
-            Err(error) if matches!(error.fault, Fault::Internal | Fault::Unsupported) => {
-                self.test_encryption(key).and(Err(not_authentic()))
+        for _ in 0..DECRYPT_ATTEMPTS {
+            match self.checked(gcm::decrypt(self.session, key, style, aad, &joined)) {
+                Ok(mut plaintext) => return Ok(std::mem::take(&mut *plaintext)),
+                // Many tokens return a general error for a wrong tag or a wrong length of the IV.
+                Err(error) if matches!(error.fault, Fault::Internal | Fault::Unsupported) => {
+                    self.test_encryption(key)?;
+                }
+                Err(error) => return Err(error),
             }
-            Err(error) => Err(error),
         }
+        Err(not_authentic())
     }
 }
