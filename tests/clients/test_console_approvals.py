@@ -132,6 +132,17 @@ def test_parameters_are_exact_and_stay_text(dev, web, key):
     assert shown.one("pre").raw_text.replace("\\u{9}", "\t") == policy.replace("\n", " " * 50)
 
 
+def test_an_approver_first_sees_the_warnings_and_the_changed_lines(dev, web, key):
+    (dev.regions.data / "open.json").write_text(key_policy(statement("kms:Decrypt", Principal="*")))
+    page = web.get(f"/approvals/{dev.asks('key policy put', key, 'open.json')}")
+    changes = page.one("section", "What changes")
+    assert changes.all(".notice .muted") and "The changed lines need the present policy" in changes.text
+    assert page.text.index("What changes") < page.text.index("Who gains") < page.text.index("The exact request")
+    with console_of(dev) as console:
+        changes = console.client.get(page.path).one("section", "What changes")
+        assert "kms:Decrypt" in changes.text.split("Changed lines")[1]
+
+
 def test_only_a_second_person_is_offered_the_approval(dev, second, approver, key):
     approval = dev.asks(f"key schedule-deletion {key}")
     path = f"/approvals/{approval}"

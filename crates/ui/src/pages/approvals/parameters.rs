@@ -31,7 +31,7 @@ fn value_of(name: &str, value: &str) -> Markup {
             // The requester's own layout could push a statement out of sight.
             (listing(&indented(value), &[]))
             details {
-                summary.small { "Only the layout differs. Show the text as it was sent" }
+                summary.small { "Show the text as it was sent, with its own spaces" }
                 pre { (verbatim(value)) }
             }
         } @else if name == "keyarn" {

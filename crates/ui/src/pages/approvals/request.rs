@@ -12,7 +12,7 @@ use crate::actor::Actor;
 use crate::html::{AFTER, Link, Page, Section, Shell, Tone, card, facts, items, notice, or_why};
 use crate::html::{select, short_name, text, times, verbatim};
 use crate::pages::key::deletion::recent_users;
-use crate::pages::key::policy::effects;
+use crate::pages::key::policy::{changes, effects};
 use crate::problem::Problem;
 use crate::reply::{Outcome, Reply};
 use crate::visit::Visit;
@@ -135,8 +135,12 @@ async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page
             card("Who used the key lately", "", or_why(recent_users(visit, key).await))
         }
         (Some(key), Some(policy)) if operation == "PutKeyPolicy" => {
-            let changes = or_why(effects(visit, key, policy).await);
-            card("Who gains and who loses access", "Compared with the present policy", changes)
+            let (changes, effects) =
+                (changes(visit, key, policy).await, effects(visit, key, policy).await);
+            html! {
+                (card("What changes", "", or_why(changes)))
+                (card("Who gains and who loses access", "Compared with the present policy", or_why(effects)))
+            }
         }
         _ => Markup::default(),
     };
@@ -144,8 +148,8 @@ async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page
         @if let Some(problem) = problem { (problem) }
         div.approval {
             div.stack {
-                (card("The exact request", "Secrets are left out, and bytes appear as hashes", parameters(approval)))
                 (consequences)
+                (card("The exact request", "Secrets are left out, and bytes appear as hashes", parameters(approval)))
             }
             div.stack {
                 (card("Who asks", "", origin(visit, approval)))

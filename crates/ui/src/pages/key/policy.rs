@@ -92,6 +92,25 @@ async fn may_analyze(visit: &Visit, key: &Key) -> (May, May) {
     tokio::join!(ask(None, LINT), ask(Some(&key.arn), PREVIEW))
 }
 
+/// Shows an approver what the author saw: the warnings about a policy, and the lines that it changes.
+pub(crate) async fn changes(visit: &Visit, key_arn: &str, policy: &str) -> Result<Markup, Problem> {
+    let key = Key::load(visit, key_arn).await;
+    let (stored, may_lint) = match &key {
+        Ok(key) => {
+            (read(visit, key).await.and_then(|stored| stored), may_analyze(visit, key).await.0)
+        }
+        Err(why) => (Err(why.clone()), May::No(why.message().to_owned())),
+    };
+    let findings = Findings::of(&with_plain_breaks(policy), visit.analyst()?, may_lint).await;
+    Ok(html! {
+        @for finding in &findings.all { (notice(finding.tone(), finding.text())) }
+        @match stored {
+            Ok(stored) => (form::changed_lines(&stored, policy)),
+            Err(why) => (notice(Tone::Neutral, html! { "The changed lines need the present policy. " (why.message()) })),
+        }
+    })
+}
+
 /// Shows who would gain and who would lose access if the key had this policy.
 pub(crate) async fn effects(visit: &Visit, key_arn: &str, policy: &str) -> Result<Markup, Problem> {
     let (key, analyst) = (Key::load(visit, key_arn).await?, visit.analyst()?);
