@@ -67,6 +67,21 @@ tests:
         eval_time: 8h
         exp_samples: []
 
+  - name: KeywardKeyDamagedInMemory
+    interval: 1m
+    input_series:
+      - series: keyward_unsealed_damaged_total{kms_region="bad", instance="n1"}
+        values: 0x450 1x50
+      - series: keyward_unsealed_damaged_total{kms_region="good", instance="n1"}
+        values: 0x500
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardKeyDamagedInMemory", alertstate="firing", kms_region="bad"})
+        eval_time: 8h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardKeyDamagedInMemory", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 8h
+        exp_samples: []
+
   - name: KeywardLastingFault
     interval: 1m
     input_series:

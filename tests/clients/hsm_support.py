@@ -32,6 +32,7 @@ class Fault(enum.IntEnum):
     REUSED_HANDLES = 8
     LOCKED = 9
     BROKEN_LOGIN = 10
+    ONE_DEVICE_ERROR = 11
 
 
 class Control(ctypes.Structure):

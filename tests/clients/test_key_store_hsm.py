@@ -266,6 +266,13 @@ def test_a_reused_handle_never_yields_the_result_of_another_key(hsm, spec, kind)
         assert hsm.token.control.signatures == signatures
 
 
+def test_one_error_of_the_device_does_not_make_a_ciphertext_invalid(hsm):
+    blob = encrypt(hsm.kms, hsm.key)
+    with hsm.token.fault(Fault.ONE_DEVICE_ERROR):
+        assert decrypt(hsm.kms, blob) == MESSAGE
+        assert hsm.token.control.fault == Fault.NONE
+
+
 def test_wrong_answers_of_the_token_are_never_returned(hsm):
     blob, signing = encrypt(hsm.kms, hsm.key), hsm.create("ECC_NIST_P256")
     with hsm.token.fault(Fault.WRONG_ANSWERS):

@@ -19,6 +19,7 @@ from parity.access import DEV, Caller, allow
 from parity.table import Evidence
 from s3_support import fails, succeeds
 from support import REGION, Regions, run, wait_until
+from test_kubernetes_plugin import SEED, Site
 from xks_proxy import Authority, ExternalKey, XksProxy, authority, dev_options, encode
 
 PLAINTEXT = b"a plaintext that no proxy may see"
@@ -456,6 +457,12 @@ def test_a_slow_proxy_hurts_only_its_own_keys(store, proxy):
         store.kms.encrypt(KeyId=ordinary, Plaintext=PLAINTEXT)
         assert not any(call.done() for call in waiting)
         store.proxy.heal()
+
+
+def test_the_kubernetes_plugin_uses_an_external_key(store):
+    with contextlib.ExitStack() as stack:
+        plugin = Site(store.node.regions, stack).plugin(store.key)
+        assert plugin.decrypt(plugin.encrypt(SEED)) == SEED
 
 
 def test_a_proxy_that_is_gone(store, empty, proxy):
