@@ -465,6 +465,13 @@ def test_the_kubernetes_plugin_uses_an_external_key(store):
         assert plugin.decrypt(plugin.encrypt(SEED)) == SEED
 
 
+def test_a_failing_health_check_alone_fails_no_call(store):
+    store.proxy.only, store.proxy.error = "health", "InternalException"
+    assert store.is_down()
+    assert store.decrypt(store.encrypt()) == PLAINTEXT
+    assert store.is_down()
+
+
 def test_a_proxy_that_is_gone(store, empty, proxy):
     proxy.mode = store.proxy.mode = "down"
     fails(UNREACHABLE, store.node.create_store, proxy, XksProxyUriPath="/other/kms/xks/v1")

@@ -159,7 +159,7 @@ impl<E: Env> KeyStores<E> {
     ) -> Result<(), Failure> {
         let slot = self.slot_for(call)?;
         let _place = slot.places.enter().ok_or(Failure::Full)?;
-        self.backend(&slot, call).await.map(drop)
+        self.backend(&slot, call, None).await.map(drop)
     }
 
     /// Generates a key in a token, after [`KeyStoreCommand::BeginKey`]. Returns its public key.
@@ -210,7 +210,7 @@ impl<E: Env> KeyStores<E> {
         let slot = self.slot_for(call)?;
         let result = async {
             let _place = slot.places.enter().ok_or(Failure::Full)?;
-            let (link, backend) = self.backend(&slot, call).await?;
+            let (link, backend) = self.backend(&slot, call, key).await?;
             let result = work(backend).await;
             self.note(&slot, &link, key, result.as_ref().err());
             result.map_err(|error| Failure::Call(error.fault))
@@ -229,6 +229,7 @@ impl<E: Env> KeyStores<E> {
         self: &Arc<Self>,
         slot: &Slot,
         call: StoreCall<'_>,
+        key: Option<KeyId>,
     ) -> Result<(Arc<Link>, Backend), Failure> {
         let current = || slot.link().filter(|link| link.store.revision >= call.store.revision);
         let mut end = None;
@@ -240,7 +241,14 @@ impl<E: Env> KeyStores<E> {
             let changed = link.as_ref().map(|link| link.changed.notified());
             match link.as_ref().map(|link| (link, link.status())) {
                 Some((link, Status::Up(backend))) => return Ok((Arc::clone(link), backend)),
-                Some((_, Status::Down(error))) => return Err(Failure::Down(error.fault)),
+                Some((link, Status::Down(error))) => {
+                    // A proxy that fails only some requests must still serve its keys. Trying costs
+                    // little, unless the proxy hangs.
+                    let is_worth_trying = key.is_some() && error.fault != Fault::Timeout;
+                    let proxy = link.proxy.read().clone().filter(|_| is_worth_trying);
+                    let proxy = proxy.ok_or(Failure::Down(error.fault))?;
+                    return Ok((Arc::clone(link), Backend::Proxy(proxy)));
+                }
                 Some((_, Status::Retired)) => continue,
                 Some((_, Status::Connecting)) => {}
                 None => {

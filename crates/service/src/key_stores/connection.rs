@@ -120,7 +120,9 @@ impl<E: Env> KeyStores<E> {
                 let secret = self.credential(&link.store).await?;
                 let secret = Zeroizing::new(String::from_utf8_lossy(&secret).into_owned());
                 let credential = ProxyCredential { access_key_id: access_key_id.clone(), secret };
-                let proxy = connector.proxy(&target, credential)?;
+                let proxy = connector.proxy(&target, credential);
+                *link.proxy.write() = proxy.as_ref().ok().cloned();
+                let proxy = proxy?;
                 let is_first = self.is_connecting(link);
                 let operation =
                     if is_first { Operation::ConnectCustomKeyStore.name() } else { PERIODIC };

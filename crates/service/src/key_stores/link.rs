@@ -21,7 +21,7 @@ pub(super) enum Status {
     /// Calls wait for a moment.
     Connecting,
     Up(Backend),
-    /// Calls fail at once.
+    /// Calls fail at once, unless they can try [`Link::proxy`].
     Down(StoreError),
     /// The state has replaced or ended the link. This is final.
     Retired,
@@ -31,6 +31,8 @@ pub(super) struct Link {
     /// The store's row when the link began. Its name and connection state may be old.
     pub(super) store: Arc<KeyStore>,
     status: RwLock<Status>,
+    /// The client of the latest attempt to connect to a proxy, whatever its health check has said.
+    pub(super) proxy: RwLock<Option<Arc<dyn Proxy>>>,
     pub(super) changed: Notify,
     /// Asks for a health check now.
     pub(super) suspected: Notify,
@@ -43,6 +45,7 @@ impl Link {
         Arc::new(Self {
             store: Arc::clone(store),
             status: RwLock::new(Status::Connecting),
+            proxy: RwLock::default(),
             changed: Notify::new(),
             suspected: Notify::new(),
             successes: AtomicU64::new(0),
