@@ -170,8 +170,8 @@ BENCHMARKS = [
     Benchmark(
         "follow",
         "Continuous backup",
-        "Three nodes under the backup rule, against the same nodes without a job. The store is a directory, and the"
-        " client is Python's gRPC on the same machine.",
+        "Three nodes under the backup rule, against three nodes without a job. The store is a directory, and the"
+        " client is Python's gRPC on the same machine. For CPU times, two Regions take ten turns.",
         ["make", "bench-follow"],
     ),
     Benchmark(

@@ -1,6 +1,6 @@
 """Measures what the backup rule costs, and what a following job needs. Fails if a target is missed.
 
-The same three nodes without a job, measured in the same run, are the baseline. The store is a directory.
+Three nodes without a job, measured in the same run, are the baseline. The store is a directory.
 """
 
 import argparse
@@ -23,7 +23,7 @@ import backup_support  # type: ignore[import-not-found]
 import stubs  # type: ignore[import-not-found]
 import support  # type: ignore[import-not-found]
 
-CLIENTS, CALLS_EACH, SINGLE_CALLS, IDLE_CALLS, ENCRYPTIONS = 64, 50, 200, 5, 50_000
+CLIENTS, CALLS_EACH, SINGLE_CALLS, IDLE_CALLS, ENCRYPTIONS = 64, 50, 200, 5, 10_000
 # After this pause, CreateKey first tests whether the job runs.
 IDLE_SECONDS = 1.2
 KEYS, ROUNDS = 100_000, 10
@@ -33,7 +33,6 @@ class Speed(NamedTuple):
     latency_ms: float
     idle_latency_ms: float
     rate: float
-    encrypt_cpu: float
 
 
 def cpu_seconds(pids: list[str]) -> float:
@@ -67,9 +66,12 @@ class Region:
         began = time.monotonic()
         with concurrent.futures.ThreadPoolExecutor(CLIENTS) as pool:
             rate = len(list(pool.map(self.create, [0] * CLIENTS * CALLS_EACH))) / (time.monotonic() - began)
+        return Speed(latency, idle_latency, rate)
+
+    def encrypt_cpu(self) -> float:
         request, cpu = stubs.messages.EncryptRequest(KeyId=self.keys[0], Plaintext=bytes(32)), cpu_seconds(self.nodes)
         calls = sum(1 for _ in send_all(self.kms.Encrypt.future, [request] * ENCRYPTIONS))
-        return Speed(latency, idle_latency, rate, (cpu_seconds(self.nodes) - cpu) / calls)
+        return (cpu_seconds(self.nodes) - cpu) / calls
 
     def change(self, job: Any, pid: int) -> tuple[float, float]:
         """Returns the milliseconds of CPU time in nodes and job, and the stored bytes, for one new key."""
@@ -98,27 +100,27 @@ def start(binary: str) -> Iterator[tuple[Region, Any]]:
 
 
 def measure(binary: str, keys: int) -> list[bool]:
-    with start(binary) as (region, job):
+    """For CPU times, two Regions take turns, because a machine's speed drifts by more than the limits."""
+    with start(binary) as (region, job), contextlib.ExitStack() as stack:
         base = region.speed()
         with job.following() as process:
             region.keyward("backup", "rule", "enable")
             ruled = region.speed()
+            small, small_job = stack.enter_context(start(binary))
+            small.fill(keys // 10 - ROUNDS * SINGLE_CALLS)
+            encrypt = statistics.median(region.encrypt_cpu() / small.encrypt_cpu() for _ in range(ROUNDS))
             region.fill(keys - ROUNDS * SINGLE_CALLS)
             peak = peak_megabytes(process.pid)
-        with start(binary) as (small, small_job):
-            small.fill(keys // 10 - ROUNDS * SINGLE_CALLS)
-            with job.following() as process, small_job.following() as other:
-                small.keyward("backup", "rule", "enable")
-                # The two Regions take turns, because a machine's speed drifts while one of them grows.
-                rounds = [(small.change(small_job, other.pid), region.change(job, process.pid)) for _ in range(ROUNDS)]
-                peak = max(peak, peak_megabytes(process.pid))
-    log(f"ms of CPU time in each round, with few and many keys: {[(round(a[0], 1), round(b[0], 1)) for a, b in rounds]}")
+        with job.following() as process, small_job.following() as other:
+            small.keyward("backup", "rule", "enable")
+            rounds = [(small.change(small_job, other.pid), region.change(job, process.pid)) for _ in range(ROUNDS)]
+            peak = max(peak, peak_megabytes(process.pid))
     few, many = ([statistics.mean(one[size][cost] for one in rounds) for cost in (0, 1)] for size in (0, 1))
     met = []
     for name, before, after in [("one after the other", base[0], ruled[0]), ("after a pause", base[1], ruled[1])]:
         shown = f"{after:.1f} ms; without a job {before:.1f} ms"
         met.append(report(f"CreateKey, {name}", shown, "100 ms more", after - before <= 100))
-    share, encrypt = ruled.rate / base.rate, ruled.encrypt_cpu / base.encrypt_cpu
+    share = ruled.rate / base.rate
     met.append(report(f"CreateKey, {CLIENTS} clients", f"{ruled.rate:.0f}/s; {share:.2f} x", "0.5 x", share >= 0.5))
     met.append(report("Encrypt, CPU time of the nodes", f"{encrypt:.2f} x", "1.1 x", encrypt <= 1.1))
     for name, unit, before, after in zip(["CPU time", "stored"], ["ms", "bytes"], few, many, strict=True):
