@@ -156,6 +156,16 @@ fn later_keys_and_material_are_merged_also_from_the_log() {
 }
 
 #[test]
+fn a_retirement_in_a_source_still_counts() {
+    let (mut backup, mut lost) = (Region::new(), Region::new());
+    lost.run(10, Command::RetireNode { node: 9 });
+    backup.merge(100, &[], 0);
+    assert!(!backup.state.checks_node_keys(1100));
+    backup.merge(110, &[lost.source()], 0);
+    assert!(backup.state.checks_node_keys(1110));
+}
+
+#[test]
 fn a_key_that_any_source_has_deleted_is_not_merged() {
     let (mut backup, mut lost) = (Region::new(), Region::new());
     lost.run(10, create(key(10), 10));
