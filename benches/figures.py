@@ -178,7 +178,8 @@ BENCHMARKS = [
         "strain",
         "Distance and overload",
         "Regions of one node, which share the machine with each other and with the client. Under overload, each call"
-        " has a timeout of a second. The slow link leads to one of three nodes.",
+        " has a timeout of a second, and for cheap calls the node shares one core with six busy loops."
+        " The slow link leads to one of three nodes.",
         ["make", "bench-strain"],
     ),
     region("start", "Start", "The time until `keyward dev up` is ready."),

@@ -1,10 +1,12 @@
 """Measures a distant link and an overloaded node. Fails if a target is missed."""
 
 import argparse
+import contextlib
 import os
+import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,8 @@ import support  # type: ignore[import-not-found]
 
 BULK_KEYS, KEYS_BEFORE_REVOCATION, ROUND_TRIP_MS = 3000, 300, 80
 SPECS = ["RSA_4096", "RSA_2048", "ECC_NIST_P521"]
+CHEAP_CALLS = {"Encrypt": "encrypt", "UpdateKeyDescription": "update-key-description"}
+BUSY_LOOPS = 6
 
 
 def seconds_until(condition: Callable[[], object]) -> float:
@@ -63,16 +67,41 @@ def measure_link(regions: Any) -> list[bool]:
     ]
 
 
-def measure_overload(regions: Any, spec: str) -> bool:
-    site = history_support.Site(regions, support.REGION)
-    key = site(f"key create --usage=SIGN_VERIFY --spec={spec}")["KeyId"]
-
+def measure_overload(site: Any, name: str, load: str) -> bool:
     def goodput(*options: str) -> float:
-        return float(site(f"bench --mix=sign --key-id={key} --duration=5s", *options, status=None)["GoodputPerSecond"])
+        return float(site(f"bench {load} --duration=5s", *options, status=None)["GoodputPerSecond"])
 
     capacity = goodput()
     share = goodput(f"--rate={3 * capacity:.0f}", "--timeout=1", "--warm-up=2s") / capacity
-    return report(f"Sign with {spec} at three times capacity", f"{share:.0%} of {capacity:.0f}/s", "80%", share >= 0.8)
+    return report(f"{name} at three times capacity", f"{share:.0%} of {capacity:.0f}/s", "80%", share >= 0.8)
+
+
+@contextlib.contextmanager
+def weak_node(regions: Any) -> Iterator[None]:
+    """Leaves the node a part of one core. Otherwise no client on this machine could overload it with cheap calls."""
+    cores = sorted(os.sched_getaffinity(0))
+    node = support.run("pgrep", "-f", "--", f"--config {regions.data}/").strip()
+    with contextlib.ExitStack() as stack:
+        tasks = [int(task) for task in os.listdir(f"/proc/{node}/task")]
+        for _ in range(BUSY_LOOPS):
+            loop = stack.enter_context(subprocess.Popen(["sh", "-c", "while :; do :; done"]))
+            stack.callback(loop.kill)
+            tasks.append(loop.pid)
+        for task in tasks:
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setaffinity(task, cores[:1])
+        os.sched_setaffinity(0, cores[1:])
+        stack.callback(os.sched_setaffinity, 0, cores)
+        yield
+
+
+def measure_overloads(regions: Any) -> list[bool]:
+    site, met = history_support.Site(regions, support.REGION), []
+    for spec in SPECS:
+        key = site(f"key create --usage=SIGN_VERIFY --spec={spec}")["KeyId"]
+        met.append(measure_overload(site, f"Sign with {spec}", f"--mix=sign --key-id={key}"))
+    with weak_node(regions):
+        return met + [measure_overload(site, name, f"--mix={mix}") for name, mix in CHEAP_CALLS.items()]
 
 
 def main() -> None:
@@ -84,7 +113,7 @@ def main() -> None:
     with support.Regions(binary) as regions:
         met = measure_link(regions)
     with support.Regions(binary, names=[support.REGION], flag="--region") as regions:
-        met += [measure_overload(regions, spec) for spec in SPECS]
+        met += measure_overloads(regions)
     met += catch_up.measure(binary)
     figures.finish()
     if not all(met):
