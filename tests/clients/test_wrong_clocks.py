@@ -203,3 +203,21 @@ def test_backups_from_the_future_neither_displace_nor_hide_others(binary, tmp_pa
     manifest["Redated"]["Snapshots"][f"snapshots/{job.snapshots()[-1]}"] = 1
     file.write_text(json.dumps(manifest))
     assert "does not confirm" in job.fails("fetch", "--snapshot", tmp_path / "fetched")
+
+
+def test_a_removal_after_a_jump_keeps_the_former_cas(binary, tmp_path):
+    with protected(binary, tmp_path, "--nodes=3") as site:
+
+        def remove_a_follower():
+            wait_until(lambda: site.works(CHECK))
+            follower = next(node["Node"] for node in site("cluster status")["Nodes"] if not node["Leader"])
+            site(f"cluster remove {follower}")
+            wait_until(lambda: site.works(CHECK))
+
+        remove_a_follower()
+        site.regions.fault("skew", REGION, "--by=400d")
+        wait_until(lambda: "not valid yet" in site.run("key list", status=None).stderr)
+        site.regions.fault("heal")
+        until_ahead(site, 0)
+        remove_a_follower()
+        site("key create")

@@ -131,7 +131,12 @@ impl Tx<'_> {
         let mut all = BTreeMap::clone(&self.state.former_authorities);
         let former = all.entry(region).or_default();
         let now = self.now;
-        former.retain(|one| one.replaced.0 + FORMER_KEPT_MS > now.0);
+        // After a jump of the clocks, the stamp stays ahead.
+        let passed = match self.state.version() >= crate::RegionVersion::RETIREMENT {
+            true => self.state.clock.witnessed(self.date()),
+            false => now,
+        };
+        former.retain(|one| one.replaced.0 + FORMER_KEPT_MS > passed.0);
         former.push(FormerAuthority {
             certificate: certificate.to_vec(),
             private_key: key.cloned(),
