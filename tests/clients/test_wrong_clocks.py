@@ -80,6 +80,8 @@ def test_what_was_issued_or_changed_ahead_of_time_stays_in_order(binary, tmp_pat
         key = site.multi_region_key(other)
         start_with_clock(site, "2h")
         until_ahead(site, 2)
+        assert "ahead of this machine's clock" in site.fails(CHECK, status=None)
+        assert "ahead of this machine's clock" in site.run("diagnose", status=None).stdout
         late = site.principal("late")
         site(f"principal disable {revoked.arn}")
         site.regions.fault("heal")

@@ -16,7 +16,7 @@ use keyward_proto::v1;
 use serde_json::{Value, json};
 
 use crate::ca_file::{AFTER_REMOVAL, current_authority};
-use crate::cluster_health::{Health, Verdict, fetch_status, judge, status_to_judge};
+use crate::cluster_health::{Health, Verdict, fetch_status, judge_from_here, status_to_judge};
 use crate::upgrade::{UpgradeCommand, Versions, upgrade};
 
 /// The commands of `keyward cluster`.
@@ -166,7 +166,7 @@ pub async fn cluster(
                 true => status_to_judge(connect).await?,
                 false => fetch_status(&operator()?).await?,
             };
-            let verdict = check.then(|| judge(&status, voters.unwrap_or(0)));
+            let verdict = check.then(|| judge_from_here(&status, voters.unwrap_or(0)));
             print_status(format, &status, verdict.as_ref());
             verdict.map_or(Ok(()), Verdict::into_result)?;
         }

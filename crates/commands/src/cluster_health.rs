@@ -2,11 +2,14 @@
 
 use keyward_client::{CallError, Client, Retry};
 use keyward_console::{ConnectArgs, Exit, Failure};
+use keyward_env::{Env, RealEnv};
 use keyward_node::CLOCK_OFFSET_WARNING_MS;
 use keyward_proto::v1;
 
 /// How long the check waits for a second opinion.
 const OTHERS_TIMEOUT_SECONDS: u64 = 2;
+/// A minute less than the difference at which nodes reject signatures.
+const CALLER_SKEW_MINUTES: i64 = 4;
 
 /// How well a Region works, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +51,24 @@ impl Verdict {
     }
 }
 
+/// Like [`judge`], and also compares the Region's time with this machine's clock. If the clocks of all
+/// nodes are wrong, only an outsider can tell.
+pub fn judge_from_here(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verdict {
+    let mut verdict = judge(status, voters_expected);
+    let here = RealEnv.wall_now_ms().saturating_add(status.clock_offset_ms) / 1000;
+    let lead_minutes = status.time.map_or(0, |time| time.seconds.saturating_sub(here) / 60);
+    if lead_minutes.abs() >= CALLER_SKEW_MINUTES {
+        let side = if lead_minutes > 0 { "ahead of" } else { "behind" };
+        verdict.health = verdict.health.max(Health::Degraded);
+        verdict.reasons.push(format!(
+            "its time is {} min {side} this machine's clock, and SDKs fail from 5 min on: correct the clocks that are wrong",
+            lead_minutes.abs()
+        ));
+    }
+    verdict
+}
+
+/// Judges what the nodes report.
 pub fn judge(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verdict {
     let voters = || status.nodes.iter().filter(|node| node.role == "voter");
     let (count, up) = (voters().count(), voters().filter(|node| node.reachable).count());

@@ -61,7 +61,7 @@ pub use backup::BackupCommand;
 pub use bench::BenchCommand;
 pub use certificates::CertificateCommand;
 pub use cluster::ClusterCommand;
-pub use cluster_health::{Health, Verdict, fetch_status, judge, outage};
+pub use cluster_health::{Health, Verdict, fetch_status, judge, judge_from_here, outage};
 pub use diagnose::{DiagnoseArgs, Finding, Severity, findings};
 pub use file::FileCommand;
 pub use hsms::HsmCommand;

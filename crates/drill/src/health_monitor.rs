@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_commands::{fetch_status, judge};
+use keyward_commands::{fetch_status, judge_from_here};
 use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use parking_lot::Mutex;
@@ -31,8 +31,11 @@ pub fn start(
                 let (at_us, next) = (micros_since(began), RealEnv.boot_now() + CHECK_INTERVAL);
                 let statuses =
                     futures_util::future::join_all(clients.iter().map(fetch_status)).await;
-                let best =
-                    statuses.iter().flatten().map(|it| judge(it, 0)).min_by_key(|it| it.health);
+                let best = statuses
+                    .iter()
+                    .flatten()
+                    .map(|it| judge_from_here(it, 0))
+                    .min_by_key(|it| it.health);
                 let health = best.as_ref().map(|it| it.health);
                 let reason = best.and_then(|it| it.reasons.into_iter().next());
                 samples.lock().push(HealthSample { at_us, region: region.clone(), health, reason });

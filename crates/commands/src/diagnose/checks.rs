@@ -6,7 +6,7 @@ use keyward_state::RegionVersion;
 use prost_types::Timestamp;
 
 use super::facts::{Fact, Facts};
-use crate::cluster_health::{Health, judge};
+use crate::cluster_health::{Health, judge_from_here};
 use crate::upgrade::Versions;
 
 const HOUR: i64 = 3600;
@@ -201,7 +201,7 @@ fn stored_material(check: &mut Check, status: &v1::ClusterStatusResponse) -> Str
 }
 
 fn nodes(check: &mut Check, status: &v1::ClusterStatusResponse, now: i64) -> String {
-    let verdict = judge(status, 0);
+    let verdict = judge_from_here(status, 0);
     if verdict.health != Health::Healthy {
         check.add(Severity::Problem, verdict.reasons.join("; "), "keyward cluster status");
     }

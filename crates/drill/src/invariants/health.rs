@@ -12,8 +12,13 @@ use crate::verdict::Verdict;
 /// How long the check may disagree with the callers.
 const GRACE_US: u64 = 10_000_000;
 /// The outcomes for which the Region is at fault.
-const FAULTS: [&str; 4] =
-    [NO_RESPONSE, "DependencyTimeoutException", "KeyUnavailableException", "KMSInternalException"];
+const FAULTS: [&str; 5] = [
+    NO_RESPONSE,
+    "DependencyTimeoutException",
+    "KeyUnavailableException",
+    "KMSInternalException",
+    "InvalidSignatureException",
+];
 
 /// Returns whether all calls of a load match, from before the grace period until after the check.
 fn lasts(calls: &[&CallRecord], check: &HealthSample, matches: fn(&CallRecord) -> bool) -> bool {

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use keyward_commands::{Health, Verdict, judge};
+use keyward_commands::{Health, Verdict, judge_from_here};
 use keyward_proto::v1;
 use maud::{Markup, html};
 
@@ -45,7 +45,7 @@ pub(super) async fn show(
         }
         Err(problem) => return Err(problem),
     };
-    let verdict = judge(&status, 0);
+    let verdict = judge_from_here(&status, 0);
     is_down.store(verdict.health == Health::NotServing, Ordering::Relaxed);
     let links = match verdict.health {
         Health::NotServing => Ok(Vec::new()),
