@@ -2,6 +2,7 @@
 
 import datetime
 import json
+import re
 import time
 
 import boto3
@@ -223,3 +224,24 @@ def test_a_removal_after_a_jump_keeps_the_former_cas(binary, tmp_path):
         until_ahead(site, 0)
         remove_a_follower()
         site("key create")
+
+
+def test_a_store_stays_whole_if_a_restore_follows_a_jump(binary, tmp_path):
+    with protected(binary, tmp_path) as site, site.job.following():
+        site.until_stored()
+        site.regions.fault("skew", REGION, "--by=2d")
+        until_ahead(site, 48)
+        blob = site.encrypt(site.new_key())
+        site.until_stored()
+        site.regions.fault("heal")
+        until_ahead(site, 0)
+        site.new_key()
+        site.until_stored()
+
+    for _ in range(2):
+        with site.restored() as (report, app):
+            known_until = re.search(r"Revocations after (\S+)", str(report))[1]
+            assert hours_from_now(datetime.datetime.fromisoformat(known_until)) == 0
+            assert decrypts(app, blob)
+            site.job("run", **{name: str(app.env[name]) for name in ["KEYWARD_ENDPOINTS", "KEYWARD_CA"]})
+            site.job("verify", KEYWARD_CA=str(app.env["KEYWARD_CA"]))

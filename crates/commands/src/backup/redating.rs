@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use keyward_console::Failure;
 use keyward_object_store::Store;
-use keyward_snapshot::Header;
+use keyward_snapshot::{Header, Part};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{self, Manifest, StoredSnapshot};
@@ -47,30 +47,45 @@ impl Redated {
 /// Gives earlier times to the objects that are older than the snapshot `new`, but have later names.
 pub async fn redate(store: &Store, new: &Header, manifest: &mut Manifest) -> Result<(), Failure> {
     let is_future = |ms| ms > new.taken_ms + SAME_MOMENT_MS;
-    // After a return of Region time, the stamps of changes are still ahead.
-    let Some(end) = new.position().filter(|_| is_future(new.region_time_ms)) else { return Ok(()) };
-    let is_covered =
-        |part: &StoredPart| part.history() == new.history && part.end.number <= end.number;
-    let (mut last, mut ms) = (None, new.taken_ms - 1);
+    let Some(end) = new.position() else { return Ok(()) };
+    // A restore may have begun another history since the jump.
+    let is_candidate =
+        |part: &StoredPart| part.history() != new.history || part.end.number <= end.number;
+    let mut last_parts = BTreeMap::<String, StoredPart>::new();
     parts::scan(store, |part| {
-        last = last.max((is_covered(&part) && is_future(part.taken_ms)).then_some(part.end.number));
+        let is_last =
+            last_parts.get(part.history()).is_none_or(|it| it.end.number < part.end.number);
+        if is_last && is_candidate(&part) && is_future(part.taken_ms) {
+            last_parts.insert(part.history().to_owned(), part);
+        }
     })
     .await?;
-    if let Some(last) = last {
+    // After a return of Region time, the stamps of changes are still ahead.
+    if last_parts.is_empty() && !is_future(new.region_time_ms) {
+        return Ok(());
+    }
+    let mut earliest_ms = new.taken_ms - 1;
+    for (history, last) in last_parts {
+        let (mut ms, mut has_returned) = (new.taken_ms - 1, history == new.history);
         parts::scan(store, |part| {
-            if is_covered(&part) && part.end.number > last {
-                ms = ms.min(part.taken_ms - 1);
+            if part.history() == history && is_candidate(&part) && part.end.number > last.end.number
+            {
+                (ms, has_returned) = (ms.min(part.taken_ms - 1), true);
             }
         })
         .await?;
-        manifest.redated.parts.push((new.history.clone(), last, ms));
+        let is_older = |part: Part| part.header().region_time_ms <= new.region_time_ms;
+        if has_returned || last.read(store).await?.is_ok_and(is_older) {
+            manifest.redated.parts.push((history, last.end.number, ms));
+            earliest_ms = earliest_ms.min(ms);
+        }
     }
     let listed = layout::snapshots(store).await?;
     let redated = &mut manifest.redated.snapshots;
     redated.retain(|name, _| listed.iter().any(|it| it.object.name == *name));
     for snapshot in listed.iter().filter(|it| is_future(it.taken_ms)) {
         if is_older(store, snapshot, new).await? {
-            redated.insert(snapshot.object.name.clone(), ms);
+            redated.insert(snapshot.object.name.clone(), earliest_ms);
         }
     }
     manifest.write(store).await

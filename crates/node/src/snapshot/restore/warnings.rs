@@ -77,9 +77,9 @@ pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
 
 fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let Plan { header, first, result, ended, .. } = plan;
-    let times = plan.changes.later.iter().map(|state| state.time);
     let has_gaps = args.later.with_gaps.is_some();
-    let known_until = times.filter(|time| *time >= result.time && !has_gaps).max();
+    let later = plan.changes.later.iter().filter(|state| state.time >= result.time && !has_gaps);
+    let known_until = later.max_by_key(|state| state.time).map(State::date);
     let source = match known_until {
         Some(_) => {
             if args.tombstones.is_empty() {
@@ -95,7 +95,7 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         "Revocations after {} ({source}) are not known here. Certificates, principals, access keys, \
          grants, policies and keys that were revoked or disabled since then work again. Repeat the \
          changes in RevocationsLost, and look for others in the audit trail.",
-        format_time(known_until.unwrap_or(result.time).0)
+        format_time(known_until.unwrap_or(result.date()).0)
     );
     let tombstones = format!(
         "Linked Regions send their deletions of access keys and IAM entities again only for \
