@@ -62,10 +62,13 @@ impl PeerService for PeerServiceHandler {
         }
         let body = request.into_inner().body;
         if is_unregistered && !self.node.is_open_to_unregistered(&body) {
-            return reject(match self.node.expects_members() {
-                true => "the joining node's invitation lacks the key of this certificate. If the leader has joined after it was created, run `keyward cluster transfer`",
-                false => "the key of this certificate is not registered for its node",
-            }.to_owned());
+            return reject(
+                match self.node.expects_members() {
+                    true => "the joining node's invitation lacks the key of this certificate",
+                    false => "the key of this certificate is not registered for its node",
+                }
+                .to_owned(),
+            );
         }
         let body = match from {
             Some(PeerIdentity::Node(node)) => self.node.handle_request(node, body).await,

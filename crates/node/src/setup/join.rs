@@ -94,7 +94,7 @@ async fn get_certificate(
                  right Region. An operator creates a new invitation with `keyward cluster invite`",
                 invited.endpoints.join(", ")
             ),
-            false => "this attempt has not used up the invitation. An operator creates a new one \
+            false => "this attempt has changed nothing. An operator creates a new invitation \
                       with `keyward cluster invite`"
                 .to_owned(),
         };

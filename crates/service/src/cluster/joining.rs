@@ -191,7 +191,7 @@ impl<E: Env> Cluster<E> {
         else {
             return Err(KmsError::new(
                 ErrorCode::AccessDeniedException,
-                "this invitation has not been used to join yet, or is not of this Region",
+                "this invitation has ended with the retirement or removal of a node, has not been used to join yet, or is not of this Region",
             ));
         };
         let command = LeaderCommand::AddNode { node, address, learner: true };

@@ -92,6 +92,12 @@ impl<E: Env> Cluster<E> {
             Ok(other) => {
                 return Err(internal_error("unexpected response type", &format!("{other:?}")));
             }
+            Err(why) if self.host.node.checks_node_keys() => {
+                return Err(invalid_state(format!(
+                    "node {node} cannot be added: {why}. Check that it runs. It accepts only the members from the time of its invitation, so if the leader, node {}, has joined since then, run `keyward cluster transfer --to` an older node",
+                    self.host.node.id()
+                )));
+            }
             Err(why) => {
                 return Err(invalid_state(format!(
                     "node {node} cannot be added: {why}. Check that it runs with a certificate of \
