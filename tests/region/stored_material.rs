@@ -37,7 +37,7 @@ async fn the_check_names_a_damaged_copy_and_a_new_node_gets_a_good_one() {
     let new = region.join();
     wait_until("the new node has checked its material", PATIENCE, async || {
         String::from_utf8_lossy(&region.run(&["diagnose"]).stdout)
-            .contains("node 4 opened all of it")
+            .contains("node 4 opened all that it had")
     })
     .await;
     decrypt(&region.client(&[new]), &blob).await.expect("the plaintext");

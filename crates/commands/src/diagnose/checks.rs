@@ -112,7 +112,7 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(Check::run("nodes", &facts.status, |c, status| nodes(c, status, now)));
     findings.extend(Check::run("roots", &facts.roots, roots));
-    findings.extend(Check::run("stored-material", &facts.status, stored_material));
+    findings.extend(Check::run("key-material", &facts.status, stored_material));
     if status.is_some_and(|status| status.rehearsal) {
         // It refuses backups and recovery keys, so their checks could give no advice.
         findings.push(Finding {
@@ -185,7 +185,7 @@ fn date_of(seconds: i64) -> String {
 fn stored_material(check: &mut Check, status: &v1::ClusterStatusResponse) -> String {
     let mut passes = Vec::new();
     for node @ v1::NodeStatus { node_id: id, .. } in &status.nodes {
-        if let Some(found) = node.findings.iter().find(|it| it.name == check.name) {
+        if let Some(found) = node.findings.iter().find(|it| it.name == "stored-material") {
             check.add(
                 Severity::Problem,
                 format!("node {id}: {}", found.text),
@@ -193,10 +193,13 @@ fn stored_material(check: &mut Check, status: &v1::ClusterStatusResponse) -> Str
             );
         }
         passes.push(match &node.material_checked {
-            Some(time) => format!("node {id} opened all of it at {}", date(Some(time))),
+            Some(time) => format!("node {id} opened all that it had at {}", date(Some(time))),
             None => format!("node {id} has not reported a check yet"),
         });
     }
+    let silent = status.nodes.iter().filter(|node| !node.reachable);
+    let silent: Vec<_> = silent.map(|node| format!("node {}", node.node_id)).collect();
+    check.add_list(Severity::Unknown, "no response", &silent, "keyward cluster status");
     passes.join("; ")
 }
 

@@ -163,7 +163,7 @@ impl<E: Env> Cluster<E> {
             .or_else(|| findings.get(super::findings::BEHIND).cloned());
         let findings = findings.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
         let is_reported = self.host.node.state().version() >= RegionVersion::RETIREMENT;
-        let material_checked = self.passes.lock().passed.filter(|_| is_reported);
+        let material_checked = self.material_checked().filter(|_| is_reported);
         NodeFaults { outage, failing_roots, findings, material_checked }
     }
 }

@@ -26,8 +26,8 @@ const UNCHECKED_MAX: Duration = Duration::from_secs(2 * 24 * 3600);
 /// The results of the passes since this node started.
 #[derive(Default)]
 pub(super) struct Passes {
-    /// When the last pass ended that has opened everything.
-    pub(super) passed: Option<Timestamp>,
+    /// When the last pass ended that has opened everything, in boot time.
+    passed: Option<Duration>,
     overdue_at: Option<Duration>,
     damage: Option<String>,
 }
@@ -50,6 +50,12 @@ impl<E: Env> Cluster<E> {
     /// Checks the stored key material, until the node stops.
     pub fn watch_stored_material(self: &Arc<Self>) {
         self.host.env().spawn(Arc::clone(self).run_passes());
+    }
+
+    /// Returns when the last complete pass ended. A clock that was wrong then does not matter.
+    pub(super) fn material_checked(&self) -> Option<Timestamp> {
+        let age = self.host.boot_now().saturating_sub(self.passes.lock().passed?);
+        Some(Timestamp(self.host.now().0 - i64::try_from(age.as_millis()).ok()?))
     }
 
     async fn run_passes(self: Arc<Self>) {
@@ -99,7 +105,8 @@ impl<E: Env> Cluster<E> {
                 "its copy of key {key} is damaged ({why}; {damaged} materials in all): see \"Stored material is damaged\" in docs/operate/troubleshooting.md"
             ));
         } else if is_complete {
-            let (passed, overdue_at) = (Some(host.now()), Some(host.boot_now() + UNCHECKED_MAX));
+            let (passed, overdue_at) =
+                (Some(host.boot_now()), Some(host.boot_now() + UNCHECKED_MAX));
             *self.passes.lock() = Passes { passed, overdue_at, damage: None };
         }
         is_complete
