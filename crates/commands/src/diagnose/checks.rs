@@ -293,7 +293,9 @@ fn backup(check: &mut Check, last: Option<&v1::BackupRecord>, now: i64, hours: u
     if taken < oldest {
         check.add(Severity::Problem, format!("the last one is from {}", date_of(taken)), next);
     } else if last.audit_copied_ms.is_none_or(|at| at / 1000 < oldest) {
-        let detail = format!("no run has copied the audit trails of all nodes in {hours} hours");
+        let detail = format!(
+            "no run has copied the audit trails of all nodes in {hours} hours, or since Region time was corrected"
+        );
         check.add(Severity::Problem, detail, next);
     }
     if !last.has_recovery_key {

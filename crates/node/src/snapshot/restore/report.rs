@@ -84,7 +84,7 @@ impl Report<'_> {
             ("Region", json!(header.region)),
             ("RegionId", json!(header.region_id)),
             ("Rehearsal", json!(self.args.rehearsal)),
-            ("AsOf", json!(format_time(header.region_time_ms))),
+            ("AsOf", json!(format_time(header.region_time_ms.min(result.date().0)))),
             ("Reached", json!(format_time(header.taken_ms))),
             ("AgeSeconds", json!(RealEnv.wall_now_ms().saturating_sub(header.taken_ms) / 1000)),
             ("NewerSnapshot", json!(newer_snapshot)),
