@@ -373,8 +373,10 @@ fn domain_keys_can_be_opened_and_imported_when_cached_keys_fill_the_arena() {
     let later = block_on(hsm.generate_domain_key()).unwrap();
     hsm.forget_domain_key(later.id);
     let fill = || {
-        for _ in 0..1200 {
-            let (material, token) = hsm.generate_backing_key(domain, key_id(1)).unwrap();
+        // Generating a key needs two slots for a moment, and would leave one of them free.
+        let keys: Vec<_> =
+            (0..1200).map(|_| hsm.generate_backing_key(domain, key_id(1)).unwrap()).collect();
+        for (material, token) in keys {
             hsm.unseal(key_id(1), material, &token).unwrap();
         }
         hsm.cache_stats()
