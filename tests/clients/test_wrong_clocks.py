@@ -217,13 +217,14 @@ def test_a_removal_after_a_jump_keeps_the_former_cas(binary, tmp_path):
             site(f"cluster remove {follower}")
             wait_until(lambda: site.works(CHECK))
 
+        early = site.principal("early")
         remove_a_follower()
         site.regions.fault("skew", REGION, "--by=400d")
         wait_until(lambda: "not valid yet" in site.run("key list", status=None).stderr)
         site.regions.fault("heal")
         until_ahead(site, 0)
         remove_a_follower()
-        site("key create")
+        early("key list")
 
 
 def test_a_store_stays_whole_if_a_restore_follows_a_jump(binary, tmp_path):

@@ -76,12 +76,14 @@ impl HandshakeClock {
     }
 }
 
-/// Returns whether a certificate names the Region's authority, and begins at a time that the Region has had.
+/// Returns whether a certificate names an authority of the Region, and begins at a time that the Region has had.
 fn was_issued(node: &Node<RealEnv>, certificate: &X509Certificate<'_>) -> bool {
     let state = node.state();
-    let authority =
-        state.region.as_ref().and_then(|it| X509Certificate::from_der(&it.ca_certificate).ok());
-    authority.is_some_and(|(_, authority)| authority.subject() == certificate.issuer())
+    let former = state.former_authorities.get(&state.region_id()).into_iter().flatten();
+    let own =
+        state.region.iter().map(|it| &it.ca_certificate).chain(former.map(|it| &it.certificate));
+    let mut authorities = own.filter_map(|der| X509Certificate::from_der(der).ok());
+    authorities.any(|(_, authority)| authority.subject() == certificate.issuer())
         && certificate.validity().not_before.timestamp()
             <= (state.time.0 - state.clock_offset_ms) / 1000
 }
