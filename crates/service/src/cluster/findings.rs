@@ -22,11 +22,14 @@ const LINK: &str = "link-down";
 const BACKUP: &str = "backup-blocks-keys";
 const MATERIAL: &str = "stored-material";
 
+pub(super) const BEHIND_TEXT: &str =
+    "it has not applied the latest changes: check its disk, and its link to the leader";
+
 /// How long a fault may last before it is a finding, and the same for a link.
 const GRACE: Duration = Duration::from_secs(5);
 const LINK_GRACE: Duration = Duration::from_secs(30);
 /// Calls wait a little longer than this for a change.
-const LAG_MAX: Duration = Duration::from_secs(2);
+pub(super) const LAG_MAX: Duration = Duration::from_secs(2);
 
 /// What a node has seen so far.
 #[derive(Default)]
@@ -135,10 +138,7 @@ impl<E: Env> Cluster<E> {
             (
                 BEHIND,
                 if is_still_out { Duration::ZERO } else { GRACE },
-                if_so(
-                    is_behind || is_still_out,
-                    "it has not applied the latest changes: check its disk, and its link to the leader",
-                ),
+                if_so(is_behind || is_still_out, BEHIND_TEXT),
             ),
             (AUDIT_DISK, GRACE, if_so(is_unsynced, "the disk of its audit trail does not respond")),
             (TIME, GRACE, self.wrong_time().filter(|_| serves)),

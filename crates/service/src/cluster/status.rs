@@ -9,6 +9,7 @@ use keyward_raft::{Member, NodeStatus};
 use keyward_state::{Purpose, RegionVersion};
 
 use super::Cluster;
+use super::findings::{BEHIND_TEXT, LAG_MAX};
 use crate::access::call::OperatorCall;
 use crate::certificates::expiry::operators_expire;
 use crate::errors::not_initialized;
@@ -16,6 +17,7 @@ use crate::messages::{AppRequest, AppResponse, NodeFaults};
 
 /// How long a node may take to report its status.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The status of the cluster, for operators.
 #[derive(Debug)]
@@ -73,11 +75,21 @@ impl<E: Env> Cluster<E> {
             members.iter().map(|member| self.host.node.status_of(member, STATUS_TIMEOUT));
         let statuses = futures_util::future::join_all(requests);
         let faults = members.iter().map(|member| self.faults_of(member, state.version()));
-        let (statuses, versions, faults) = futures_util::join!(
+        let (statuses, versions, mut faults) = futures_util::join!(
             statuses,
             self.newest_versions(&members, STATUS_TIMEOUT),
             futures_util::future::join_all(faults)
         );
+        let patience = LAG_MAX.min(self.host.remaining(call.deadline) / 2);
+        let mut second_looks = Vec::new();
+        for ((member, status), faults) in members.iter().zip(&statuses).zip(&mut faults) {
+            if let Some(status) =
+                status.as_ref().filter(|it| it.applied < it.fence && faults.outage.is_none())
+            {
+                second_looks.push(self.note_if_behind((member, status.fence), patience, faults));
+            }
+        }
+        futures_util::future::join_all(second_looks).await;
         self.check_not_retired()?;
         let clocks: Vec<(NodeId, i64)> = statuses
             .iter()
@@ -121,6 +133,32 @@ impl<E: Env> Cluster<E> {
             former_authorities: state.former_authorities.get(&facts.region_id).map_or(0, Vec::len),
             signing_keys_end: state.signing_keys_end(),
         })
+    }
+
+    /// Reports a member that does not reach its fence in time. Its own findings lack that if it has just
+    /// started, or if it has an older version.
+    async fn note_if_behind(
+        &self,
+        (member, fence): (&Member, u64),
+        patience: Duration,
+        faults: &mut NodeFaults,
+    ) {
+        let catches_up = async {
+            while self
+                .host
+                .node
+                .status_of(member, STATUS_TIMEOUT)
+                .await
+                .is_none_or(|it| it.applied < fence)
+            {
+                self.host.env().sleep(POLL_INTERVAL).await;
+            }
+        };
+        if !on(Bug::LeaseMeansHealthy)
+            && self.host.env().timeout(patience, catches_up).await.is_none()
+        {
+            faults.outage = Some(BEHIND_TEXT.to_owned());
+        }
     }
 
     /// Returns the faults of a member, or none if its version cannot be asked.
