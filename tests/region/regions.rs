@@ -440,8 +440,10 @@ async fn certificates_of_an_outside_authority_are_accepted_while_it_is_trusted()
     }
     regions.fault(&["heal", VIRGINIA]);
     let removed = async || {
-        let listed = regions.json(VIRGINIA, &["authority", "list"]);
-        listed["Authorities"][0]["State"] == "removed"
+        // Healing only starts the node's process.
+        let list = ["authority", "list"];
+        regions.run(VIRGINIA, &list).status.success()
+            && regions.json(VIRGINIA, &list)["Authorities"][0]["State"] == "removed"
     };
     wait_until("Virginia has removed the authority", limit(Duration::from_secs(20)), removed).await;
     assert!(call(VIRGINIA, "eve").await.is_err());

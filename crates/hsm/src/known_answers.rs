@@ -1,4 +1,4 @@
-//! Known-answer tests, which a node runs before it opens a root.
+//! Known-answer tests, which a node runs before it uses a KMS key.
 
 use crate::error::HsmError;
 use crate::provider::{CryptoProvider, RingProvider};

@@ -227,7 +227,6 @@ async fn run_node(
     crate::retired::check(&config.node.data)?;
     crate::reserve::make_room(&config);
     crate::data_version::check(&config.node.data).await?;
-    RealEnv.blocking(keyward_hsm::test_algorithms).await.map_err(Failure::from_error)?;
     let start = match mode {
         RunMode::Serve => match bootstrap::wait(&config, &mut stop).await? {
             None => return Ok(()),
@@ -272,6 +271,8 @@ async fn run_node(
 
     fs::create_dir_all(&config.node.data)
         .map_err(|e| Failure::new(format!("cannot create {}: {e}", config.node.data.display())))?;
+    // The ports are bound, so clients wait meanwhile instead of being refused.
+    RealEnv.blocking(keyward_hsm::test_algorithms).await.map_err(Failure::from_error)?;
     let root_config = config.clone();
     let (roots, open_roots) = RealEnv.blocking(move || Roots::open(&root_config)).await?;
     for root in &open_roots {
