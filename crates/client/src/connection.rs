@@ -1,5 +1,6 @@
 //! Calls to a Region over mutual TLS, with failover between its nodes and typed errors.
 
+mod backlog;
 mod changes;
 mod channel;
 
@@ -471,11 +472,15 @@ impl Client {
         Fut: Future<Output = Result<Response<Out>, Status>> + Send,
         Out: Send,
     {
+        let (waiting, began) = (self.channels[node].backlog.enter()?, RealEnv.boot_now());
         let mut request = Request::new(message);
         request.set_timeout(self.timeout);
         let result = RealEnv.timeout(self.patience(), call(self.channel(node), request)).await;
         match result.unwrap_or_else(|| Err(Status::deadline_exceeded("the call timed out"))) {
-            Ok(response) => Ok(response.into_inner()),
+            Ok(response) => {
+                waiting.served(RealEnv.boot_now().saturating_sub(began), self.timeout);
+                Ok(response.into_inner())
+            }
             Err(status) => {
                 let error = self.call_error(node, status);
                 self.reconnect_after(&error);

@@ -7,6 +7,7 @@ use keyward_env::{Env, RealEnv};
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 
+use super::backlog::Backlog;
 use super::{CallError, Client, ROUND_BACKOFF};
 
 pub(super) struct NodeChannel {
@@ -14,6 +15,7 @@ pub(super) struct NodeChannel {
     endpoint: Option<Endpoint>,
     /// The channel, and when it may be replaced next, in boot time.
     current: Mutex<(Channel, Duration)>,
+    pub backlog: Backlog,
 }
 
 impl NodeChannel {
@@ -21,11 +23,16 @@ impl NodeChannel {
         Self {
             current: Mutex::new((endpoint.connect_lazy(), Duration::ZERO)),
             endpoint: Some(endpoint),
+            backlog: Backlog::new(),
         }
     }
 
     pub(super) fn of_session(channel: Channel) -> Self {
-        Self { current: Mutex::new((channel, Duration::ZERO)), endpoint: None }
+        Self {
+            current: Mutex::new((channel, Duration::ZERO)),
+            endpoint: None,
+            backlog: Backlog::new(),
+        }
     }
 
     pub(super) fn get(&self) -> Channel {
