@@ -183,7 +183,7 @@ fn date_of(seconds: i64) -> String {
 }
 
 fn stored_material(check: &mut Check, status: &v1::ClusterStatusResponse) -> String {
-    let mut passes = Vec::new();
+    let (mut passes, mut unchecked) = (Vec::new(), Vec::new());
     for node @ v1::NodeStatus { node_id: id, .. } in &status.nodes {
         if let Some(found) = node.findings.iter().find(|it| it.name == "stored-material") {
             check.add(
@@ -192,11 +192,16 @@ fn stored_material(check: &mut Check, status: &v1::ClusterStatusResponse) -> Str
                 "keep all backups until this is repaired",
             );
         }
-        passes.push(match &node.material_checked {
-            Some(time) => format!("node {id} opened all that it had at {}", date(Some(time))),
-            None => format!("node {id} has not reported a check yet"),
-        });
+        match &node.material_checked {
+            Some(time) => {
+                passes.push(format!("node {id} opened all that it had at {}", date(Some(time))))
+            }
+            None if node.reachable => unchecked.push(format!("node {id}")),
+            None => {}
+        }
     }
+    let next = "ask again later; nodes report their checks from Region version 12 on";
+    check.add_list(Severity::Warning, "no check is reported yet", &unchecked, next);
     let silent = status.nodes.iter().filter(|node| !node.reachable);
     let silent: Vec<_> = silent.map(|node| format!("node {}", node.node_id)).collect();
     check.add_list(Severity::Unknown, "no response", &silent, "keyward cluster status");
