@@ -65,7 +65,7 @@ def generate() -> dict[str, str]:
         rows.append(
             (f"`{code}`", prose(meaning), http.get(code, http["_"]), f"`{status}`", "yes" * (code in retryable))
         )
-    exits = sources.block(sources.rust("console/failure.rs"), "pub enum Exit")
+    exits = sources.block(sources.rust("terminal/failure.rs"), "pub enum Exit")
     comments = sources.comments(exits)
     comments |= sources.descriptions("exits", comments)
     statuses = [(number, prose(comments[name])) for name, number in re.findall(r"(\w+) = (\d+),", exits)]

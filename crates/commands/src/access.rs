@@ -16,11 +16,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use keyward_client::Client;
-use keyward_console::output::{
+use keyward_model::AccountId;
+use keyward_terminal::output::{
     Format, check_secret_output, format_fields, print_done, print_fields, print_list, print_secret,
 };
-use keyward_console::{ConnectArgs, Failure, with_spinner};
-use keyward_model::AccountId;
+use keyward_terminal::{ConnectArgs, Failure, with_spinner};
 use serde_json::Value;
 
 pub use explain::WhoCanArgs;

@@ -3,11 +3,11 @@
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{
+use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{
     Format, check_secret_output, date, errln, format_fields, print_done, print_list, print_secret,
 };
-use keyward_proto::v1;
 use serde_json::{Value, json};
 
 /// The commands of `keyward access-key`.

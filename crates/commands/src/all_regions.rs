@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use keyward_client::{CallError, Client, ClientConfig, Retry, region_independent_key_id};
-use keyward_console::output::{Format, outln, print_list};
-use keyward_console::{Exit, Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, outln, print_list};
+use keyward_terminal::{Exit, Failure, pem};
 use serde_json::{Value, json};
 
 use super::regions;

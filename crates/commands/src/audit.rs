@@ -19,11 +19,11 @@ use keyward_audit::{
     CallOutcome, Filter, ReadError, RealFiles, RecordedToken, TokenFilter, cloudtrail_events,
     compatible_events, follow,
 };
-use keyward_console::output::{Format, errln, print_line};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{KeyId, Timestamp};
 use keyward_node::{Config, ConfigFile, Overrides};
+use keyward_terminal::output::{Format, errln, print_line};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::Value;
 
 use crate::access::parse_issuer;
@@ -178,7 +178,7 @@ pub fn parse_key(text: &str) -> Result<String, &'static str> {
 
 /// Formats seconds since 1970 as RFC 3339.
 fn format_time(seconds: i64) -> String {
-    keyward_console::output::date(Some(&prost_types::Timestamp { seconds, nanos: 0 }))
+    keyward_terminal::output::date(Some(&prost_types::Timestamp { seconds, nanos: 0 }))
 }
 
 fn configured_directory(config: &Path) -> Result<PathBuf, Failure> {

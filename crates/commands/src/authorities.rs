@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::output::{Format, date, outln, print_list};
-use keyward_console::{Failure, pem};
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, outln, print_list};
+use keyward_terminal::{Failure, pem};
 use serde_json::{Value, json};
 
 use super::principals::WaitArgs;

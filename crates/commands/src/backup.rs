@@ -30,9 +30,9 @@ mod verify;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use keyward_console::output::errln;
-use keyward_console::{ConnectArgs, Failure};
 use keyward_object_store::{S3Options, Store};
+use keyward_terminal::output::errln;
+use keyward_terminal::{ConnectArgs, Failure};
 
 /// A store may take this many times as long as a call of the Region.
 const STORE_TIMEOUT_FACTOR: u64 = 3;
@@ -115,7 +115,7 @@ impl StoreArgs {
 /// Formats milliseconds since 1970 as RFC 3339.
 fn format_time(ms: i64) -> String {
     let at = prost_types::Timestamp { seconds: ms.div_euclid(1000), nanos: 0 };
-    keyward_console::output::date(Some(&at))
+    keyward_terminal::output::date(Some(&at))
 }
 
 /// A misspelt variable would switch off retention unnoticed. It must not stop the backups.

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_client::{CallError, Client};
-use keyward_console::output::{Format, errln, outln};
-use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_load::aws::HttpVersion;
 use keyward_load::{
     Goal, Heading, Measurement, Mix, Operation, Pace, Plan, Probe, Protocol, Report, Schedule,
     Search, StopSignal, Target, observe, percentile, prepare, run,
 };
+use keyward_terminal::output::{Format, errln, outln};
+use keyward_terminal::{ConnectArgs, Exit, Failure};
 
 use self::caller::{Caller, open_connections};
 pub use self::options::BenchCommand;
@@ -293,5 +293,5 @@ fn evaluate(rate: f64, plan: &Plan, measured: &Measurement, goal: &Goal) -> Prob
 fn rfc3339() -> String {
     let now_ms = RealEnv.wall_now_ms();
     let at = prost_types::Timestamp { seconds: now_ms / 1000, nanos: 0 };
-    keyward_console::output::date(Some(&at))
+    keyward_terminal::output::date(Some(&at))
 }

@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand};
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{Format, errln, print_done, print_list};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, errln, print_done, print_list};
 use serde_json::json;
 
 /// The commands of `keyward quota budget`.

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use keyward_authority::fingerprint;
 use keyward_client::{Client, Retry};
-use keyward_console::output::{Format, outln, print_fields};
-use keyward_console::{Failure, pem, replace_file};
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, outln, print_fields};
+use keyward_terminal::{Failure, pem, replace_file};
 use serde_json::json;
 
 /// What clients should do after a node was removed.

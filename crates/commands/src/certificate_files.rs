@@ -4,9 +4,9 @@ use std::path::Path;
 
 use keyward_authority::{requested_key_sha256, signing_request, signing_request_for};
 use keyward_client::CallError;
-use keyward_console::output::{Format, print_fields};
-use keyward_console::{Failure, NewFile, pem};
 use keyward_input::{Input, Kind};
+use keyward_terminal::output::{Format, print_fields};
+use keyward_terminal::{Failure, NewFile, pem};
 use serde_json::json;
 use zeroize::Zeroizing;
 

@@ -6,11 +6,11 @@ use clap::Subcommand;
 use keyward_authority::CERTIFICATE_BACKDATED_MS;
 use keyward_client::{Client, ClientConfig, Retry};
 use keyward_connection::{PrivateKeyPem, TlsFiles};
-use keyward_console::output::{Format, date, print_list};
-use keyward_console::{AtomicFile, ConnectArgs, Failure, pem, replace_file};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, print_list};
+use keyward_terminal::{AtomicFile, ConnectArgs, Failure, pem, replace_file};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 

@@ -4,15 +4,15 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use keyward_client::Retry;
-use keyward_console::output::{
-    Format, date, objects, outln, print_done, print_fields, print_json, print_list,
-};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_node::{
     ClaimArgs, InitArgs, JoinArgs, PrepareArgs, ReaddressArgs, RecoverArgs, RecoverOperatorArgs,
     ResumeArgs, claim, init, invite, join, prepare, readdress, recover, recover_operator, resume,
 };
 use keyward_proto::v1;
+use keyward_terminal::output::{
+    Format, date, objects, outln, print_done, print_fields, print_json, print_list,
+};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::{Value, json};
 
 use crate::ca_file::{AFTER_REMOVAL, current_authority};

@@ -1,10 +1,10 @@
 //! Judges the status of a cluster: `keyward cluster status --check`.
 
 use keyward_client::{CallError, Client, Retry};
-use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_node::CLOCK_OFFSET_WARNING_MS;
 use keyward_proto::v1;
+use keyward_terminal::{ConnectArgs, Exit, Failure};
 
 /// How long the check waits for a second opinion.
 const OTHERS_TIMEOUT_SECONDS: u64 = 2;

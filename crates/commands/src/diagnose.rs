@@ -10,9 +10,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use keyward_client::{CallError, Client};
-use keyward_console::output::{Format, outln, print_json};
-use keyward_console::{ConnectArgs, Failure, NewFile, with_spinner};
 use keyward_env::BoxFuture;
+use keyward_terminal::output::{Format, outln, print_json};
+use keyward_terminal::{ConnectArgs, Failure, NewFile, with_spinner};
 use serde_json::{Value, json};
 
 use checks::Limits;

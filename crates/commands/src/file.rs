@@ -14,10 +14,10 @@ use keyward_client::esdk::{
     EncryptionContext, EsdkError, PlaintextDataKey, Suite,
 };
 use keyward_client::{CallError, Client, Retry, region_independent_key_id};
-use keyward_console::output::{self, Format, errln, print_fields};
-use keyward_console::{ConnectArgs, Failure, progress};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
+use keyward_terminal::output::{self, Format, errln, print_fields};
+use keyward_terminal::{ConnectArgs, Failure, progress};
 use rustix::fs::{AtFlags, CWD, OFlags};
 use serde_json::json;
 use tokio::runtime::Handle;

@@ -1,8 +1,8 @@
 //! How commands say what a report does not cover.
 
 use clap::Args;
-use keyward_console::Failure;
-use keyward_console::output::errln;
+use keyward_terminal::Failure;
+use keyward_terminal::output::errln;
 use keyward_usage::Gap;
 
 /// The option that turns gaps into a failure.

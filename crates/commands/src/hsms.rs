@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args, Subcommand};
 use keyward_authority::fingerprint;
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{Format, date, errln, outln, print_done, print_json, print_list};
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, date, errln, outln, print_done, print_json, print_list};
 use serde_json::{Value, json};
 
 /// The commands of `keyward hsm`.

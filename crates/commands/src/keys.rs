@@ -4,7 +4,7 @@
 /// not sent.
 macro_rules! change {
     ($client:expr, $method:ident, $message:expr) => {
-        keyward_console::with_spinner(
+        keyward_terminal::with_spinner(
             "waiting for the Region",
             $client.key(Retry::IfUnsent, $message, |mut c, r| async move { c.$method(r).await }),
         )
@@ -15,7 +15,7 @@ macro_rules! change {
 /// Calls an operation that changes nothing.
 macro_rules! query {
     ($client:expr, $method:ident, $message:expr) => {
-        keyward_console::with_spinner(
+        keyward_terminal::with_spinner(
             "waiting for the Region",
             $client.key(Retry::Safe, $message, |mut c, r| async move { c.$method(r).await }),
         )
@@ -38,10 +38,10 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
 use keyward_client::{Client, Retry};
-use keyward_console::output::{Format, date, outln, print_done, print_fields, print_list};
-use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_model::{AliasName, KeySpec, KeyUsage, Origin};
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, outln, print_done, print_fields, print_list};
+use keyward_terminal::{ConnectArgs, Exit, Failure};
 use serde_json::{Value, json};
 
 use super::access::{KeyAccessArgs, KeySearchArgs, WhoCanArgs};

@@ -8,12 +8,12 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use keyward_client::{Client, ClientConfig};
-use keyward_console::output::Format;
-use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_kubernetes::{AwsData, AwsKey, Regions, Settings};
 use keyward_model::KeyId;
 use keyward_node::{LogFormat, ObserveSection};
+use keyward_terminal::output::Format;
+use keyward_terminal::{ConnectArgs, Failure};
 
 use crate::certificates::{
     current_authority, follow_authority, keep_credentials_valid, lifetime_ms,

@@ -49,9 +49,9 @@ mod upgrade;
 mod usage;
 
 use clap::Subcommand;
-use keyward_console::{ConnectArgs, Failure};
 use keyward_env::LocalBoxFuture;
 use keyward_node::recovery_key::{RecoveryKeyCommand, recovery_key};
+use keyward_terminal::{ConnectArgs, Failure};
 
 pub use access::{AccessCommand, Request};
 pub use access_keys::AccessKeyCommand;

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use keyward_client::CallError;
-use keyward_console::{Failure, NewFile};
+use keyward_terminal::{Failure, NewFile};
 use rustix::fs::OFlags;
 use zeroize::Zeroizing;
 

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use keyward_client::{CallError, Client, Retry};
-use keyward_console::output::{Format, date, objects, outln, print_done, print_fields, print_list};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_proto::v1;
+use keyward_terminal::output::{
+    Format, date, objects, outln, print_done, print_fields, print_list,
+};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::{Value, json};
 
 use super::access::PrincipalSearchArgs;

@@ -2,10 +2,10 @@
 
 use clap::{Args, Subcommand};
 use keyward_client::{CallError, Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{Format, errln, print_done, print_fields, print_list};
 use keyward_env::BoxFuture;
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, errln, print_done, print_fields, print_list};
 use serde_json::{Value, json};
 
 use crate::budgets::{BudgetCommand, budget};

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{Format, date, errln, outln, print_done, print_fields, print_list};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind, TokenFormat};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, date, errln, outln, print_done, print_fields, print_list};
 use prost::Message;
 use serde_json::{Value, json};
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
-use keyward_console::output::{Format, objects, outln, print_fields, print_list};
-use keyward_console::{Exit, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{Pkcs11Mechanism, TokenFinding, TokenReport};
 use keyward_node::Pkcs11Options;
+use keyward_terminal::output::{Format, objects, outln, print_fields, print_list};
+use keyward_terminal::{Exit, Failure};
 use serde_json::{Value, json};
 
 /// The options of `keyward root probe`.

@@ -4,15 +4,15 @@ use std::io::IsTerminal;
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::output::{
-    Format, check_secret_output, format_fields, outln, print_done, print_fields, print_list,
-    print_secret,
-};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_hsm::Sharing;
 use keyward_input::{Input, Kind};
 use keyward_node::{RootSpec, prompt};
 use keyward_proto::v1;
+use keyward_terminal::output::{
+    Format, check_secret_output, format_fields, outln, print_done, print_fields, print_list,
+    print_secret,
+};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::{Value, json};
 
 use crate::root_probe::{ProbeArgs, probe};
@@ -135,7 +135,7 @@ fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
 
 fn warn_of_cycle(listed: &v1::ListRootsResponse) {
     if !listed.cycle_warning.is_empty() {
-        keyward_console::output::errln!("warning: {}", listed.cycle_warning);
+        keyward_terminal::output::errln!("warning: {}", listed.cycle_warning);
     }
 }
 

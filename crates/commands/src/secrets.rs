@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use keyward_client::{CallError, Client, Retry};
-use keyward_console::output::{Format, date, errln, objects, outln, print_json, print_list};
-use keyward_console::{Failure, with_spinner};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, errln, objects, outln, print_json, print_list};
+use keyward_terminal::{Failure, with_spinner};
 use serde_json::{Value, json};
 
 /// How long `replace` waits for the steps that need no person. They go on without it.

@@ -1,7 +1,7 @@
 //! Ctrl-C and SIGTERM, for commands that must clean up before they end.
 
-use keyward_console::{Exit, Failure};
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::{Exit, Failure};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Calls `stop` at the first Ctrl-C or SIGTERM, with the exit status for that signal. A Ctrl-C after

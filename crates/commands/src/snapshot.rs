@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use keyward_console::output::Format;
-use keyward_console::{ConnectArgs, Failure};
 use keyward_node::{RestoreArgs, SnapshotFileCommand, StoreContents};
 use keyward_object_store::{S3Options, Store, file_failure};
 use keyward_snapshot::Header;
+use keyward_terminal::output::Format;
+use keyward_terminal::{ConnectArgs, Failure};
 
 use crate::backup::contents::{Contents, fetch_trail};
 use crate::backup::parts;

@@ -4,9 +4,9 @@ use std::io::IsTerminal;
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{Format, errln, outln, print_json, print_list};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
 use serde_json::{Value, json};
 
 /// Keyward 0.1.0 reports no Region versions, and runs only this one.
@@ -114,7 +114,7 @@ impl Versions<'_> {
                 "RegionVersion": self.region(),
                 "AvailableRegionVersion": self.available(),
                 "UpgradePending": self.is_pending(),
-                "Nodes": keyward_console::output::objects(&columns, &rows),
+                "Nodes": keyward_terminal::output::objects(&columns, &rows),
             })),
         }
     }

@@ -1,9 +1,9 @@
 //! `keyward usage`: the calls and keys of a period, and what AWS would have charged.
 
 use clap::{Args, Subcommand};
-use keyward_console::output::{Format, outln, print_list, write, write_error};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_model::{AccountId, Timestamp};
+use keyward_terminal::output::{Format, outln, print_list, write, write_error};
+use keyward_terminal::{ConnectArgs, Failure};
 use keyward_usage::prices::{self, RequestKind};
 use keyward_usage::{Figures, Gap, GapKind, Hour, Report};
 use serde_json::{Value, json};

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use keyward_console::{Failure, pem};
 use keyward_input::{Input, Kind};
 use keyward_node::{AllowedAddress, PROXY_TIMEOUT_MS_MAX};
+use keyward_terminal::{Failure, pem};
 use toml::{Table, Value};
 
 use crate::region::io_failure;
@@ -87,7 +87,7 @@ impl Allowed {
         if new == old {
             return Ok(());
         }
-        keyward_console::replace_file(path, new.to_string().as_bytes())
+        keyward_terminal::replace_file(path, new.to_string().as_bytes())
             .map_err(io_failure("write", path))
     }
 }

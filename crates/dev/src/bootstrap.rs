@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use keyward_authority::{Authority, signing_request};
 use keyward_client::{Client, Retry};
-use keyward_console::{Failure, pem};
 use keyward_node::CALLER_CERTIFICATE_DAYS;
 use keyward_proto::v1;
+use keyward_terminal::{Failure, pem};
 
 use crate::region::SavedAccessKey;
 use crate::{DevRegion, retry};

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_client::Retry;
-use keyward_console::Failure;
-use keyward_console::output::outln;
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::outln;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};

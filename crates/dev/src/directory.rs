@@ -5,9 +5,9 @@ use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyward_console::Failure;
-use keyward_console::output::errln;
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
+use keyward_terminal::output::errln;
 
 use super::{POLL_INTERVAL, io_failure};
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use std::{fmt, fs};
 
 use clap::Subcommand;
-use keyward_console::Failure;
-use keyward_console::output::{Format, print_done};
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, print_done};
 use serde::{Deserialize, Serialize};
 
 use super::directory::is_running;
@@ -289,7 +289,7 @@ fn read(file: &Path) -> Option<RequestedFaults> {
 /// Replaces a file atomically, because the other side may read it at any time.
 fn write(file: &Path, faults: &RequestedFaults) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(faults).map_err(|e| Failure::new(e.to_string()))?;
-    keyward_console::replace_file(file, text.as_bytes()).map_err(io_failure("write", file))
+    keyward_terminal::replace_file(file, text.as_bytes()).map_err(io_failure("write", file))
 }
 
 /// Notes the faults that the supervisor has applied.
@@ -485,7 +485,7 @@ pub async fn run(directory: &Path, command: FaultCommand, format: Format) -> Res
         }
         FaultCommand::List => {
             let shown = serde_json::to_string_pretty(&faults).unwrap_or_default();
-            keyward_console::output::print_line(&shown);
+            keyward_terminal::output::print_line(&shown);
             return Ok(());
         }
     };

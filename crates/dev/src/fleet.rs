@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
 use tokio::process::{Child, Command};
 
 use super::{DevRegion, POLL_INTERVAL, READY_TIMEOUT, RESTART_DELAY, io_failure, print_status};

@@ -35,12 +35,12 @@ use std::time::Duration;
 use clap::Subcommand;
 use keyward_authority::Authority;
 use keyward_client::Retry;
-use keyward_console::output::{self, print_done, print_line};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, LocalBoxFuture, RealEnv};
 use keyward_model::{AccountId, Region};
 use keyward_node::{Config, Overrides, shutdown_signal};
 use keyward_proto::v1;
+use keyward_terminal::output::{self, print_done, print_line};
+use keyward_terminal::{ConnectArgs, Failure};
 use tokio::signal::unix::{SignalKind, signal};
 
 use allow::{AllowArgs, Allowed};

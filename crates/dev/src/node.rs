@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use keyward_console::output::errln;
-use keyward_console::{Exit, Failure};
 use keyward_env::{Env, RealEnv, skew_wall_clock};
 use keyward_model::NodeId;
 use keyward_node::{Config, Development, Overrides};
 use keyward_raft::{BasicNode, BoxFuture, Transport, TransportError};
+use keyward_terminal::output::errln;
+use keyward_terminal::{Exit, Failure};
 use parking_lot::RwLock;
 
 use crate::region::EXCLUDED_FILE;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use keyward_console::Failure;
+use keyward_terminal::Failure;
 
 use super::{DevRegion, io_failure};
 

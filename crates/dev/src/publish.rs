@@ -5,10 +5,10 @@
 use std::net::SocketAddr;
 
 use clap::Args;
-use keyward_console::Failure;
-use keyward_console::output::errln;
 use keyward_env::{Env, RealEnv};
 use keyward_node::FIXED_ACCESS_KEY;
+use keyward_terminal::Failure;
+use keyward_terminal::output::errln;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{AWS_OFFSET, DevRegion, DevRegionConfig, POLL_INTERVAL, print_status};

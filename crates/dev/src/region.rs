@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use keyward_authority::{Authority, signing_request};
 use keyward_client::{Client, ClientConfig, Retry};
-use keyward_console::output::errln;
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, Region, Timestamp};
 use keyward_node::{
@@ -16,6 +14,8 @@ use keyward_node::{
     TimerProfile, TlsSection, certificate_seconds,
 };
 use keyward_proto::v1;
+use keyward_terminal::output::errln;
+use keyward_terminal::{Failure, pem};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -201,7 +201,7 @@ impl DevRegion {
         let path = self.directory.join("dev.json");
         let text =
             serde_json::to_string_pretty(&self.config).map_err(|e| Failure::new(e.to_string()))?;
-        keyward_console::replace_file(&path, text.as_bytes()).map_err(io_failure("write", &path))
+        keyward_terminal::replace_file(&path, text.as_bytes()).map_err(io_failure("write", &path))
     }
 
     /// Writes what the nodes may load and call into their files.
@@ -333,7 +333,7 @@ impl DevRegion {
     pub(super) fn isolate(&self, nodes: &[u16]) -> Result<(), Failure> {
         let text = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         let path = self.isolated_file();
-        keyward_console::replace_file(&path, text.as_bytes()).map_err(io_failure("write", &path))
+        keyward_terminal::replace_file(&path, text.as_bytes()).map_err(io_failure("write", &path))
     }
 
     /// Moves a node's root key away, or back.

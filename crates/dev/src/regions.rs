@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_commands::{add_region, peer_bundle};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, Region};
 use keyward_node::shutdown_signal;
+use keyward_terminal::Failure;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
@@ -87,7 +87,7 @@ impl DevRegions {
     fn save(&self, directory: &Path) -> Result<(), Failure> {
         let path = Self::path(directory);
         let text = serde_json::to_string_pretty(self).map_err(|e| Failure::new(e.to_string()))?;
-        keyward_console::replace_file(&path, text.as_bytes()).map_err(io_failure("write", &path))
+        keyward_terminal::replace_file(&path, text.as_bytes()).map_err(io_failure("write", &path))
     }
 
     /// Opens one of the Regions.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use keyward_console::{Exit, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_model::ErrorCode;
+use keyward_terminal::{Exit, Failure};
 
 use super::READY_TIMEOUT;
 

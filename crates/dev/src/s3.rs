@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_util::future::join_all;
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
 
 use super::region::check_port;
 use super::{AWS_OFFSET, DevRegion, DevRegionConfig, POLL_INTERVAL, fault, io_failure};

@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 
 use clap::Args;
-use keyward_console::output::{Format, errln};
-use keyward_console::{ConnectArgs, Failure, SessionArgs};
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::output::{Format, errln};
+use keyward_terminal::{ConnectArgs, Failure, SessionArgs};
 use keyward_ui::{Reach, Server};
 
 use super::{DevRegion, OBSERVE_OFFSET, print_status};

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use keyward_client::Retry;
-use keyward_console::{Failure, aws_credentials, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_load::aws::{Authorities, AwsClient, AwsConfig, Credentials, Endpoint, HttpVersion};
 use keyward_load::{Attempts, Call, ClientConnection};
 use keyward_proto::v1;
+use keyward_terminal::{Failure, aws_credentials, pem};
 
 use super::definition::{Drill, LoadDefinition};
 use super::deployment::{CALL_TIMEOUT, COMMAND_TIMEOUT, Deployment};

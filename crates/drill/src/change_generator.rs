@@ -6,9 +6,9 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use keyward_client::{CallError, Client, Retry};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
 
 use super::definition::{ChangesDefinition, duration_of};
 use super::deployment::{CALL_TIMEOUT, Deployment};

@@ -7,10 +7,10 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_load::aws::AwsConfig;
 use keyward_proto::v1;
+use keyward_terminal::Failure;
 use tokio::process::Command;
 
 use super::command_text::{fill_placeholders, split_words};

@@ -9,9 +9,9 @@ use keyward_check::key::KeyAction;
 use keyward_commands::{
     ClusterCommand, Command, KeyCommand, PrincipalCommand, QuotaCommand, RegionCommand,
 };
-use keyward_console::Exit;
 use keyward_dev::DevCommand;
 use keyward_quota::{Limit, QuotaName, Scope, Window};
+use keyward_terminal::Exit;
 
 use super::command_text::split_words;
 use super::history::StepRecord;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use keyward_client::Client;
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_load::{Attempts, ClientConnection};
+use keyward_terminal::Failure;
 
 use super::change_generator::rotation_period;
 use super::ciphertext_sample::{CiphertextSample, SampledCiphertext};

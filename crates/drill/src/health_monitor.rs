@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_commands::{fetch_status, judge_from_here};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
 use parking_lot::Mutex;
 
 use super::deployment::Deployment;

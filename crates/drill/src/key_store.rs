@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
 use keyward_xks::rehearsal::{ACCESS_KEY_ID, Behavior, PATH, RehearsalProxy, SECRET_ACCESS_KEY};
 use serde::Deserialize;
 

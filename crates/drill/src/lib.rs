@@ -48,9 +48,9 @@ mod verdict;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use keyward_console::Failure;
-use keyward_console::output::{self, Format, outln, print_fields, print_list};
 use keyward_env::{Env, LocalBoxFuture, RealEnv};
+use keyward_terminal::Failure;
+use keyward_terminal::output::{self, Format, outln, print_fields, print_list};
 use serde_json::{Value, json};
 
 use self::definition::Drill;
@@ -253,7 +253,7 @@ async fn run(
     let mut verdicts = verdict::check_all(drill, &history, &names);
     verdicts.extend(upgrade.iter().flat_map(|upgrade| upgrade.verdicts(&history)));
     old_names::name_invariants(drill, &mut verdicts);
-    let date = keyward_console::output::date(Some(&prost_types::Timestamp {
+    let date = keyward_terminal::output::date(Some(&prost_types::Timestamp {
         seconds: RealEnv.wall_now_ms() / 1000,
         nanos: 0,
     }));

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_client::CallError;
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_load::{Attempts, Call, ClientConnection, Mix, Operation};
+use keyward_terminal::Failure;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;

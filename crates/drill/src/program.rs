@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use std::process::Stdio;
 use std::time::Duration;
 
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};

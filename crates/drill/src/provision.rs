@@ -7,11 +7,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
 use keyward_dev::DevRegions;
 use keyward_dev::http_get;
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use keyward_client::{Client, ClientConfig};
-use keyward_console::{Failure, pem};
+use keyward_terminal::{Failure, pem};
 
 use super::definition::{AttachedRegion, SpannedString};
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
 use parking_lot::Mutex;
 
 use super::deployment::Deployment;

@@ -5,8 +5,8 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use keyward_console::{Failure, OldFields};
 use keyward_load::plot::escape_html;
+use keyward_terminal::{Failure, OldFields};
 use serde::Serialize;
 
 use super::definition::Drill;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
 use parking_lot::Mutex;
 
 use super::change_generator::ChangeGenerator;

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use keyward_console::Failure;
-use keyward_console::output::{Format, print_list};
 use keyward_input::{Input, Kind};
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, print_list};
 use serde_json::json;
 
 use super::definition::Drill;

@@ -1,8 +1,8 @@
 //! The `keyward` commands that a step can run.
 
 use clap::{Parser, Subcommand};
-use keyward_console::ConnectArgs;
 use keyward_dev::DevCommand;
+use keyward_terminal::ConnectArgs;
 
 /// The command line of a step: the words of its `run`, after `keyward`.
 #[derive(Parser)]

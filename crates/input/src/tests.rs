@@ -365,7 +365,7 @@ const OTHER_READERS: [(&str, &str); 19] = [
 #[test]
 fn the_programs_read_files_only_through_this_crate() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let programs = ["client", "commands", "console", "drill", "hsm", "keyward", "node", "s3"];
+    let programs = ["client", "commands", "terminal", "drill", "hsm", "keyward", "node", "s3"];
     let mut paths = programs.map(|name| crates.join(name).join("src")).to_vec();
     let reads = [
         "fs::read(",

@@ -2,11 +2,11 @@
 //! this binary has.
 
 use clap::{Parser, Subcommand};
-use keyward_console::ConnectArgs;
-use keyward_console::output::Format;
 use keyward_dev::DevCommand;
 use keyward_drill::DrillCommand;
 use keyward_node::{ConfigFile, Overrides};
+use keyward_terminal::ConnectArgs;
+use keyward_terminal::output::Format;
 
 /// Keyward: self-hosted, AWS-KMS-compatible key management
 #[derive(Parser)]

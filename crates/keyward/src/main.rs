@@ -5,7 +5,7 @@
 //!
 //! `cli.rs` assembles the command line from the crates `commands`, `ui`, `dev` and `drill`.
 
-// All output goes through `keyward_console::output`, which reports write errors and escapes control
+// All output goes through `keyward_terminal::output`, which reports write errors and escapes control
 // characters.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
@@ -23,9 +23,9 @@ mod surface;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
-use keyward_console::output::{self, Format};
-use keyward_console::{Exit, Failure};
 use keyward_node::{Config, RunMode};
+use keyward_terminal::output::{self, Format};
+use keyward_terminal::{Exit, Failure};
 
 use cli::{Cli, Command, ConfigCommand};
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::Command;
-use keyward_console::Failure;
+use keyward_terminal::Failure;
 
 /// Writes the pages of `command` and all below it. Returns their number.
 pub fn write(command: Command, directory: &Path) -> Result<usize, Failure> {

@@ -8,8 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use keyward_console::{AtomicFile, Failure};
 use keyward_input::{Input, Kind};
+use keyward_terminal::{AtomicFile, Failure};
 use serde::{Deserialize, Serialize};
 
 use crate::key_id::{KeyId, Material};

@@ -4,7 +4,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use keyward_console::Failure;
+use keyward_terminal::Failure;
 
 /// Locks `PATH.lock` until the file is dropped. `option` is the option that has given the path.
 pub fn beside(path: &Path, option: &str) -> Result<File, Failure> {

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use keyward_console::Failure;
+use keyward_terminal::Failure;
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
 /// The size of `sun_path` on Linux, less the closing zero.

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use keyward_connection::{ServerCertificate, Terminator};
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
+use keyward_terminal::{Failure, pem};
 use tokio::sync::watch;
 
 use crate::config::Config;

@@ -22,10 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_connection::Terminator;
-use keyward_console::Failure;
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_founding::Standing;
 use keyward_service::Kms;
+use keyward_terminal::Failure;
 
 pub use self::claim::{ClaimArgs, claim};
 use self::founder::Draft;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use keyward_authority::signing_request_for;
 use keyward_connection::{Terminator, TlsFiles, is_renewal};
-use keyward_console::{Failure, pem, replace_file};
 use keyward_service::{NodeCredentials, QueuedOperator};
+use keyward_terminal::{Failure, pem, replace_file};
 use tokio::sync::watch;
 
 use crate::config::Config;

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_state::RegionVersion;
+use keyward_terminal::Failure;
 
 /// Fails if this binary is too old for the data in `data`. Changes nothing on the disk.
 pub(crate) async fn check(data: &Path) -> Result<(), Failure> {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_authority::signing_request_for;
-use keyward_console::{Failure, pem, replace_file};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_model::{NodeId, PrincipalArn, Timestamp};
 use keyward_raft::Transport;
 use keyward_service::Kms;
 use keyward_state::{Purpose, State};
+use keyward_terminal::{Failure, pem, replace_file};
 
 use crate::config::Config;
 

@@ -1,7 +1,7 @@
 //! Secrets that a person pastes at a terminal.
 
-use keyward_console::Failure;
 use keyward_input::{Input, Kind};
+use keyward_terminal::Failure;
 use zeroize::Zeroizing;
 
 /// Reads lines without showing them, until they are complete or one is empty. So a value that a

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use keyward_audit::Value;
-use keyward_console::Failure;
-use keyward_console::output::{Format, outln, print_fields};
 use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
 use keyward_raft::readdress as write_addresses;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, outln, print_fields};
 use serde_json::json;
 
 use crate::config::ConfigFile;

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use keyward_audit::Value;
-use keyward_console::Failure;
-use keyward_console::output::{Format, date, errln, outln, print_fields};
 use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
 use keyward_raft::{StoresSummary, force_single_member};
 use keyward_state::Store;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, date, errln, outln, print_fields};
 use serde_json::json;
 
 use crate::config::ConfigFile;

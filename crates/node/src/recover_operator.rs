@@ -10,13 +10,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use keyward_authority::{Subject, requested_key, signing_request};
-use keyward_console::output::{Format, objects, outln, print_fields, print_list};
-use keyward_console::{Failure, NewFile, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, PrincipalArn, Timestamp};
 use keyward_raft::{RocksStore, state_after_log};
 use keyward_service::{QueuedOperator, open_authority};
 use keyward_state::{State, Table};
+use keyward_terminal::output::{Format, objects, outln, print_fields, print_list};
+use keyward_terminal::{Failure, NewFile, pem};
 use serde_json::{Value, json};
 
 use crate::config::{Config, Overrides};

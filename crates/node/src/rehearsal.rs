@@ -1,6 +1,6 @@
 //! What keeps a rehearsal on its machine, and ends it with the command that has started it.
 
-use keyward_console::Failure;
+use keyward_terminal::Failure;
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
 use crate::config::Config;

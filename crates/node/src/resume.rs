@@ -1,9 +1,9 @@
 //! `keyward cluster resume`: lets a suspended node take part again, with its data.
 
 use clap::Args;
-use keyward_console::Failure;
-use keyward_console::output::{Format, errln, outln, print_fields};
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, errln, outln, print_fields};
 use serde_json::json;
 
 use crate::config::ConfigFile;

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use keyward_console::{Exit, Failure};
+use keyward_terminal::{Exit, Failure};
 
 /// This directory marks a retired node. Its stores move here, so that they get no new files while
 /// they are deleted.

@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use keyward_audit::{RealFiles, Retention, Trail, TrailConfig};
 use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles};
-use keyward_console::output::{Format, print_line};
-use keyward_console::{Failure, pem};
 use keyward_env::{BoxFuture, Env, LocalBoxFuture, RealEnv};
 use keyward_hsm::{ArenaConfig, EnvClock, Hsm, HsmConfig};
 use keyward_model::{NodeId, Timestamp};
@@ -18,6 +16,8 @@ use keyward_server_aws::{AwsServer, AwsServerConfig};
 use keyward_server_grpc::{GrpcRegionTransport, GrpcServer, GrpcTransport, ServerConfig};
 use keyward_service::{Audit, Kms, RecordBudget, RegionDelays};
 use keyward_state::{State, Table};
+use keyward_terminal::output::{Format, print_line};
+use keyward_terminal::{Failure, pem};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::aws_certificate;
@@ -86,7 +86,7 @@ pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
         return match keyward_raft::region_of_data(&config.node.data) {
             Ok(region) => check_region(config, region.as_ref()),
             Err(error) => {
-                keyward_console::output::errln!(
+                keyward_terminal::output::errln!(
                     "warning: cannot compare node.region with the data: {error}"
                 );
                 Ok(())
@@ -531,7 +531,7 @@ async fn start_node(
         .await
         .map_err(|error| match error {
             keyward_raft::StartError::Excluded(_) => {
-                Failure::from_error(error).with_exit(keyward_console::Exit::Rejected)
+                Failure::from_error(error).with_exit(keyward_terminal::Exit::Rejected)
             }
             _ => Failure::from_error(error),
         })?;

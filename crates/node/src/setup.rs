@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keyward_client::host_and_port;
-use keyward_console::Failure;
+use keyward_terminal::Failure;
 
 pub use self::config_file::NodeArgs;
 pub(crate) use self::config_file::{configure, planned_config};

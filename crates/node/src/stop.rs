@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{self, OptionFuture};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_server_aws::AwsServer;
 use keyward_server_grpc::GrpcServer;
 use keyward_service::Kms;
+use keyward_terminal::Failure;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
@@ -110,7 +110,7 @@ async fn fatal_error(kms: &Kms<RealEnv>) -> Failure {
         if let Some(why) = kms.node().fatal_error() {
             let failure = Failure::new(format!("consensus stopped on this node: {why}"));
             return match kms.node().is_excluded() {
-                true => failure.with_exit(keyward_console::Exit::Rejected),
+                true => failure.with_exit(keyward_terminal::Exit::Rejected),
                 false => {
                     failure.next("check the disk and the log above, then start the node again")
                 }

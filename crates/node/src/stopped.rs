@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use keyward_audit::{AuditError, RealFiles, Record, Trail, TrailConfig, Value};
 use keyward_connection::Terminator;
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{NodeId, Timestamp};
 use keyward_raft::{
@@ -14,6 +13,7 @@ use keyward_raft::{
 };
 use keyward_server_grpc::GrpcTransport;
 use keyward_state::{RegionSummary, Store, Table};
+use keyward_terminal::Failure;
 
 use crate::config::{Config, Overrides};
 use crate::server;

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use keyward_console::Failure;
-use keyward_console::output::errln;
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_key_store::{
     Connector, Fault, Proxy, ProxyCredential, ProxyTarget, StoreError, StoreFuture, Token,
     TokenTarget,
 };
+use keyward_terminal::Failure;
+use keyward_terminal::output::errln;
 use keyward_xks::{Dialer, Endpoint, ProxyClient};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
@@ -71,7 +71,7 @@ fn tls(section: &KeyStoresSection) -> Result<ClientConfig, Failure> {
     };
     let chain = Input::file(chain, Kind::PEM).and_then(|file| file.chain());
     let chain = chain.map_err(wrong("client_certificate"))?;
-    let key = keyward_console::pem::read_guarded_key(key).map_err(wrong("client_private_key"))?;
+    let key = keyward_terminal::pem::read_guarded_key(key).map_err(wrong("client_private_key"))?;
     let key = PrivateKeyDer::from_pem_slice(&key).map_err(wrong("client_private_key"))?;
     builder.with_client_auth_cert(chain.into_iter().map(Into::into).collect(), key).map_err(|why| {
         wrong("client_private_key")(why).next("use the key of key_stores.client_certificate")

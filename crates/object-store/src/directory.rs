@@ -6,9 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
+use keyward_terminal::Failure;
 use rustix::fs::{FlockOperation, flock};
 use tempfile::NamedTempFile;
 

@@ -20,9 +20,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyward_console::Failure;
 use keyward_env::LocalBoxFuture;
 use keyward_model::Timestamp;
+use keyward_terminal::Failure;
 use tempfile::NamedTempFile;
 
 use directory::Directory;

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::time::Duration;
 
 use ::http::Method;
-use keyward_console::Failure;
+use keyward_terminal::Failure;
 use tempfile::NamedTempFile;
 
 use self::http::{Endpoint, Error, Request, Sink, Upload};

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use clap::Args;
-use keyward_console::output::{self, Format};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_env::LocalBoxFuture;
+use keyward_terminal::output::{self, Format};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::json;
 
 use crate::{Reach, Server};

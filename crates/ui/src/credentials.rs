@@ -8,9 +8,9 @@ use std::time::{Duration, SystemTime};
 
 use keyward_authority::{Subject, subject_of};
 use keyward_client::Client;
-use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
+use keyward_terminal::{ConnectArgs, Failure};
 use parking_lot::Mutex;
 use serde_json::Value;
 use x509_parser::prelude::{FromDer, X509Certificate};

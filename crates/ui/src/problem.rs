@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use http::StatusCode;
 use keyward_client::CallError;
-use keyward_console::Failure;
+use keyward_terminal::Failure;
 use maud::{Markup, Render, html};
 
 use crate::html::{Link, Page, Section, Tone, prose, times};

@@ -12,9 +12,9 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_listener::Listener;
+use keyward_terminal::{ConnectArgs, Failure};
 use tokio::sync::Semaphore;
 
 use crate::credentials::Credentials;

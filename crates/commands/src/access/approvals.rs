@@ -1,8 +1,8 @@
 //! `keyward approval`: the two-person rule.
 
 use clap::Subcommand;
-use keyward_console::Failure;
-use keyward_console::output::{Format, outln, print_fields};
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, outln, print_fields};
 use serde_json::json;
 
 use super::{Actions, Request, items};

@@ -5,11 +5,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, value_parser};
-use keyward_console::output::{
+use keyward_model::AccountId;
+use keyward_terminal::output::{
     Format, check_secret_output, errln, outln, print_done, print_json, print_list,
 };
-use keyward_console::{ConnectArgs, Failure, NewFile};
-use keyward_model::AccountId;
+use keyward_terminal::{ConnectArgs, Failure, NewFile};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use keyward_console::output::{Format, outln};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_model::AccountId;
 use keyward_policy::{ConditionKey, issuer_of};
+use keyward_terminal::output::{Format, outln};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::Value;
 
 use super::{Actions, Request, items, text};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_model::AccountId;
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::Value;
 
 use super::policies::policy_arn;

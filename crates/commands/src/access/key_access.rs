@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use keyward_console::output::{Format, errln, outln, print_json, print_list};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_model::{AccountId, Timestamp};
+use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
+use keyward_terminal::{ConnectArgs, Failure};
 use keyward_usage::Hour;
 use serde_json::Value;
 

@@ -4,10 +4,10 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use keyward_console::Failure;
-use keyward_console::output::{Format, print_list};
 use keyward_input::{Input, Kind, encode_certificates};
 use keyward_oidc::KeySet;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, print_list};
 use serde_json::Value;
 
 use super::{Actions, Request, items, text};

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use keyward_console::Failure;
 use keyward_model::limits::POLICY_VERSIONS_MAX;
 use keyward_state::{RegionVersion, built_in_policies, is_later_built_in};
+use keyward_terminal::Failure;
 
 use super::explain::{LintArgs, SimulateArgs};
 use super::identities::{GROUP, Identity};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use keyward_console::output::{Format, errln, outln, print_json, print_list};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_model::{AccountId, KeyState, Timestamp};
+use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
+use keyward_terminal::{ConnectArgs, Failure};
 use keyward_usage::time_text;
 use serde_json::Value;
 

@@ -2,10 +2,10 @@
 
 use clap::{Args, Subcommand};
 use keyward_client::Retry;
-use keyward_console::Failure;
-use keyward_console::output::{check_secret_output, errln, print_list};
 use keyward_model::{ErrorCode, PrincipalArn, SERVICE_ARN_PREFIX};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{check_secret_output, errln, print_list};
 use serde_json::{Value, json};
 
 use super::{Actions, Request, items};

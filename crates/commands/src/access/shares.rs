@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{SHARE_CHARS, SHARES_MAX, Share, Shares, Sharing};
 use keyward_input::{Input, Kind};
+use keyward_terminal::Failure;
 use ring::digest::{Digest, SHA256, digest};
 use zeroize::Zeroizing;
 
@@ -53,7 +53,7 @@ fn parse(sharing: &Sharing, text: &[u8]) -> Option<Share> {
 pub(super) fn combine(files: &[PathBuf]) -> Result<Zeroizing<String>, Failure> {
     let (sharing, mut shares) = (Sharing::new().map_err(Failure::from_error)?, Vec::<Share>::new());
     for file in files {
-        keyward_console::pem::warn_if_exposed(file);
+        keyward_terminal::pem::warn_if_exposed(file);
         let input = Input::file(file, Kind::TOKEN)?;
         let text =
             input.share(&[SHARE_CHARS, OLD_SHARE_CHARS], &|text| parse(&sharing, text).is_some());

@@ -12,10 +12,10 @@ use keyward_audit::{
     Verification, read,
 };
 use keyward_client::Client;
-use keyward_console::output::{errln, print_fields};
-use keyward_console::{ConnectArgs, Failure, with_spinner};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, NodeId};
+use keyward_terminal::output::{errln, print_fields};
+use keyward_terminal::{ConnectArgs, Failure, with_spinner};
 use keyward_usage::{Gap, GapKind};
 
 use super::cloudtrail::{ChainPart, ExportSummary, ExportWriter};

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use keyward_client::Retry;
-use keyward_console::output::{errln, print_list};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_model::NodeId;
 use keyward_proto::v1;
+use keyward_terminal::output::{errln, print_list};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::json;
 
 use super::remote::RegionHeads;

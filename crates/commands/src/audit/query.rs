@@ -7,9 +7,9 @@ use clap::Args;
 use futures_util::future::join_all;
 use keyward_audit::{Filter, Order, RealFiles, SUMMARY_EVENT, event_time, node_of, read};
 use keyward_client::Client;
-use keyward_console::output::{Format, errln};
-use keyward_console::{ConnectArgs, Failure, with_spinner};
 use keyward_model::{NodeId, Timestamp};
+use keyward_terminal::output::{Format, errln};
+use keyward_terminal::{ConnectArgs, Failure, with_spinner};
 use keyward_usage::{Gap, GapKind};
 
 use super::coverage::{self, time_of};

@@ -6,10 +6,10 @@ use keyward_audit::{
     ChainHead, CommittedHeads, Filter, Order, RecordedToken, TokenFilter, Verification,
 };
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{NodeId, Region, Timestamp};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::format_time;

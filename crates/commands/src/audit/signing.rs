@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use keyward_console::{Failure, NewFile};
 use keyward_crypto::{Key, PublicKey};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, InputError, Kind};
 use keyward_model::{Algorithm, KeySpec, MessageType};
+use keyward_terminal::{Failure, NewFile};
 
 const SPECS: [KeySpec; 3] = [KeySpec::Rsa2048, KeySpec::Rsa3072, KeySpec::Rsa4096];
 const ALGORITHM: Algorithm = Algorithm::RsaPkcs1Sha256;

@@ -6,11 +6,11 @@ use clap::Args;
 use futures_util::future::join_all;
 use keyward_audit::{RealFiles, Verification, node_of};
 use keyward_client::Client;
-use keyward_console::output::{Format, objects, outln, print_done, print_json, print_list};
-use keyward_console::{ConnectArgs, Failure, with_spinner};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_model::NodeId;
+use keyward_terminal::output::{Format, objects, outln, print_done, print_json, print_list};
+use keyward_terminal::{ConnectArgs, Failure, with_spinner};
 use keyward_usage::{Gap, GapKind};
 use serde_json::{Value, json};
 

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
 use keyward_audit::ChainHead;
-use keyward_console::output::{Format, print_fields};
-use keyward_console::{Failure, with_spinner};
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::output::{Format, print_fields};
+use keyward_terminal::{Failure, with_spinner};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -5,12 +5,12 @@ use std::io::{self, BufWriter, Seek, Write};
 use std::path::Path;
 
 use futures_util::{StreamExt, stream};
-use keyward_console::output::errln;
-use keyward_console::{AtomicFile, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_object_store::{Store, file_failure};
 use keyward_snapshot::Header;
+use keyward_terminal::output::errln;
+use keyward_terminal::{AtomicFile, Failure};
 
 use super::contents::nothing_in;
 use super::layout::{self, StoredSnapshot};
@@ -253,7 +253,7 @@ pub async fn join(
     let (mut reads, mut unusable) = (reads.buffered(DOWNLOADS), Vec::new());
     let total = parts.iter().map(|part| part.bytes).sum();
     let (mut progress, mut bytes) =
-        (keyward_console::progress(Some(total), "reading the changes"), 0);
+        (keyward_terminal::progress(Some(total), "reading the changes"), 0);
     while let Some((stored, read)) = reads.next().await {
         bytes += stored.bytes;
         progress(bytes);

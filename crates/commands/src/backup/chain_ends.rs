@@ -1,9 +1,9 @@
 //! Notices that a store was emptied, unmounted or rolled back while a job follows. A part is worth
 //! nothing without the objects before it.
 
-use keyward_console::Failure;
 use keyward_object_store::Store;
 use keyward_snapshot::Header;
+use keyward_terminal::Failure;
 
 use super::layout::{self, StoredSnapshot};
 use super::{parts, snapshots};

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
 use keyward_audit::SegmentCopy;
-use keyward_console::output::{
+use keyward_object_store::{Object, Store, file_failure};
+use keyward_terminal::output::{
     Format, errln, objects, outln, print_fields, print_json, print_list,
 };
-use keyward_console::{AtomicFile, ConnectArgs, Failure};
-use keyward_object_store::{Object, Store, file_failure};
+use keyward_terminal::{AtomicFile, ConnectArgs, Failure};
 use serde_json::{Value, json};
 
 use super::chain::{Chain, Choice};

@@ -6,12 +6,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use keyward_client::{Client, Retry};
-use keyward_console::output::{self, errln};
-use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_object_store::Store;
 use keyward_proto::v1;
 use keyward_snapshot::{Header, Part};
+use keyward_terminal::output::{self, errln};
+use keyward_terminal::{ConnectArgs, Exit, Failure};
 use tokio::sync::{Notify, watch};
 
 use super::chain_ends::{ChainEnds, newest_snapshot};

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use keyward_audit::{CommittedHeads, SegmentCopy};
-use keyward_console::Failure;
 use keyward_model::{NodeId, Region};
 use keyward_object_store::{Existing, Object, Store};
 use keyward_snapshot::Header;
+use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
 use time::format_description::StaticFormatDescription;
 use time::macros::format_description;

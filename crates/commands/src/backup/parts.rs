@@ -1,10 +1,10 @@
 //! The parts of a continuous backup in a store. A name only says where to look: whoever uses a part
 //! checks that its signed header has that name.
 
-use keyward_console::Failure;
 use keyward_object_store::{Object, Store};
 use keyward_snapshot::{Header, PART_BYTES_MAX, Part, SnapshotError};
 use keyward_state::JournalPosition;
+use keyward_terminal::Failure;
 use ring::digest::{SHA256, digest};
 
 use super::layout::{parse_time_in_name, time_in_name};

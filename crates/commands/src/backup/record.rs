@@ -2,11 +2,11 @@
 //! to older state.
 
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
 use keyward_object_store::Store;
 use keyward_proto::v1;
 use keyward_snapshot::Header;
 use keyward_state::{JournalPosition, RegionVersion};
+use keyward_terminal::Failure;
 
 use super::layout::{self, Manifest, RecordedSnapshot};
 use super::parts::{self, StoredPart};

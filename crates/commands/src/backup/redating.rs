@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use keyward_console::Failure;
 use keyward_object_store::Store;
 use keyward_snapshot::{Header, Part};
+use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::layout::{self, Manifest, StoredSnapshot};

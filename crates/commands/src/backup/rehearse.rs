@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use futures_util::FutureExt;
-use keyward_console::output::{Format, errln};
-use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::output::{Format, errln};
+use keyward_terminal::{ConnectArgs, Exit, Failure};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::Args;
-use keyward_console::output::errln;
-use keyward_console::{ConnectArgs, Failure};
 use keyward_model::Timestamp;
 use keyward_node::RestoreArgs;
 use keyward_object_store::Store;
 use keyward_state::JournalPosition;
+use keyward_terminal::output::errln;
+use keyward_terminal::{ConnectArgs, Failure};
 
 use super::chain::{Chain, Choice, Gaps};
 use super::layout::{self, Manifest};

@@ -6,11 +6,11 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
 use keyward_model::NodeId;
 use keyward_object_store::Store;
 use keyward_proto::v1;
 use keyward_snapshot::Header;
+use keyward_terminal::Failure;
 
 use super::layout::{self, Manifest, StoredSnapshot, newest_trail};
 use super::run::Report;

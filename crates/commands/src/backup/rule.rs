@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 use keyward_client::Retry;
-use keyward_console::output::{date, print_done, print_fields};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_proto::v1;
+use keyward_terminal::output::{date, print_done, print_fields};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::json;
 
 /// The commands of `keyward backup rule`.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use keyward_client::Client;
-use keyward_console::output::{self, errln, print_fields};
-use keyward_console::{ConnectArgs, Exit, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_object_store::{Existing, S3Options, Store};
 use keyward_snapshot::Header;
+use keyward_terminal::output::{self, errln, print_fields};
+use keyward_terminal::{ConnectArgs, Exit, Failure};
 use serde_json::json;
 
 use super::layout::{self, Manifest, StoredSnapshot};

@@ -2,10 +2,10 @@
 
 use keyward_audit::ChainHead;
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
 use keyward_model::NodeId;
 use keyward_proto::v1;
 use keyward_snapshot::{Header, Part};
+use keyward_terminal::Failure;
 
 use super::layout::TrailRecord;
 use crate::audit::remote::RegionHeads;

@@ -5,11 +5,11 @@ use std::io::{BufReader, Seek, Write};
 use std::time::Duration;
 
 use keyward_client::{CallError, Client, Retry};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_object_store::{Store, file_failure};
 use keyward_proto::v1;
 use keyward_snapshot::{Header, Reader, Trailer};
+use keyward_terminal::Failure;
 use tempfile::NamedTempFile;
 
 use super::layout::StoredSnapshot;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use keyward_audit::{ChainHash, ChainHead, CommittedHeads, Filter, SegmentCopy, Verification};
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
 use keyward_object_store::{Existing, Object, Store};
 use keyward_proto::v1;
 use keyward_snapshot::AuditPosition;
+use keyward_terminal::Failure;
 
 use super::layout::{self, Manifest, TrailName, Trails, newest_trail};
 use super::run::Report;

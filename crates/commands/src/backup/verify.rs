@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use keyward_audit::{ChainHead, CommittedHeads, RealFiles, Verification};
-use keyward_console::output::errln;
-use keyward_console::{ConnectArgs, Failure, pem};
 use keyward_object_store::{Object, Store, file_failure};
 use keyward_snapshot::{Header, Trailer};
+use keyward_terminal::output::errln;
+use keyward_terminal::{ConnectArgs, Failure, pem};
 use serde_json::{Value, json};
 
 use super::chain::{Gaps, join};

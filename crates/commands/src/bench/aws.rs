@@ -5,8 +5,8 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use keyward_console::{ConnectArgs, Failure, aws_credentials, pem};
 use keyward_load::aws::{Authorities, AwsConfig, Credentials, Endpoint};
+use keyward_terminal::{ConnectArgs, Failure, aws_credentials, pem};
 
 use super::options::{BenchCommand, OPERATOR_OPTIONS, WEB_IDENTITY_OPTIONS, reject_options};
 

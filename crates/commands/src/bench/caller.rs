@@ -4,9 +4,9 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use keyward_client::{CallError, Client, ClientConfig};
-use keyward_console::Failure;
 use keyward_load::aws::{AwsClient, AwsConfig, Endpoint};
 use keyward_load::{Attempts, Call, ClientConnection};
+use keyward_terminal::Failure;
 
 /// A load keeps statistics for each of its connections. With fewer, its tasks wait for each other.
 const SHARDS_MIN: usize = 8;

@@ -3,10 +3,10 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use keyward_console::Failure;
-use keyward_console::output::{Format, outln, print_fields, print_list};
 use keyward_input::{Input, Kind};
 use keyward_load::compare::{Comparison, Figure, SavedRun};
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, outln, print_fields, print_list};
 use serde_json::Value;
 
 use super::options::{BenchCommand, OPERATOR_OPTIONS, WEB_IDENTITY_OPTIONS, reject_options};

@@ -1,8 +1,8 @@
 //! Chooses the keys of a bench: which ones to create, or what those of `--key-id` are for.
 
-use keyward_console::Failure;
 use keyward_load::{Attempts, Call, ClientConnection, Key, KeyInfo, Keys, Mix, Reply};
 use keyward_model::{KeySpec, KeyUsage};
+use keyward_terminal::Failure;
 
 use super::BenchCommand;
 use super::caller::Caller;

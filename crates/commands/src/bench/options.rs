@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgAction, Args, ValueEnum};
-use keyward_console::{Failure, has_option};
 use keyward_load::aws::HttpVersion;
 use keyward_load::{
     Goal, IN_FLIGHT_MAX, Mix, Operation, Pace, Plan, Protocol, Schedule, Sizes, Spacing,
     parse_duration,
 };
 use keyward_model::{KeySpec, KeyUsage};
+use keyward_terminal::{Failure, has_option};
 
 const KEYS_MAX: usize = 10_000_000;
 const PRINCIPALS_MAX: usize = 1000;

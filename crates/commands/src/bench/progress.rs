@@ -9,7 +9,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use keyward_env::{Env, RealEnv};
 use keyward_load::IntervalStats;
 
-use keyward_console::output::errln;
+use keyward_terminal::output::errln;
 
 /// The number of seconds in the chart of the goodput.
 const CHART_SECONDS: usize = 40;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use keyward_console::OldFields;
-use keyward_console::output::{errln, outln};
 use keyward_load::aws::HttpVersion;
 use keyward_load::{Goal, Keys, Latency, Operation, Pace, Plan, Probe, Report, Search};
+use keyward_terminal::OldFields;
+use keyward_terminal::output::{errln, outln};
 
 use super::BenchCommand;
 use super::caller::Caller;

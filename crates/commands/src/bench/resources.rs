@@ -4,11 +4,11 @@
 
 use futures_util::{StreamExt, stream};
 use keyward_client::{CallError, Client, ClientConfig, Retry};
-use keyward_console::{Failure, pem};
 use keyward_load::aws::{AwsConfig, Credentials};
 use keyward_load::{Attempts, Call, ClientConnection, DESCRIPTION, Key, Keys, Reply, StopSignal};
 use keyward_model::{KeySpec, KeyUsage};
 use keyward_proto::v1;
+use keyward_terminal::{Failure, pem};
 
 use super::caller::Caller;
 use super::progress::TaskProgress;

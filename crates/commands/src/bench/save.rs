@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use keyward_console::Failure;
+use keyward_terminal::Failure;
 
 type Formatter<T> = fn(&T) -> String;
 

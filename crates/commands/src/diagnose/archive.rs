@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_node::{Config, Overrides};
+use keyward_terminal::Failure;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -1,8 +1,8 @@
 //! The checks of `keyward diagnose`. Each returns at least one finding.
 
-use keyward_console::output::date;
 use keyward_proto::v1;
 use keyward_state::RegionVersion;
+use keyward_terminal::output::date;
 use prost_types::Timestamp;
 
 use super::facts::{Fact, Facts};

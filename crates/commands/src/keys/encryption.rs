@@ -6,9 +6,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{self, Format, outln, print_fields};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{self, Format, outln, print_fields};
 use serde_json::json;
 
 use super::input::{read_base64, read_plaintext};

@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{Format, date, print_done, print_fields, print_list};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, date, print_done, print_fields, print_list};
 use serde_json::{Value, json};
 
 use super::{context_map, parse_pair};

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{Format, date, errln, print_fields};
 use keyward_env::OsEntropy;
 use keyward_input::{Bytes, Input, InputError, Kind, Material, MaterialEncoding};
 use keyward_model::limits::IMPORT_TOKEN_DAYS;
 use keyward_model::{KeySpec, WrappingAlgorithm};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, date, errln, print_fields};
 use prost::Message;
 use ring::hmac;
 use serde_json::json;
@@ -142,7 +142,7 @@ pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Res
             let call = client.key(Retry::IfUnsent, request, |mut c, r| async move {
                 c.import_key_material(r).await
             });
-            let response = keyward_console::with_spinner("waiting for the Region", call)
+            let response = keyward_terminal::with_spinner("waiting for the Region", call)
                 .await
                 .map_err(|error| match error.code.as_deref() {
                     Some("ExpiredImportTokenException") if pending.content().is_some() => {

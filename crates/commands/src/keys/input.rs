@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use keyward_console::Failure;
 use keyward_input::{Input, InputError, Kind};
 use keyward_model::limits::PLAINTEXT_BYTES_MAX;
+use keyward_terminal::Failure;
 
 const _: () = assert!(Kind::MESSAGE.bytes_max == PLAINTEXT_BYTES_MAX);
 

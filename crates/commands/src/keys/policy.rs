@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{Format, print_done, print_line};
 use keyward_input::{Input, Kind};
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, print_done, print_line};
 use serde_json::Value;
 
 use super::input::if_too_long;

@@ -6,11 +6,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{Format, print_fields};
 use keyward_input::{Input, Kind};
 use keyward_model::Algorithm;
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, print_fields};
 use serde_json::json;
 
 use super::input::read_base64;

@@ -6,10 +6,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::{Args, Subcommand};
 use keyward_client::{Client, Retry};
-use keyward_console::output::{Format, outln, print_done, print_fields};
-use keyward_console::{Failure, pem};
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, outln, print_done, print_fields};
+use keyward_terminal::{Failure, pem};
 use serde_json::json;
 
 use super::input::{if_too_long, read_base64};

@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use keyward_client::{Client, Retry};
-use keyward_console::output::{Format, date, errln, print_done, print_fields, print_list};
-use keyward_console::{Exit, Failure, pem, with_spinner};
 use keyward_env::{Env as _, RealEnv};
 use keyward_input::{Input, Kind, encode_certificates};
 use keyward_model::{
@@ -15,6 +13,8 @@ use keyward_model::{
 };
 use keyward_node::prompt;
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, errln, print_done, print_fields, print_list};
+use keyward_terminal::{Exit, Failure, pem, with_spinner};
 use serde_json::json;
 
 /// The first and the longest pause between two looks at a store that connects. AWS's quota allows

@@ -1,9 +1,11 @@
 //! `keyward region history`, and the decisions that it asks for.
 
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{Format, date, objects, outln, print_done, print_fields, print_list};
 use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{
+    Format, date, objects, outln, print_done, print_fields, print_list,
+};
 use serde_json::{Value, json};
 
 const OVERDUE: [&str; 3] = ["KeyId", "Date", "KeyMaterialId"];

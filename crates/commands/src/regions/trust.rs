@@ -1,9 +1,9 @@
 //! What a link grants: the options of `region add` and `region trust`, and their output.
 
 use clap::Args;
-use keyward_console::output::{Format, outln, print_fields, print_list};
 use keyward_model::AccountId;
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, outln, print_fields, print_list};
 use serde_json::{Value, json};
 
 /// The options that make a link narrow.

@@ -7,8 +7,8 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use clap::Args;
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
 use rustix::process::Signal;
 use tokio::process::Child;
 

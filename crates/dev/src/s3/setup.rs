@@ -5,10 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use keyward_client::Retry;
-use keyward_console::{AtomicFile, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{ErrorCode, SERVICE_ARN_PREFIX};
 use keyward_proto::v1;
+use keyward_terminal::{AtomicFile, Failure};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose,

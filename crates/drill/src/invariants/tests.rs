@@ -1,4 +1,4 @@
-use keyward_console::Exit;
+use keyward_terminal::Exit;
 
 use super::*;
 use crate::history::OUTCOME_UNKNOWN;

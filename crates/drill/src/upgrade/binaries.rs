@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
 use serde::Serialize;
 use tokio::process::Command;
 

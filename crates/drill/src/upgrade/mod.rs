@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyward_console::Failure;
 use keyward_dev::{DevRegion, DevRegions, http_get};
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;

@@ -10,12 +10,12 @@ use keyward_authority::{
 };
 use keyward_client::{Client, ClientConfig, Retry};
 use keyward_connection::{BootstrapError, BootstrapSecret};
-use keyward_console::output::{Format, date, errln, outln, print_fields};
-use keyward_console::{ConnectArgs, Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_model::PrincipalArn;
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, errln, outln, print_fields};
+use keyward_terminal::{ConnectArgs, Failure, pem};
 use serde_json::json;
 use x509_parser::prelude::{FromDer, X509Certificate};
 

@@ -9,13 +9,13 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use keyward_authority::{Authority, IssuedCertificate, NODE_CERTIFICATE_MS, Subject};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_founding::{Admission, Key};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{PrincipalArn, Timestamp};
 use keyward_service::{Founding, InitializationRequest, Kms, node_hosts};
 use keyward_state::{Purpose, RegionVersion};
+use keyward_terminal::Failure;
 
 use super::BootstrapSection;
 use super::inputs::FirstKeys;

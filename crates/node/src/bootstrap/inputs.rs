@@ -6,9 +6,9 @@ use std::path::Path;
 
 use keyward_authority::{fingerprint, is_usable_key};
 use keyward_connection::BootstrapSecret;
-use keyward_console::Failure;
 use keyward_founding::{Key, Terms};
 use keyward_input::{Input, Kind};
+use keyward_terminal::Failure;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::BootstrapSection;

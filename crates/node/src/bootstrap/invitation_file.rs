@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_authority::fingerprint;
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
+use keyward_terminal::Failure;
 
 use super::waiting::Waiting;
 use crate::config::Config;

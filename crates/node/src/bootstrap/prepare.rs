@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use keyward_authority::{requested_key, signing_request, signing_request_for};
-use keyward_console::output::{Format, outln, print_fields};
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
+use keyward_terminal::output::{Format, outln, print_fields};
+use keyward_terminal::{Failure, pem};
 use serde_json::json;
 use zeroize::Zeroizing;
 

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use keyward_connection::{BootstrapHandler, BootstrapResponder, BootstrapSecret, Terminator};
-use keyward_console::Failure;
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_founding::{Admission, Key, answer_as_member};
 use keyward_model::PrincipalArn;
 use keyward_service::Kms;
+use keyward_terminal::Failure;
 
 use super::messages::{Request, Response};
 use super::waiting::Waiting;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use keyward_console::Failure;
 use keyward_model::{AccountId, PrincipalArn};
+use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
 
 /// The most peers of a founding.

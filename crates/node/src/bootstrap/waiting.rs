@@ -10,11 +10,11 @@ use axum::routing::get;
 use futures_util::future::join_all;
 use keyward_authority::Authority;
 use keyward_connection::{BootstrapSecret, PrivateKeyPem, Terminator, TlsFiles, TlsMode};
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_founding::{Answer, Peer, Question, Standing, Step, Terms};
 use keyward_listener::Listener;
 use keyward_model::Timestamp;
+use keyward_terminal::{Failure, pem};
 use parking_lot::Mutex;
 
 use super::founder::Draft;

@@ -5,7 +5,7 @@
 
 use std::ffi::OsString;
 
-use keyward_console::output::errln;
+use keyward_terminal::output::errln;
 use serde::de::{self, Deserialize, Visitor};
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};

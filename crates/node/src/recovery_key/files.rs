@@ -13,11 +13,11 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use keyward_authority::fingerprint;
-use keyward_console::output::errln;
-use keyward_console::{AtomicFile, Failure, NewFile};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RecoverySecret, SHARE_CHARS, Sharing, check_recovery_key};
 use keyward_input::{Input, Kind, TokenFormat};
+use keyward_terminal::output::errln;
+use keyward_terminal::{AtomicFile, Failure, NewFile};
 use zeroize::Zeroizing;
 
 use crate::snapshot::file_rollback::FileRollback;

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use keyward_authority::fingerprint;
 use keyward_client::{Client, Retry};
-use keyward_console::output::{Format, date, errln, print_fields};
-use keyward_console::{ConnectArgs, Failure, pem};
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, errln, print_fields};
+use keyward_terminal::{ConnectArgs, Failure, pem};
 use serde_json::json;
 
 pub use self::files::{Created, PrivatePart, PublicPart, create, read_private, read_public};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use keyward_console::Failure;
 use keyward_hsm::{RootError, RootProvider};
+use keyward_terminal::Failure;
 
 use super::spec::OpenedRoot;
 

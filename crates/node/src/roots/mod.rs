@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_console::Failure;
-use keyward_console::output::errln;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
     Hsm, HsmError, ROOTS_MAX, RootError, RootId, RootProvider, SecretVec, ShamirRoot, Shares,
@@ -19,6 +17,8 @@ use keyward_model::PrincipalArn;
 use keyward_raft::BoxFuture;
 use keyward_service::{RootShare, RootStore, ShareState, StoredRoot};
 use keyward_state::RegionVersion;
+use keyward_terminal::Failure;
+use keyward_terminal::output::errln;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -220,7 +220,7 @@ pub fn recorded_roots(config: &Config) -> Result<toml::Table, Failure> {
 fn unlock_with_shares(root: &ShamirRoot, files: &[PathBuf]) -> Result<(), Failure> {
     let sharing = Sharing::new().map_err(Failure::from_error)?;
     for file in files {
-        keyward_console::pem::warn_if_exposed(file);
+        keyward_terminal::pem::warn_if_exposed(file);
         let share = sharing.find(&Input::file(file, Kind::TOKEN)?).map_err(|error| {
             Failure::new(format!(
                 "the share in {} is not accepted: {}",
@@ -418,7 +418,7 @@ impl Roots {
         let write = || -> std::io::Result<()> {
             let record = RootsFile { root: entries.clone() };
             let text = toml::to_string_pretty(&record).map_err(std::io::Error::other)?;
-            keyward_console::replace_file(&self.path, text.as_bytes())
+            keyward_terminal::replace_file(&self.path, text.as_bytes())
         };
         write().map_err(|e| format!("cannot write {}: {e}", self.path.display()))?;
         *self.entries.lock() = entries;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
     EnvClock, PKCS11_TIMEOUT_DEFAULT, PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism,
     Pkcs11Root, RootError, RootId, TokenName, TokenNotes, TokenReport, probe_token,
 };
 use keyward_state::RegionVersion;
+use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::spec::{OpenedRoot, RootOptions, RootSpec, warn_if_exposed};
@@ -150,7 +150,7 @@ impl Pkcs11Options {
 
     /// Reports what the token can do: see [`probe_token`]. Blocks.
     pub fn probe(&self, temporary_keys: bool) -> Result<TokenReport, Failure> {
-        keyward_console::pem::warn_if_exposed(&self.pin_file);
+        keyward_terminal::pem::warn_if_exposed(&self.pin_file);
         let (entropy, clock) = (RealEnv.entropy(), EnvClock::shared(RealEnv));
         probe_token(self.config(None)?, clock, entropy, temporary_keys)
             .map_err(|error| self.probe_failure(error))

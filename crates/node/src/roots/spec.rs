@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
     ArgonParams, FileRoot, PassphraseRoot, RootError, RootProvider, SecretVec, ShamirRoot, Shares,
 };
 use keyward_input::{Bytes, Input, Kind, earlier_readings};
 use keyward_state::RegionVersion;
+use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::aws_kms::{AwsKmsOptions, Needs};

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RootBinding, RootError, RootFuture, Sealer, SecretVec, TpmRoot};
 use keyward_input::{Input, Kind};
 use keyward_state::RegionVersion;
+use keyward_terminal::Failure;
 use keyward_tpm::{Address, Sealed, Tpm, TpmError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, oneshot};

@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use clap::Args;
 use keyward_client::host_and_port;
-use keyward_console::Failure;
 use keyward_model::Region;
+use keyward_terminal::Failure;
 
 use super::{absolute, create_directory};
 use crate::config::{
@@ -163,7 +163,7 @@ pub(crate) fn configure(
         let text = config_text(args, path, region, timers)?;
         // The mode that the systemd unit expects.
         create_directory(path.parent().unwrap_or(Path::new("/")), 0o750)?;
-        keyward_console::replace_file(path, text.as_bytes())
+        keyward_terminal::replace_file(path, text.as_bytes())
             .map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))?;
         rollback.created(path);
     }

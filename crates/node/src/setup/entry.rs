@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use keyward_client::{CallError, Client, ClientConfig, Retry};
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_founding::Admission;
 use keyward_model::ErrorCode;
 use keyward_proto::v1;
+use keyward_terminal::{Failure, pem};
 use serde::{Deserialize, Serialize};
 
 use super::record::PrivateKey;

@@ -7,12 +7,12 @@ use std::time::Duration;
 use clap::Args;
 use keyward_authority::{Authority, signing_request};
 use keyward_client::{Client, ClientConfig, Retry};
-use keyward_console::output::{Format, outln, print_fields};
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{AccountId, PrincipalArn, Region, Timestamp};
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, outln, print_fields};
+use keyward_terminal::{Failure, pem};
 use serde_json::json;
 
 use super::running::{start_quiet_log, with_running_node};

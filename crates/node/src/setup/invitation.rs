@@ -4,15 +4,15 @@ use std::io::IsTerminal;
 use std::path::Path;
 
 use keyward_client::{Client, Retry};
-use keyward_console::Failure;
-use keyward_console::output::{
-    Format, check_secret_output, date, errln, format_fields, print_secret,
-};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind, TokenFormat};
 use keyward_model::Region;
 use keyward_proto::v1;
 use keyward_state::RegionVersion;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{
+    Format, check_secret_output, date, errln, format_fields, print_secret,
+};
 use prost::Message;
 use serde_json::json;
 
@@ -77,7 +77,7 @@ pub fn read(file: &Path) -> Result<Input, Failure> {
         .next("omit it: `keyward cluster join` asks for it, or reads it from a pipe or a file"));
     }
     if file != Path::new("-") || !std::io::stdin().is_terminal() {
-        keyward_console::pem::warn_if_exposed(file);
+        keyward_terminal::pem::warn_if_exposed(file);
         return Ok(Input::argument(file, Kind::TOKEN)?);
     }
     crate::prompt::paste("Invitation", &|input| INVITATION.decode(input).is_ok())

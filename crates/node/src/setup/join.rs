@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use keyward_authority::fingerprint;
-use keyward_console::output::{Format, errln, outln, print_fields};
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_founding::Standing;
 use keyward_proto::v1;
+use keyward_terminal::output::{Format, errln, outln, print_fields};
+use keyward_terminal::{Failure, pem};
 use serde_json::json;
 
 use super::entry::{self, Entry};

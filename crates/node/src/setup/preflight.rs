@@ -4,9 +4,9 @@
 use std::io::IsTerminal;
 use std::path::Path;
 
-use keyward_console::{AtomicFile, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{ArenaConfig, Hsm, HsmConfig};
+use keyward_terminal::{AtomicFile, Failure};
 
 use super::create_directory;
 use super::record::Record;

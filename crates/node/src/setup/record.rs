@@ -9,10 +9,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use keyward_authority::{requested_key, signing_request, signing_request_for};
-use keyward_console::{AtomicFile, Failure, pem};
 use keyward_founding::{Disk, Key, Standing};
 use keyward_model::NodeId;
 use keyward_state::{NodeKey, codec};
+use keyward_terminal::{AtomicFile, Failure, pem};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 

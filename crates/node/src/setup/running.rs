@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keyward_console::Failure;
+use keyward_terminal::Failure;
 
 use crate::config::{Config, ObserveSection};
 use crate::{observe, server};

@@ -5,12 +5,12 @@
 //! one. Nodes present it to callers that know only the replaced one.
 
 use keyward_authority::succession_chain;
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::Hsm;
 use keyward_model::Timestamp;
 use keyward_service::open_authority;
 use keyward_state::{RegionFacts, State};
+use keyward_terminal::{Failure, pem};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::offline_hsm::path_string;

@@ -6,13 +6,13 @@ use std::io::{BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use keyward_console::progress;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{FileOpener, Hsm, SealedToken};
 use keyward_model::{KeyId, KeyMaterialId};
 use keyward_raft::{StatePosition, state_position};
 use keyward_snapshot::{Header, ReadOutcome, Reader, RowControl, SnapshotError, Trailer};
 use keyward_state::{Batch, MemStore, State, Store, Table};
+use keyward_terminal::progress;
 use tokio::runtime::Handle;
 
 use super::offline_hsm::{OfflineHsm, path_string};

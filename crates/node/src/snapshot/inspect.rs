@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use keyward_console::output::{Format, date, print_fields};
-use keyward_console::{ConnectArgs, Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_snapshot::{AuditPosition, Header, Reader, SnapshotError};
+use keyward_terminal::output::{Format, date, print_fields};
+use keyward_terminal::{ConnectArgs, Failure, pem};
 use serde_json::{Value, json};
 
 use super::recovery::{TrustedKey, verify_signer};

@@ -16,8 +16,8 @@ mod verify;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use keyward_console::output::Format;
-use keyward_console::{ConnectArgs, Failure};
+use keyward_terminal::output::Format;
+use keyward_terminal::{ConnectArgs, Failure};
 
 pub use recovery::verify_signer;
 pub use restore::{LaterBackup, RestoreArgs, StoreContents, restore};

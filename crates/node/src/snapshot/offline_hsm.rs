@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
     ArenaConfig, FileOpener, Hsm, HsmConfig, HsmError, MemoryRoot, ROOTS_MAX, RootId, RootProvider,
 };
 use keyward_snapshot::{Header, SnapshotError};
 use keyward_state::State;
+use keyward_terminal::Failure;
 
 use super::RootsArgs;
 use super::content::FileReader;

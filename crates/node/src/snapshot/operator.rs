@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use keyward_authority::{Authority, IssuedCertificate, signing_request};
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{NodeId, PrincipalArn, Timestamp};
 use keyward_state::State;
+use keyward_terminal::{Failure, pem};
 
 use super::file_rollback::FileRollback;
 use super::restore_error::io_error;

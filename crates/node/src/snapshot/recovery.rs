@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use keyward_authority::fingerprint;
-use keyward_console::{ConnectArgs, Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::Hsm;
 use keyward_snapshot::{Header, Reader, SnapshotError, Trailer};
+use keyward_terminal::{ConnectArgs, Failure, pem};
 
 use super::content::open_with;
 use super::offline_hsm::path_string;

@@ -18,10 +18,10 @@ mod warnings;
 use std::path::PathBuf;
 
 use clap::Args;
-use keyward_console::output::Format;
-use keyward_console::{ConnectArgs, Failure};
 use keyward_model::KeyId;
 use keyward_snapshot::Header;
+use keyward_terminal::output::Format;
+use keyward_terminal::{ConnectArgs, Failure};
 
 use self::plan::Plan;
 use self::report::Report;

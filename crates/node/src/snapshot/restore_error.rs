@@ -1,8 +1,8 @@
 //! The errors of `keyward snapshot verify` and `keyward snapshot restore`.
 
-use keyward_console::{Exit, Failure};
 use keyward_model::{KeyId, NodeId, Region};
 use keyward_snapshot::SnapshotError;
+use keyward_terminal::{Exit, Failure};
 use thiserror::Error;
 
 /// Why a snapshot is not restored.

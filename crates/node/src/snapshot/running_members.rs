@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_connection::{Terminator, TlsFiles};
-use keyward_console::Failure;
 use keyward_env::RealEnv;
 use keyward_model::NodeId;
 use keyward_raft::{NodeStatus, fetch_status};
 use keyward_server_grpc::GrpcTransport;
+use keyward_terminal::Failure;
 
 /// The timeout of a status request to a node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

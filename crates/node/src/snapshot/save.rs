@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use keyward_client::{CallError, Retry};
-use keyward_console::output::{self, Format, errln, print_fields};
-use keyward_console::{AtomicFile, ConnectArgs, Failure, progress};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_snapshot::{Header, Reader, SnapshotError};
+use keyward_terminal::output::{self, Format, errln, print_fields};
+use keyward_terminal::{AtomicFile, ConnectArgs, Failure, progress};
 use serde_json::json;
 use tonic::Streaming;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use clap::Args;
 use keyward_audit::{Filter, Order, RealFiles};
-use keyward_console::output::{Format, print_fields};
-use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_snapshot::Header;
+use keyward_terminal::output::{Format, print_fields};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::{Value, json};
 
 use super::NodeRootsArgs;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use http::Method;
-use keyward_console::Failure;
 use keyward_model::Timestamp;
 use keyward_sigv4::Query;
+use keyward_terminal::Failure;
 use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use http::Uri;
-use keyward_console::Failure;
 use keyward_input::{Input, Kind, system_authorities_file};
+use keyward_terminal::Failure;
 use rustls::RootCertStore;
 
 use super::http::{Credentials, Endpoint};
@@ -134,7 +134,7 @@ impl S3Options {
 
     fn credentials(&self) -> Result<Credentials, Failure> {
         let file = self.s3_credentials.as_ref().map(|path| Input::file(path, Kind::SECRET));
-        let (values, source) = keyward_console::aws_credentials(file.transpose()?.as_ref())?;
+        let (values, source) = keyward_terminal::aws_credentials(file.transpose()?.as_ref())?;
         let hint = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-credentials a \
                     file with aws_access_key_id and aws_secret_access_key";
         if values.iter().flatten().any(|value| !value.bytes().all(|b| b.is_ascii_graphic())) {

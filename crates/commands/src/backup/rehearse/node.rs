@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use keyward_client::{Client, ClientConfig, Retry};
-use keyward_console::{ConnectArgs, Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_node::{Config, Overrides, RunMode};
 use keyward_proto::v1;
+use keyward_terminal::{ConnectArgs, Failure, pem};
 use tokio::sync::oneshot;
 
 use super::report::Report;

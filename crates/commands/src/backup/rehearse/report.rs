@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use keyward_console::Failure;
-use keyward_console::output::{Format, errln, objects, outln, print_fields, print_list};
 use keyward_proto::v1;
 use keyward_snapshot::Header;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, errln, objects, outln, print_fields, print_list};
 use serde_json::{Value, json};
 
 use crate::backup::format_time;

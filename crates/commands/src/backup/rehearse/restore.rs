@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
-use keyward_console::{ConnectArgs, Failure};
 use keyward_node::{Config, Overrides, PARENT_VARIABLE, node_variables};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;

@@ -10,9 +10,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_object_store::file_failure;
+use keyward_terminal::Failure;
 use rustix::fs::{FlockOperation, flock, statfs};
 use rustix::io::Errno;
 use rustix::process::geteuid;

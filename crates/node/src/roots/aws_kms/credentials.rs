@@ -103,7 +103,7 @@ impl Credentials {
 
 fn read_keys(path: Option<&Path>) -> Result<Keys, RootError> {
     let file = path.map(|path| Input::private_file(path, Kind::SECRET)).transpose()?;
-    match keyward_console::aws_credentials(file.as_ref())? {
+    match keyward_terminal::aws_credentials(file.as_ref())? {
         ([Some(id), Some(secret), token], _) => Ok(Keys { id, secret, token }),
         (_, source) if path.is_some() => Err(RootError::Unavailable(format!(
             "{source} has no credentials: write aws_access_key_id and aws_secret_access_key there, \

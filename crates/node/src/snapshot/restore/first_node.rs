@@ -2,11 +2,11 @@
 
 use keyward_authority::{Authority, signing_request};
 use keyward_connection::{PrivateKeyPem, TlsFiles};
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{NodeId, Timestamp};
 use keyward_service::{open_authority, seal_authority};
 use keyward_state::{RESTORED_NODE_DISTANCE, RegionFacts, RehearsalAuthority};
+use keyward_terminal::{Failure, pem};
 
 use super::RestoreArgs;
 use super::sources::Sources;

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use keyward_audit::{RealFiles, Record, Trail, TrailConfig, Value};
-use keyward_console::{Failure, pem};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::RootCopy;
 use keyward_model::{DomainKeyId, Timestamp};
 use keyward_raft::{RocksStore, initialize_restored};
 use keyward_snapshot::{RowControl, SnapshotError};
 use keyward_state::{Batch, Change, RestorePlan, State, Store, Table, restore};
+use keyward_terminal::{Failure, pem};
 
 use super::RestoreArgs;
 use super::first_node::FirstNode;

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use clap::ValueEnum;
-use keyward_console::{ConnectArgs, Failure};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{KeyId, Timestamp};
 use keyward_snapshot::{Header, SnapshotError};
 use keyward_state::{
     EndedAccess, RegionFacts, RestorePlan, State, Timers, is_deleted_later, preview_restore,
 };
+use keyward_terminal::{ConnectArgs, Failure};
 
 use super::audit_losses::{self, AuditLosses};
 use super::first_node::FirstNode;

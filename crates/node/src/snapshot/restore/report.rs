@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use keyward_authority::fingerprint;
-use keyward_console::output::{Format, errln, outln, print_fields};
 use keyward_env::{Env, RealEnv};
 use keyward_model::KeyId;
+use keyward_terminal::output::{Format, errln, outln, print_fields};
 use serde_json::{Value, json};
 
 use super::plan::Plan;

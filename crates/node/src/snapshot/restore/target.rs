@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use keyward_audit::{RealFiles, node_of};
 use keyward_client::host_and_port;
-use keyward_console::{Failure, pem};
+use keyward_terminal::{Failure, pem};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::RestoreArgs;

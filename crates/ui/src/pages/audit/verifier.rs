@@ -10,9 +10,9 @@ use keyward_audit::Verification;
 use keyward_client::Client;
 use keyward_commands::audit::remote::{RegionHeads, verify_further};
 use keyward_commands::audit::{NodeResult, not_verified};
-use keyward_console::Failure;
 use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
+use keyward_terminal::Failure;
 use keyward_usage::Gap;
 use parking_lot::Mutex;
 
