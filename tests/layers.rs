@@ -1,4 +1,5 @@
-//! The layers of ARCHITECTURE.md: a crate depends on crates of lower layers only.
+//! The groups and layers of ARCHITECTURE.md: a crate depends on crates of lower layers only, and
+//! no client reaches the server.
 
 use std::path::Path;
 use std::process::Command;
@@ -46,6 +47,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-object-store", 10),
     ("keyward-kubernetes", 10),
     ("keyward-commands", 11),
+    ("keyward-host", 12),
     ("keyward-ui", 12),
     ("keyward-dev", 13),
     ("keyward-drill", 14),
@@ -70,17 +72,8 @@ const FORBIDDEN: &[(&str, &str, &str)] = &[
     ("keyward-service", "tonic", "the operations know no protocol"),
     ("keyward-service", "keyward-proto", "the operations know no protocol"),
     ("keyward-connection", "tonic", "every protocol uses it"),
-    ("keyward-client", "keyward-service", "clients do not depend on the server"),
-    ("keyward-terminal", "keyward-hsm", "printing needs no cryptography"),
-    ("keyward-commands", "keyward-service", "commands call a Region, or leave the work to `node`"),
-    ("keyward-load", "keyward-service", "a load generator is an ordinary client"),
     ("keyward-oidc", "tokio", "a token is verified without a clock or a network"),
-    ("keyward-kubernetes", "keyward-service", "the plugin is an ordinary client"),
-    ("keyward-ui", "keyward-service", "the console is an ordinary client"),
-    ("keyward-ui", "keyward-node", "the console is an ordinary client"),
-    ("keyward-s3", "keyward-service", "the S3 server is an ordinary client"),
     ("keyward", "keyward-s3", "the S3 server is a binary of its own"),
-    ("vault-of-files", "keyward-service", "an application is an ordinary client"),
 ];
 
 fn packages() -> Vec<Value> {
@@ -125,6 +118,33 @@ fn crates_depend_on_lower_layers_only() {
 }
 
 #[test]
+fn no_client_reaches_the_server_through_any_crate() {
+    let packages = packages();
+    let is_in = |package: &Value, group: &str| {
+        package["manifest_path"].as_str().expect("a path").contains(&format!("/crates/{group}/"))
+    };
+    let may_reach = ["server", "lab", "keyward", "support/features"];
+    let mut checked = 0;
+    for client in packages.iter().filter(|it| !may_reach.iter().any(|group| is_in(it, group))) {
+        let mut reached = vec![client];
+        while let Some(package) = reached.pop() {
+            assert!(!is_in(package, "server"), "{} reaches {}", client["name"], package["name"]);
+            for used in list(&package["dependencies"]).iter().filter(|it| it["kind"] != "dev") {
+                let name = &used["name"];
+                assert!(
+                    name != "openraft" && name != "rocksdb",
+                    "{} reaches {name}",
+                    client["name"]
+                );
+                reached.extend(packages.iter().find(|it| it["name"] == *name));
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 100, "the dependencies were not read");
+}
+
+#[test]
 fn the_tests_of_every_crate_give_libraries_the_same_features() {
     let packages = packages();
     let (features, others): (Vec<_>, Vec<_>) =
@@ -146,7 +166,7 @@ fn the_tests_of_every_crate_give_libraries_the_same_features() {
             };
             assert!(
                 listed.iter().any(covers),
-                "add {} with the features that {name} uses to crates/features/Cargo.toml",
+                "add {} with the features that {name} uses to crates/support/features/Cargo.toml",
                 library["name"]
             );
         }
@@ -183,7 +203,7 @@ fn the_parts_of_the_service_form_no_cycle() {
         let found = SERVICE_MODULES.iter().position(|line| line.contains(&module));
         found.unwrap_or_else(|| panic!("add {module} to SERVICE_MODULES"))
     };
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../service/src");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/service/src");
     let (mut paths, mut checked) = (vec![source.clone()], 0);
     while let Some(path) = paths.pop() {
         if path.is_dir() {

@@ -12,8 +12,8 @@ mod history;
 pub mod proxy;
 mod quota_load;
 
-// Only this file of `crates/sim`: the whole crate takes minutes to compile.
-#[path = "../../crates/sim/src/rng.rs"]
+// Only this file of `crates/lab/sim`: the whole crate takes minutes to compile.
+#[path = "../../crates/lab/sim/src/rng.rs"]
 #[allow(dead_code, reason = "the simulation uses the other streams and methods")]
 mod rng;
 

@@ -57,7 +57,7 @@ def own_console(dev):
 
 def routes(method, key_id):
     """Returns a path for each route of the console with this method."""
-    found = re.findall(rf"\({method}, \[(.*?)\]\)", (ROOT / "crates/ui/src/routes.rs").read_text())
+    found = re.findall(rf"\({method}, \[(.*?)\]\)", (ROOT / "crates/tools/ui/src/routes.rs").read_text())
     assert len(found) >= 6
     values = {"change": "disable"}
     parts = [re.findall(r'"([^"]+)"|(\w+)', route) for route in found]

@@ -1,4 +1,4 @@
-"""Many pods ask for sessions. `crates/state/tests/state/web_sessions.rs` tests their limits in simulated time."""
+"""Many pods ask for sessions. `crates/server/state/tests/state/web_sessions.rs` tests their limits in simulated time."""
 
 import json
 import os

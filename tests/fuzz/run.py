@@ -54,11 +54,12 @@ def build_commands(files: list[pathlib.Path]) -> list[list[str]]:
     """Selects exactly the executables of these files. Any other one lacks libFuzzer, and would not link."""
     groups = collections.defaultdict(set)
     for file in files:
-        crate, directory, first = file.parts[:3]
+        home = next(parent for parent in file.parents if (ROOT / "crates" / parent / "Cargo.toml").exists())
+        crate, directory, first = file.relative_to(home.parent).parts[:3]
         if directory == "tests":
             kind, option = "tests", f"--test={first.removesuffix('.rs')}"
         else:
-            kind = option = "--lib" if (ROOT / "crates" / crate / "src/lib.rs").exists() else "--bins"
+            kind = option = "--lib" if (ROOT / "crates" / home / "src/lib.rs").exists() else "--bins"
         groups[kind] |= {"--package=keyward" if crate == "keyward" else f"--package=keyward-{crate}", option}
     # With a target, Cargo does not pass RUSTFLAGS to build scripts and macros.
     options = ["--locked", "--no-run", "--profile=fuzz", "--target=host-tuple", f"--target-dir={WORK}"]

@@ -1,6 +1,6 @@
 """Writes docs/reference/limits.md: limits.template, with the values of the constants that it names.
 
-`{NAME}` is a constant of crates/model/src/limits.rs, and `{crate/file.rs:NAME}` one of another file. A unit may follow.
+`{NAME}` is a constant of crates/contract/model/src/limits.rs, and `{crate/file.rs:NAME}` one of another file. A unit may follow.
 """
 
 import pathlib
@@ -24,6 +24,7 @@ def with_unit(value: int, unit: str | None) -> str:
 def fill(found: re.Match[str]) -> str:
     file, name, unit = found[1] or MODEL, found[2], found[3]
     expression = sources.definition(file, name)
+    expression = re.sub(r"\b[A-Z]+_[A-Z_]+\b", lambda other: f"({sources.definition(file, other[0])})", expression)
     if unit == "page":
         return " | ".join(with_unit(int(size), None) for size in re.findall(r"(?:default|max): (\d+)", expression))
     return " to ".join(with_unit(sources.number(end), unit) for end in expression.split("..="))

@@ -67,5 +67,5 @@ def generate() -> dict[str, str]:
         blocks += [f"## {group['title']}", group["about"], rows]
     assert not left, f"add these metrics to one of the metric_groups of descriptions.toml: {left}"
     old = table(["old name", "current name"], [(f"`{old}`", f"`{new}`") for new, old in renamed.items()])
-    source = "crates/node/src/metric_help.rs and tests/manual/descriptions.toml"
+    source = "crates/server/node/src/metric_help.rs and tests/manual/descriptions.toml"
     return {"metrics.md": page("Metrics", source, *blocks, *failed_authentication(), "## Old names", OLD_NAMES, old)}

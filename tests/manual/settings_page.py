@@ -125,6 +125,8 @@ def default_of(setting: Setting, defaults: dict[str, Any]) -> str:
         return f"`{json.dumps(defaults[setting.name])}`"
     if setting.member.serde("skip_serializing_if") == ["is_zero"]:
         return "`0`"
+    if setting.member.serde("skip_serializing_if") == ["std::ops::Not::not"]:
+        return "`false`"
     if type_of(setting).startswith(("list", "table")):
         return "empty"
     assert setting.rust_type.startswith("Option<"), f"`config check` hides {setting.name}: add its section to CHANGED"
@@ -162,8 +164,8 @@ def keys(found: list[Section]) -> list[str]:
 
 
 def generate(binary: pathlib.Path) -> dict[str, str]:
-    node = list(sections(ROOT / "crates/node/src/config.rs", "Config"))
-    s3_server = list(sections(ROOT / "crates/s3/src/config.rs", "Config"))
+    node = list(sections(ROOT / "crates/server/node/src/config.rs", "Config"))
+    s3_server = list(sections(ROOT / "crates/tools/s3/src/config.rs", "Config"))
     top = "These settings stand before the first section:"
     blocks = ["This page lists every setting of [a node](#node) and of [the S3 server](#s3-server).", "## Node", NODE]
     for section in node:

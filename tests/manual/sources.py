@@ -12,9 +12,10 @@ DESCRIPTIONS = pathlib.Path(__file__).with_name("descriptions.toml")
 
 
 def rust(name: str) -> str:
-    """Returns a file without its tests. `model/limits.rs` is `crates/model/src/limits.rs`."""
+    """Returns a file without its tests. `model/limits.rs` is `crates/contract/model/src/limits.rs`."""
     crate, _, path = name.partition("/")
-    return (ROOT / "crates" / crate / "src" / path).read_text().partition("\n#[cfg(test)]\nmod tests {")[0]
+    (sources,) = [*ROOT.glob(f"crates/{crate}/src"), *ROOT.glob(f"crates/*/{crate}/src")]
+    return (sources / path).read_text().partition("\n#[cfg(test)]\nmod tests {")[0]
 
 
 def block(text: str, start: str) -> str:
@@ -41,7 +42,7 @@ def definition(file: str, name: str) -> str:
 def number(expression: str) -> int:
     """Evaluates arithmetic on literals. A duration is in seconds."""
     expression = expression.replace("Duration::from_secs", "")
-    assert re.fullmatch(r"[\d\s_()*+<-]+", expression), f"{expression!r} is more than arithmetic"
+    assert re.fullmatch(r"[\d\s_()*/+<-]+", expression), f"{expression!r} is more than arithmetic"
     return int(eval(expression.strip()))
 
 

@@ -89,7 +89,7 @@ async fn every_rpc_accepts_exactly_the_callers_that_it_declares() {
                 Access::Node => who == "node",
                 Access::LinkedRegion | Access::Invitation | Access::Nobody => false,
             };
-            // Policies decide only about valid requests. `crates/service/tests` sends these.
+            // Policies decide only about valid requests. `crates/server/service/tests` sends these.
             if rpc.service == "KeyService" && !expected && matches!(who, "admin" | "user") {
                 continue;
             }

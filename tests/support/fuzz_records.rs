@@ -4,7 +4,7 @@ use std::path::Path;
 
 /// Returns the name, the bytes and the key of each record in the files of this name.
 pub fn golden_records(file: &str) -> Vec<(String, Vec<u8>, Vec<u8>)> {
-    let formats = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/formats");
+    let formats = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/formats");
     let versions = (1..).map(|version| formats.join(format!("v{version}")));
     let files = versions.take_while(|version| version.exists()).map(|version| version.join(file));
     let text: String = files.filter_map(|file| std::fs::read_to_string(file).ok()).collect();

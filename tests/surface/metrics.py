@@ -8,11 +8,13 @@ from support import TIMEOUT_SECONDS, wait_until
 
 
 def entries(root: pathlib.Path, address: str) -> set[str]:
-    source = "".join(file.read_text() for file in root.glob("crates/*/src/**/*.rs"))
+    source = "".join(file.read_text() for file in root.glob("crates/**/src/**/*.rs"))
     found = set()
     for kind, name, labels in re.findall(r'metrics::(counter|gauge)!\(\s*"(\w+)"(\)|,\s*"[^;]*?\))', source):
         found |= {f"{name} {kind}", *(f"{name} label {label}" for label in re.findall(r'"(\w+)" =>', labels))}
-    described = re.findall(r'"((?:keyward|process)_\w+)",\s*"', (root / "crates/node/src/metric_help.rs").read_text())
+    described = re.findall(
+        r'"((?:keyward|process)_\w+)",\s*"', (root / "crates/server/node/src/metric_help.rs").read_text()
+    )
 
     def scrape_is_complete() -> bool:
         found.update(scrape(f"http://{address}/metrics"))

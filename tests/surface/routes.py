@@ -9,14 +9,16 @@ def entries(root: pathlib.Path) -> Iterator[str]:
     def find(file: str, pattern: str) -> list[tuple[str, ...]]:
         return re.findall(pattern, (root / "crates" / file).read_text())
 
-    for file in ["node/src/observe.rs", "node/src/health.rs"]:
+    for file in ["server/node/src/observe.rs", "server/node/src/health.rs"]:
         for path, method in find(file, r'\.route\(\s*"(.*?)",\s*(\w+)'):
             yield f"keyward {method.upper()} {path}"
-    for method, segments in find("ui/src/routes.rs", r"\((GET|POST), \[(.*?)\]\) =>"):
+    for method, segments in find("tools/ui/src/routes.rs", r"\((GET|POST), \[(.*?)\]\) =>"):
         names = [literal or "*" for literal, _ in re.findall(r'"(.*?)"|(\w+)', segments)]
         yield f"keyward ui {method} /{'/'.join(names)}"
-    for name, required, optional in find("api/src/actions.rs", r'action\("(.*?)",[^"]*"([^"]*)",\s*"([^"]*)"'):
+    for name, required, optional in find("contract/api/src/actions.rs", r'action\("(.*?)",[^"]*"([^"]*)",\s*"([^"]*)"'):
         yield f"keyward {name} needs [{' '.join(required.split())}]"
         yield from (f"keyward {name} {parameter}" for parameter in re.findall(r"\w+", f"{required} {optional}"))
-    for name, method, level, query in find("s3/src/operations.rs", r'line\("(\w+)",\s*"(\w+)",\s*(\w+),\s*"(.*?)"'):
+    for name, method, level, query in find(
+        "tools/s3/src/operations.rs", r'line\("(\w+)",\s*"(\w+)",\s*(\w+),\s*"(.*?)"'
+    ):
         yield f"keyward-s3 {method} {level}{query and '?'}{query} {name}"

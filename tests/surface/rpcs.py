@@ -18,7 +18,7 @@ def entries(root: pathlib.Path) -> Iterator[str]:
         subprocess.run([*protoc, *files], check=True)
         descriptors = FileDescriptorSet.FromString(output.read())
     # Nodes serve renamed RPCs under their old names too.
-    table = root / "crates/model/src/old_names.rs"
+    table = root / "crates/contract/model/src/old_names.rs"
     renamed = re.findall(r'\("(\w+)", "(\w+)"\)', table.read_text())
     for file in descriptors.file:
         yield from types(file.package, file.message_type, file.enum_type)

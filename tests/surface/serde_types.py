@@ -8,15 +8,15 @@ from collections.abc import Iterator
 from rust_source import Item, read
 
 SETTINGS = [
-    ("keyward.toml", "node/src/config.rs", "Config"),
-    ("keyward-s3.toml", "s3/src/config.rs", "Config"),
-    ("drill.toml", "drill/src/definition.rs", "Drill"),
+    ("keyward.toml", "server/node/src/config.rs", "Config"),
+    ("keyward-s3.toml", "tools/s3/src/config.rs", "Config"),
+    ("drill.toml", "lab/drill/src/definition.rs", "Drill"),
 ]
 # Which fields these reports show depends on what happens during a measurement.
 REPORTS = [
-    ("keyward bench", "load/src/report.rs", "Report", "BENCH"),
-    ("keyward bench --compare", "load/src/compare/mod.rs", "Comparison", None),
-    ("report.json", "drill/src/report.rs", "DrillReport", "DRILL"),
+    ("keyward bench", "tools/load/src/report.rs", "Report", "BENCH"),
+    ("keyward bench --compare", "tools/load/src/compare/mod.rs", "Comparison", None),
+    ("report.json", "lab/drill/src/report.rs", "DrillReport", "DRILL"),
 ]
 SCALARS = {"bool": "boolean", r"[uif](\d+|size)|NodeId": "number", r"\(.*": "array"}
 
@@ -28,7 +28,7 @@ def settings(root: pathlib.Path) -> Iterator[str]:
 
 def reports(root: pathlib.Path) -> Iterator[str]:
     """Includes the copies that `OldFields` adds."""
-    source = (root / "crates/terminal/src/old_fields.rs").read_text()
+    source = (root / "crates/support/terminal/src/old_fields.rs").read_text()
 
     def table(name: str) -> list[tuple[str, str]]:
         return re.findall(r'\("(.*?)", "(.*?)"\)', re.search(rf"(?s)const {name}:.*? = (.*?);", source)[1])
@@ -44,6 +44,12 @@ def reports(root: pathlib.Path) -> Iterator[str]:
         yield from (f"{title} {entry}" for entry in entries)
 
 
+def crate_directory(root: pathlib.Path, name: str) -> pathlib.Path:
+    """A crate is in a group, or directly in crates/."""
+    grouped = (manifest.parent for manifest in root.glob(f"crates/*/{name}/Cargo.toml"))
+    return next(grouped, root / "crates" / name)
+
+
 @functools.cache
 def definitions(crate: pathlib.Path) -> list[tuple[pathlib.Path, Item]]:
     items = [(file, item) for file in sorted(crate.glob("src/**/*.rs")) for item in read(file)]
@@ -52,8 +58,9 @@ def definitions(crate: pathlib.Path) -> list[tuple[pathlib.Path, Item]]:
 
 def find(root: pathlib.Path, user: pathlib.Path, name: str) -> tuple[pathlib.Path, Item | None]:
     """Looks for a type in the file that uses it, then in its crate, then in the crate from which it is imported."""
-    crates = [user.relative_to(root).parts[1], *re.findall(rf"use keyward_(\w+)::[^;]*\b{name}\b", user.read_text())]
-    all_types = [found for crate in crates for found in definitions(root / "crates" / crate)]
+    own = next(parent for parent in user.parents if (parent / "Cargo.toml").exists())
+    crates = [own.name, *re.findall(rf"use keyward_(\w+)::[^;]*\b{name}\b", user.read_text())]
+    all_types = [found for crate in crates for found in definitions(crate_directory(root, crate))]
     found = [(file, item) for file, item in all_types if re.search(rf"(struct|enum) {name}\b", item.head)]
     return min(found, key=lambda one: one[0] != user, default=(user, None))
 

@@ -31,7 +31,7 @@ if [ ! -d "$binaries" ]; then
         done
     } >>Cargo.toml
     set -- keyward
-    if [ -d crates/s3 ]; then set -- keyward keyward-s3; fi
+    if [ -d crates/s3 ] || [ -d crates/tools/s3 ]; then set -- keyward keyward-s3; fi
     for name; do
         ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR=$rocksdb \
             cargo build --quiet --locked --workspace --profile quick --target-dir ../target --bin "$name" 9>&-

@@ -13,7 +13,7 @@ REGION_ROW, SUM_ROW = b"\x06region", b"\x03sum\x08"
 
 
 def set_snapshot_schema(path: Path, schema: int) -> None:
-    """Changes the header and its digest (see `crates/snapshot/src/lib.rs`)."""
+    """Changes the header and its digest (see `crates/server/snapshot/src/lib.rs`)."""
     data = path.read_bytes()
     start = SNAPSHOT_HEADER_AT + 4
     end = start + int.from_bytes(data[SNAPSHOT_HEADER_AT:start])
@@ -49,7 +49,7 @@ def read_length(data: bytearray, at: int) -> tuple[int, int]:
 
 
 def row_hash(value: bytearray) -> int:
-    """Returns what the row adds to the sum (see `crates/raft/src/rocks/checksum.rs`)."""
+    """Returns what the row adds to the sum (see `crates/server/raft/src/rocks/checksum.rs`)."""
     name = b"".join(struct.pack("<Q", len(part)) + part for part in [b"meta", b"region"])
     return int.from_bytes(hashlib.sha256(name + value).digest()[:8], "little")
 

@@ -51,7 +51,7 @@ pub enum Command {
     Dev(DevCommand),
     // `key`, `cluster` and all other commands of the crate `commands`, each at the top level.
     #[command(flatten)]
-    Common(keyward_commands::Command),
+    Common(keyward_host::Command),
     /// Serve the web console on this machine, with your credentials
     Ui(keyward_ui::UiArgs),
     /// Rehearse a disaster, and measure its effect on every caller

@@ -77,7 +77,7 @@ fn start(cli: Cli) -> ExitCode {
     drop(rustls::crypto::ring::default_provider().install_default());
     let workers = match cli.command {
         // It only passes calls on. More threads would cost memory, and time to wake each other.
-        Command::Common(keyward_commands::Command::KubernetesPlugin(_)) => 1,
+        Command::Common(keyward_host::Command::KubernetesPlugin(_)) => 1,
         _ => std::thread::available_parallelism().map_or(2, usize::from),
     };
     let runtime =

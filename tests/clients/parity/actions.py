@@ -26,7 +26,7 @@ class Action(typing.NamedTuple):
 
 
 def declarations():
-    source = (ROOT / "crates/api/src/actions.rs").read_text()
+    source = (ROOT / "crates/contract/api/src/actions.rs").read_text()
     rows = re.findall(r'action\("(iam|sts):(\w+)",.*?"([\w ]*)",\s+"([\w ]*)"\),', source, re.DOTALL)
     assert len(rows) == len(re.findall(r'action\(\s*"(iam|sts):', source))
     return {name: Action(service, required.split(), optional.split()) for service, name, required, optional in rows}

@@ -3,7 +3,7 @@ import json
 
 from support import ROOT
 
-MODEL = json.loads((ROOT / "crates/api/aws/kms-2014-11-01.json").read_text())
+MODEL = json.loads((ROOT / "crates/contract/api/aws/kms-2014-11-01.json").read_text())
 OPERATIONS, SHAPES = MODEL["operations"], MODEL["shapes"]
 ENUMS = {name: shape["enum"] for name, shape in SHAPES.items() if "enum" in shape}
 

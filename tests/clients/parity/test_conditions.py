@@ -143,7 +143,7 @@ def evidence(clients):
 
 def test_the_lists_cover_every_action_and_every_key_of_keyward():
     assert sorted(TYPES_OF) == conditions.keyward_actions() and KEYS_OF.keys() <= TYPES_OF.keys()
-    source = (ROOT / "crates/policy/src/condition_key.rs").read_text()
+    source = (ROOT / "crates/contract/policy/src/condition_key.rs").read_text()
     known = {name + "NAME" * name.endswith((":", "/")) for name in re.findall(r'"(\w+:\w[\w:/]*)"', source)}
     assert known | set(conditions.CLAIMS) == ACTION_KEYS.keys() | CALLER_KEYS.keys()
 

@@ -1,6 +1,6 @@
 """Errors must not reveal why a cryptographic check has failed.
 
-These tests compare responses. crates/crypto/tests/algorithms/oracles.rs compares times.
+These tests compare responses. crates/contract/crypto/tests/algorithms/oracles.rs compares times.
 """
 from . import each, reference, samples
 from .client import altered

@@ -22,7 +22,7 @@ const FIRST: u8 = 3;
 
 const RECIPE: &str = "\
 The files of a Region version never change once it has landed. To change a format:
-  1. Add a Region version N (`RegionVersion` in crates/state).
+  1. Add a Region version N (`RegionVersion` in crates/contract/model).
   2. Declare a new field with `#[serde(with = \"codec::Since::<N>\")]`. Put a new variant at the
      end, and give it a field with `#[serde(with = \"codec::Requires::<N>\")]`. List a new table,
      row of `meta` or message in the crate's formats.rs, after `formats.since(N)`.
@@ -58,7 +58,7 @@ pub struct Formats {
 }
 
 impl Formats {
-    /// The types `of_state` are left to the files of `crates/state`.
+    /// The types `of_state` are left to the files of `crates/server/state`.
     pub fn new(family: &'static str, of_state: &'static [&'static str]) -> Self {
         Self { family, of_state, since: 1, roots: Vec::new() }
     }
@@ -93,8 +93,9 @@ impl Formats {
         let is_named = |root: &&Root| format!("{}/", root.name).starts_with(&format!("{name}/"));
         let since = self.roots.iter().filter(is_named).map(|root| root.since.max(FIRST)).min();
         let family = self.family;
-        since
-            .unwrap_or_else(|| panic!("{name} is not in crates/{family}/src/formats.rs.\n{RECIPE}"))
+        since.unwrap_or_else(|| {
+            panic!("{name} is not in crates/server/{family}/src/formats.rs.\n{RECIPE}")
+        })
     }
 
     /// Asserts that each constant of type `&[u8]` in `source` names a listed row of `table`.
@@ -135,7 +136,7 @@ impl Formats {
         let (of_state, _) = read("state", FIRST);
         for name in self.of_state {
             let is_frozen = of_state.keys().any(|other| other.split('.').next() == Some(name));
-            assert!(is_frozen, "the files of crates/state do not have {name}");
+            assert!(is_frozen, "the files of crates/server/state do not have {name}");
         }
         golden
     }
@@ -182,7 +183,7 @@ fn differences(frozen: &Layout, now: &Layout) -> Vec<String> {
 
 /// Cargo runs a test in the directory of its crate.
 fn path(family: &str, version: u8) -> PathBuf {
-    format!("../../tests/formats/v{version}/{family}.txt").into()
+    format!("../../../tests/formats/v{version}/{family}.txt").into()
 }
 
 /// Returns a file: the layout, and for each root the records that first use a line of it.

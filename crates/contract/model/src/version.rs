@@ -1,0 +1,101 @@
+//! Region versions: which formats the nodes of a Region may write
+//! (`docs/decisions/0022-region-versions.md`).
+
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::error::{ErrorCode, KmsError};
+
+/// The highest schema that a Region writes. Only an operator raises it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RegionVersion(u8);
+
+impl RegionVersion {
+    /// The version of Keyward 0.1.0. Data of schemas 1 and 2 has this version too.
+    pub const OLDEST: Self = Self(3);
+    /// Added certificate families, and versions of Regions and links.
+    pub const CERTIFICATE_FAMILIES: Self = Self(4);
+    /// Added what the guards of `docs/govern/threat-model.md` store.
+    pub const GUARDS: Self = Self(5);
+    /// Added the results of changes that an SDK may retry.
+    pub const SAFE_RETRIES: Self = Self(6);
+    /// Added recovery keys, and the identity that copies backups.
+    pub const RECOVERY_KEYS: Self = Self(7);
+    /// Added OpenID Connect providers, and sessions for their tokens.
+    pub const WEB_IDENTITY: Self = Self(8);
+    /// Added custom key stores, and roots in more kinds of device.
+    pub const KEY_STORES: Self = Self(9);
+    /// Added what a Region remembers about its histories, and the replacement of its secrets.
+    pub const HISTORIES: Self = Self(10);
+    /// Added the journal for continuous backups, the authors of changes, and the findings of nodes.
+    pub const JOURNAL: Self = Self(11);
+    /// Added retired nodes, the authors in backups, and the gaps of Region time that a deletion waits for.
+    pub const RETIREMENT: Self = Self(12);
+    /// The newest version that this build can run.
+    pub const NEWEST: Self = Self::RETIREMENT;
+
+    /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
+    /// [`Self::NEWEST`], because other nodes may have later binaries.
+    #[must_use]
+    pub const fn new(number: u8) -> Self {
+        if number < Self::OLDEST.0 { Self::OLDEST } else { Self(number) }
+    }
+
+    /// Returns the number, which is also that of the schema.
+    #[must_use]
+    pub const fn number(self) -> u8 {
+        self.0
+    }
+
+    /// Returns the version before this one.
+    #[must_use]
+    pub fn previous(self) -> Option<Self> {
+        (self > Self::OLDEST).then(|| Self(self.0 - 1))
+    }
+
+    /// Fails if `feature` needs a later version than this one.
+    pub fn require(self, needed: Self, feature: &str) -> Result<(), KmsError> {
+        if self >= needed {
+            return Ok(());
+        }
+        Err(KmsError::new(
+            ErrorCode::UnsupportedOperationException,
+            format!(
+                "{feature} needs Region version {needed}, and this Region has version {self}: \
+                 upgrade all nodes, then run `keyward cluster upgrade finalize`"
+            ),
+        ))
+    }
+}
+
+impl Default for RegionVersion {
+    fn default() -> Self {
+        Self::OLDEST
+    }
+}
+
+impl fmt::Display for RegionVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A record that names a version gets its schema. So a binary that cannot run a version rejects the
+/// log entry that sets it, and the Region's first row.
+impl Serialize for RegionVersion {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        crate::schema::require(self.0);
+        serializer.serialize_u8(self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for RegionVersion {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let version = Self(u8::deserialize(deserializer)?);
+        match (Self::OLDEST..=Self::NEWEST).contains(&version) {
+            true => Ok(version),
+            false => Err(serde::de::Error::custom("unknown Region version")),
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! `keyward backup list` and `keyward backup fetch`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args};
+use keyward_audit::SegmentCopy;
+use keyward_object_store::{Object, Store, file_failure};
+use keyward_terminal::output::{
+    Format, errln, objects, outln, print_fields, print_json, print_list,
+};
+use keyward_terminal::{AtomicFile, ConnectArgs, Failure};
+use serde_json::{Value, json};
+
+use super::chain::{Chain, Choice};
+use super::layout::{self, Manifest, StoredSnapshot, Trails};
+use super::{StoreArgs, format_time, parts};
+
+/// The options of `keyward backup fetch`.
+#[derive(Args)]
+#[command(group = ArgGroup::new("what").args(["snapshot", "audit"]).required(true).multiple(true))]
+pub struct FetchArgs {
+    /// Write the newest snapshot, with the changes that follow it, to this new file
+    #[arg(long, value_name = "FILE")]
+    snapshot: Option<PathBuf>,
+    /// Fetch this snapshot of `keyward backup list` instead of the newest
+    #[arg(long, requires = "snapshot")]
+    name: Option<String>,
+    /// Fetch the state at this time, such as 2026-11-25T12:00:00Z, without any later key or revocation
+    #[arg(long, value_name = "TIME", requires = "snapshot", value_parser = keyward_commands::usage::parse_time)]
+    at: Option<keyward_model::Timestamp>,
+    /// Write the audit trails to this directory, one directory for each node. Skips the files that it has
+    #[arg(long, value_name = "DIR")]
+    audit: Option<PathBuf>,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// All that a store has.
+pub struct Contents {
+    pub manifest: Option<Manifest>,
+    pub snapshots: Vec<StoredSnapshot>,
+    pub trails: Trails,
+}
+
+impl Contents {
+    /// A damaged manifest is only a warning, because it must not keep anybody from a snapshot.
+    pub async fn read(store: &Store) -> Result<Self, Failure> {
+        let snapshots = layout::snapshots(store).await?;
+        let manifest =
+            Manifest::read(store).await.inspect_err(|failure| errln!("warning: {failure}"));
+        let manifest = manifest.unwrap_or(None);
+        let trails = layout::trails(store, manifest.as_ref()).await?;
+        Ok(Self { manifest, snapshots, trails })
+    }
+}
+
+pub fn nothing_in(store: &Store, what: &str) -> Failure {
+    Failure::new(format!("{} has no {what}", store.url("")))
+        .next("pass --from what `keyward backup run` had as --to")
+}
+
+/// Prints a list of snapshots and one of trails, each with its columns.
+pub fn print_lists(
+    format: Format,
+    snapshots: (&[&str], &[Vec<Value>]),
+    trails: (&[&str], &[Vec<Value>]),
+) {
+    if format == Format::Json {
+        let [snapshots, trails] = [snapshots, trails].map(|(columns, rows)| objects(columns, rows));
+        return print_json(json!({"Snapshots": snapshots, "Trails": trails}));
+    }
+    print_list(format, "Snapshots", snapshots.0, snapshots.1);
+    outln!("");
+    print_list(format, "Trails", trails.0, trails.1);
+}
+
+pub async fn list(connect: &ConnectArgs, args: &StoreArgs) -> Result<(), Failure> {
+    let store = args.open(connect)?;
+    let contents = Contents::read(&store).await?;
+    let mut changes: Vec<(u64, i64)> =
+        contents.snapshots.iter().map(|it| (0, it.taken_ms)).collect();
+    parts::scan(&store, |part| {
+        let earlier = contents.snapshots.partition_point(|it| it.taken_ms <= part.taken_ms);
+        if let Some((count, last_ms)) = changes[..earlier].last_mut() {
+            (*count, *last_ms) = (*count + 1, part.taken_ms.max(*last_ms));
+        }
+    })
+    .await?;
+    let snapshots = contents.snapshots.iter().zip(changes).map(|(snapshot, (parts, last_ms))| {
+        vec![
+            json!(snapshot.name()),
+            json!(format_time(snapshot.taken_ms)),
+            json!(snapshot.object.bytes),
+            json!(parts),
+            json!(format_time(last_ms)),
+            json!(
+                contents
+                    .manifest
+                    .as_ref()
+                    .is_some_and(|it| it.kept.contains(&snapshot.object.name))
+            ),
+        ]
+    });
+    let trails = contents.trails.iter().map(|(name, files)| {
+        let copied = files.values().map(|file| file.modified.0).max().map(format_time);
+        let bytes: u64 = files.values().map(|file| file.bytes).sum();
+        vec![
+            json!(name.to_string()),
+            json!(name.node),
+            json!(files.len()),
+            json!(bytes),
+            json!(copied),
+        ]
+    });
+    print_lists(
+        connect.output,
+        (&["Name", "Taken", "Bytes", "Parts", "Until", "Kept"], &snapshots.collect::<Vec<_>>()),
+        (&["Name", "Node", "Files", "Bytes", "Copied"], &trails.collect::<Vec<_>>()),
+    );
+    Ok(())
+}
+
+pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failure> {
+    let (store, mut fields) = (args.store.open(connect)?, Vec::new());
+    if let Some(path) = &args.snapshot {
+        let chain =
+            Chain::find(&store, Choice { name: args.name.as_deref(), at: args.at }, path).await?;
+        let (header, snapshot) = (chain.write_whole(path).await?, &chain.snapshot);
+        let taken = format_time(snapshot.taken_ms);
+        fields.extend([
+            ("File", json!(path)),
+            ("Name", json!(snapshot.name())),
+            ("Taken", json!(taken)),
+            ("Reached", json!(format_time(header.taken_ms))),
+        ]);
+    }
+    if let Some(directory) = &args.audit {
+        let mut written = Vec::new();
+        for (name, files) in layout::trails(&store, None).await? {
+            let target = directory.join(name.to_string());
+            fetch_trail(&store, &files, &target).await?;
+            written.push(target);
+        }
+        if written.is_empty() {
+            return Err(nothing_in(&store, "audit trail"));
+        }
+        fields.push(("AuditDirectories", json!(written)));
+    }
+    print_fields(connect.output, &fields);
+    Ok(())
+}
+
+pub async fn fetch_trail(
+    store: &Store,
+    files: &BTreeMap<u64, Object>,
+    directory: &Path,
+) -> Result<(), Failure> {
+    std::fs::create_dir_all(directory).map_err(file_failure("create", directory))?;
+    for (first, object) in files {
+        let path = directory.join(SegmentCopy::name(*first));
+        if path.metadata().is_ok_and(|file| file.len() == object.bytes) {
+            continue;
+        }
+        let file = AtomicFile::with_mode(&path, 0o600).map_err(file_failure("write", &path))?;
+        store.download(&object.name, file.draft().0).await?;
+        file.commit().map_err(file_failure("write", &path))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,226 @@
+//! `keyward backup verify`.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use keyward_audit::{ChainHead, CommittedHeads, RealFiles, Verification};
+use keyward_commands::audit::remote::RegionHeads;
+use keyward_object_store::{Object, Store, file_failure};
+use keyward_snapshot::{Header, Trailer};
+use keyward_terminal::output::errln;
+use keyward_terminal::{ConnectArgs, Failure, pem};
+use serde_json::{Value, json};
+
+use super::chain::{Gaps, join};
+use super::contents::{Contents, fetch_trail, nothing_in, print_lists};
+use super::layout::{Manifest, TrailName, TrailRecord, newest_trail};
+use super::signed_heads::Witnesses;
+use super::{StoreArgs, format_time, parts, snapshots};
+
+/// The options of `keyward backup verify`.
+#[derive(Args)]
+pub struct VerifyArgs {
+    /// Of the snapshots, check only the newest
+    #[arg(long)]
+    newest: bool,
+    /// Also compare the audit trails with the heads that the Region has now
+    #[arg(long)]
+    online: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// The snapshots and trails that are not intact, and why.
+type Findings = Vec<String>;
+
+pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Failure> {
+    let store = args.store.open(connect)?;
+    let pinned = connect.ca.as_deref().map(pem::authorities).transpose()?;
+    let live = match args.online {
+        true => Some(RegionHeads::fetch(&connect.operator()?).await?),
+        false => None,
+    };
+    let Contents { manifest, snapshots, trails } = Contents::read(&store).await?;
+    if snapshots.is_empty() && trails.is_empty() {
+        return Err(nothing_in(&store, "backup"));
+    }
+    let mut findings = Findings::new();
+    findings.extend(manifest.is_none().then(|| "the store has no usable manifest".to_owned()));
+    findings.extend(snapshots.is_empty().then(|| "the store has no snapshot".to_owned()));
+    let authorities = Authorities { pinned, manifest: manifest.as_ref() };
+    let (mut snapshot_rows, mut trail_rows) = (Vec::new(), Vec::new());
+    let (parts, mut newest) = (parts::select(&store, |_| true).await?, None);
+    for (number, snapshot) in (1..).zip(&snapshots) {
+        let next_ms = snapshots.get(number).map(|next| next.taken_ms);
+        if next_ms.is_some() && args.newest {
+            continue;
+        }
+        let mut is_foreign = false;
+        let checked = snapshots::read(&store, snapshot).await?.and_then(|(header, trailer)| {
+            let signer = authorities.signer(&header, &trailer, next_ms.is_none());
+            is_foreign = signer.is_err() && trailer.verify_signature().is_ok();
+            Ok((signer?, header))
+        });
+        let (known, mut reached) = (findings.len(), None);
+        let checked =
+            checked.map_err(|why| findings.push(format!("{}: {why}", snapshot.name()))).ok();
+        if let Some((_, header)) = &checked {
+            let own = parts.iter().filter(|part| match next_ms {
+                Some(next_ms) => part.follows(header) && part.taken_ms < next_ms,
+                None => part.is_later_than(header),
+            });
+            let own: Vec<_> = own.cloned().collect();
+            let joined =
+                join(&store, header.clone(), &own, Gaps::Stop, &mut std::io::sink()).await?;
+            findings.extend(joined.gap.into_iter().chain(joined.replaced));
+            reached = Some(format_time(joined.header.taken_ms));
+        }
+        snapshot_rows.push(vec![
+            json!(snapshot.name()),
+            json!(if is_foreign { "unknown signer" } else { status(findings.len() == known) }),
+            json!(format_time(snapshot.taken_ms)),
+            json!(checked.as_ref().map(|(signer, _)| signer)),
+            json!(checked.as_ref().map(|(_, header)| header.has_recovery_key())),
+            json!(reached),
+        ]);
+        newest = checked.map(|(_, header)| header);
+    }
+    let witnesses = Witnesses(newest.as_ref());
+    findings.extend(
+        witnesses
+            .nodes()
+            .filter(|node| newest_trail(&trails, *node).is_none())
+            .map(|node| format!("the store has no audit trail of node {node}")),
+    );
+    for (name, files) in &trails {
+        let record = manifest.as_ref().and_then(|manifest| manifest.trails.get(&name.to_string()));
+        let is_newest = newest_trail(&trails, name.node) == Some(*name);
+        // The heads hold for every trail of the node. Otherwise an empty later one would hide a forgery.
+        let live = live.as_ref().and_then(|live| live.chains.get(&name.node));
+        let live = live.map(|heads| (heads, is_newest));
+        let record = record.cloned().unwrap_or_default();
+        let signed = Signed {
+            heads: witnesses.heads(name.node, &record, is_newest),
+            is_required: is_newest && witnesses.nodes().any(|node| node == name.node),
+        };
+        trail_rows.push(
+            verify_trail(&store, (*name, files), (record, signed), live, &mut findings).await?,
+        );
+    }
+    print_lists(
+        connect.output,
+        (&["Name", "Status", "Taken", "SignedBy", "RecoveryKey", "Reached"], &snapshot_rows),
+        (
+            &["Name", "Node", "Status", "First", "Last", "Unprotected", "NotCopied", "Unsigned"],
+            &trail_rows,
+        ),
+    );
+    if authorities.pinned.is_none() {
+        errln!("warning: without --ca, only the store says which authority is the Region's");
+    }
+    if findings.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(format!("the backups are not intact: {}", findings.join("; ")))
+        .next("see \"Verify\" in docs/operate/scheduled-backups.md"))
+}
+
+const fn status(is_intact: bool) -> &'static str {
+    if is_intact { "intact" } else { "broken" }
+}
+
+/// Who may have signed a snapshot.
+struct Authorities<'a> {
+    /// Those of `--ca`.
+    pinned: Option<Vec<Vec<u8>>>,
+    manifest: Option<&'a Manifest>,
+}
+
+impl Authorities<'_> {
+    /// Older snapshots can be from before the removal of a node, which replaces the authority.
+    fn signer(
+        &self,
+        header: &Header,
+        trailer: &Trailer,
+        is_newest: bool,
+    ) -> Result<&'static str, Failure> {
+        let has_signed =
+            |authority: &Vec<u8>| keyward_node::verify_signer(header, trailer, authority).is_ok();
+        let listed = self.manifest.iter().flat_map(|manifest| &manifest.authorities);
+        match &self.pinned {
+            Some(pinned) if pinned.iter().any(has_signed) => Ok("--ca"),
+            Some(_) if is_newest => Err(Failure::new(
+                "the authority of --ca (KEYWARD_CA) has not signed it. Removing a node replaces the \
+                 authority: get the current one with `keyward cluster ca --out FILE`",
+            )),
+            _ if listed.flat_map(hex::decode).any(|one| has_signed(&one)) => Ok("manifest"),
+            _ => Err(Failure::new("no known authority of the Region has signed it")),
+        }
+    }
+}
+
+/// The heads of a trail that the Region has signed.
+struct Signed {
+    heads: Vec<ChainHead>,
+    /// Whether the trail must reach one of them.
+    is_required: bool,
+}
+
+async fn verify_trail(
+    store: &Store,
+    (name, files): (TrailName, &BTreeMap<u64, Object>),
+    (record, signed): (TrailRecord, Signed),
+    live: Option<(&CommittedHeads, bool)>,
+    findings: &mut Findings,
+) -> Result<Vec<Value>, Failure> {
+    let (directory, _temporary) = match store.local_path(&name.folder()) {
+        Some(directory) if !files.is_empty() => (directory, None),
+        _ => {
+            let temporary =
+                tempfile::tempdir().map_err(file_failure("write to", &std::env::temp_dir()))?;
+            fetch_trail(store, files, temporary.path()).await?;
+            (temporary.path().to_owned(), Some(temporary))
+        }
+    };
+    let check = |heads: &CommittedHeads| {
+        Verification::new(heads).run(&RealFiles, &directory).map_err(Failure::from_error)
+    };
+    let (mut found, mut committed) = (check(&record.heads)?, record.committed);
+    let mut heads = signed.heads.clone();
+    committed = heads.iter().map(|head| head.sequence).fold(committed, u64::max);
+    if let Some((live, is_newest)) = live {
+        if is_newest {
+            committed = live.heads.iter().map(|head| head.sequence).fold(committed, u64::max);
+        }
+        heads.extend(&live.heads);
+    }
+    heads.retain(|head| head.sequence <= found.last.sequence);
+    if found.findings.is_empty() && (live.is_some() || !heads.is_empty()) {
+        heads.extend(record.heads.heads.iter().filter(|_| live.is_none()));
+        // Retention is the store's own matter, and was checked above.
+        found = check(&CommittedHeads { first: u64::MAX, heads })?;
+    }
+    let (start, last) = (found.start.unwrap_or_default().sequence, found.last.sequence);
+    let more = (found.findings.len() as u64 + found.omitted_findings).saturating_sub(1);
+    findings.extend(found.findings.first().map(|first| {
+        let file = first.file.strip_prefix(&directory).unwrap_or(&first.file).display();
+        let more = if more > 0 { format!(" (and {more} more)") } else { String::new() };
+        format!("{name}/{file}, record {}: {}{more}", first.sequence, first.problem)
+    }));
+    let sequences = signed.heads.iter().map(|head| head.sequence);
+    let signed_until = sequences.filter(|sequence| (start + 1..=last).contains(sequence)).max();
+    let is_unsigned = signed.is_required && signed_until.is_none() && found.findings.is_empty();
+    findings.extend(is_unsigned.then(|| format!("{name} reaches no head that the Region has signed: the chain was rewritten or cut, or no run has completed it")));
+    let is_intact = found.findings.is_empty() && !is_unsigned;
+    let unprotected = last.saturating_sub(found.covered.max(start)).max(found.unchained);
+    Ok(vec![
+        json!(name.to_string()),
+        json!(name.node),
+        json!(status(is_intact)),
+        json!(start + 1),
+        json!(last),
+        json!(is_intact.then_some(unprotected)),
+        json!(committed.saturating_sub(last)),
+        json!(is_intact.then(|| last.saturating_sub(signed_until.unwrap_or(start)))),
+    ])
+}

@@ -1,0 +1,259 @@
+//! `keyward break-glass`: emergency access that several people open together.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use clap::{Subcommand, value_parser};
+use keyward_commands::access::{Actions, Request, items, text};
+use keyward_model::AccountId;
+use keyward_terminal::output::{
+    Format, check_secret_output, errln, outln, print_done, print_json, print_list,
+};
+use keyward_terminal::{ConnectArgs, Failure, NewFile};
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use crate::shares;
+
+/// The file that marks shares whose seal the Region has not acknowledged. Only such shares are used
+/// again, so that a new seal never makes old shares valid.
+const PENDING_FILE: &str = "not-sealed-yet";
+
+/// The commands of `keyward break-glass`.
+#[derive(Subcommand)]
+pub enum BreakGlassCommand {
+    /// Name the keepers who can open break-glass together. Replaces the earlier seal (operators only)
+    #[command(after_help = "Example:
+  keyward break-glass seal --threshold 2 --keeper user/ada --keeper user/bob --keeper user/eve
+
+Each keeper needs a certificate of their own.
+
+--shares and --out seal with a secret instead, which is split into files. That is weaker, because you see all of them. Give
+each file to another person, and delete your copies. If the command fails or needs an approval, repeat it with the same
+options: it then uses the shares that it has written.")]
+    Seal {
+        /// A keeper: user/NAME of the account, or an ARN. Repeat it for each (2 to 16)
+        #[arg(long = "keeper", value_name = "PRINCIPAL", required_unless_present = "shares")]
+        keepers: Vec<String>,
+        /// Number of keepers or shares that open break-glass (at least 2)
+        #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(2..=16))]
+        threshold: u8,
+        /// Number of shares (2 to 16), in place of keepers
+        #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(2..=16))]
+        #[arg(requires = "out", conflicts_with = "keepers")]
+        shares: Option<u8>,
+        /// Directory for the files share-1, share-2 and so on
+        #[arg(long, value_name = "DIR", requires = "shares", conflicts_with = "keepers")]
+        out: Option<PathBuf>,
+        /// How long break-glass stays open, in seconds [default: 3600]
+        #[arg(long, value_name = "SECONDS")]
+        valid: Option<u32>,
+    },
+    /// Print an administrator's credentials for the AWS CLI, and raise the alarm. Works once for
+    /// each seal
+    #[command(after_help = "Examples:
+  keyward break-glass open --reason \"incident 42\" --cert ada.pem --key ada.key
+  keyward break-glass open shares/share-1 shares/share-3 shares/share-4 --reason \"incident 42\"
+
+Each keeper runs the first command, all within an hour. The last one that is needed gets the credentials.
+
+Calls with --cert. With --account, or without --cert, it calls with --operator-cert.")]
+    Open {
+        /// Files with one share each, if the seal has shares
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// Reason, for the audit trail
+        #[arg(long)]
+        reason: String,
+    },
+    /// End the emergency access and the credentials that it has created. Lists its changes
+    #[command(after_help = "Example:\n  keyward break-glass close")]
+    Close,
+    /// Show whether break-glass is sealed, open or used, who opened it, why, and what it changed
+    #[command(after_help = "Example:\n  keyward break-glass status")]
+    Status,
+}
+
+impl BreakGlassCommand {
+    pub(super) async fn run(
+        self,
+        connect: &ConnectArgs,
+        account: Option<AccountId>,
+    ) -> Result<(), Failure> {
+        let actions = match self {
+            Self::Open { .. } if account.is_none() && connect.cert.is_some() => {
+                Actions::as_principal(connect)?
+            }
+            _ => Actions::as_operator(connect, account)?,
+        };
+        match self {
+            Self::Seal { shares: Some(shares), out: Some(out), threshold, valid, .. } => {
+                let digest = prepare_shares(&out, shares, threshold)?;
+                let request = Request::new("SealBreakGlass")
+                    .with("SecretSha256", &digest)
+                    .optional("DurationSeconds", valid);
+                actions.call(request).await?;
+                let pending = out.join(PENDING_FILE);
+                fs::remove_file(&pending).map_err(|e| {
+                    Failure::new(format!("cannot delete {}: {e}", pending.display()))
+                        .next("break-glass is sealed: delete the file yourself")
+                })?;
+                let done = format!(
+                    "sealed: any {threshold} of the {shares} files in {} open break-glass. Give \
+                     each to another person, and delete your copies",
+                    out.display()
+                );
+                print_done(actions.format, &done);
+                warn_about_shares("break-glass");
+                Ok(())
+            }
+            Self::Seal { keepers, threshold, valid, .. } => {
+                let mut arns = Vec::new();
+                for keeper in &keepers {
+                    let (kind, name) = keeper.split_once('/').unwrap_or(("user", keeper));
+                    let is_arn = keeper.starts_with("arn:");
+                    arns.push(actions.arn(kind, if is_arn { keeper } else { name }).await?);
+                }
+                let request = Request::new("SealBreakGlass")
+                    .list("Keepers", &arns)
+                    .optional("Threshold", Some(threshold))
+                    .optional("DurationSeconds", valid);
+                let done = format!(
+                    "sealed: any {threshold} of the {} keepers open break-glass",
+                    arns.len()
+                );
+                actions.change(request, &done).await
+            }
+            Self::Open { files, reason } => open(&actions, &files, &reason).await,
+            Self::Close => {
+                let closed = actions.call(Request::new("CloseBreakGlass")).await?;
+                if actions.format == Format::Json {
+                    print_json(closed);
+                } else {
+                    outln!("closed. For the next emergency, run `keyward break-glass seal`");
+                    print_changes(&closed);
+                }
+                Ok(())
+            }
+            Self::Status => status(&actions).await,
+        }
+    }
+}
+
+async fn open(actions: &Actions, files: &[PathBuf], reason: &str) -> Result<(), Failure> {
+    let mut request = Request::new("OpenBreakGlass").with("Reason", reason);
+    if !files.is_empty() {
+        request = request.with("Secret", &shares::combine(files)?);
+    }
+    check_secret_output()?;
+    let response = actions.call(request).await?;
+    if response["Credentials"].is_object() {
+        let if_lost = "the credentials are lost: close break-glass, and seal it again";
+        return actions.print_session(&response, if_lost);
+    }
+    match actions.format {
+        Format::Json => print_json(response),
+        Format::Table => outln!(
+            "not open yet: {} of the keepers have asked, and {} separate people are needed. Keepers \
+             whose certificates one person could hold count once. Others must run `keyward break-glass open` before {}",
+            items(&response["Consents"]).len(),
+            response["Threshold"],
+            text(&response["ConsentExpiration"])
+        ),
+    }
+    Ok(())
+}
+
+async fn status(actions: &Actions) -> Result<(), Failure> {
+    let seals = actions.list(Request::new("ListBreakGlass"), "Accounts").await?;
+    if actions.format == Format::Json {
+        print_json(json!({"Accounts": seals}));
+    } else {
+        let columns = ["Account", "Status", "OpenedBy", "Reason", "Expiration", "Threshold"];
+        print_list(Format::Table, "Accounts", &columns, &rows(&seals, &columns));
+        for seal in items(&seals) {
+            for (member, title) in [("Keepers", "keepers"), ("Consents", "have asked to open it")] {
+                let names: Vec<_> = items(&seal[member]).iter().map(text).collect();
+                if !names.is_empty() {
+                    outln!("{} {title}: {}", text(&seal["Account"]), names.join(", "));
+                }
+            }
+            print_changes(seal);
+        }
+    }
+    for seal in items(&seals).iter().filter(|seal| seal["Status"] == "Sealed") {
+        let what = format!("break-glass of account {}", text(&seal["Account"]));
+        if items(&seal["Keepers"]).is_empty() {
+            warn_about_shares(&what);
+        } else if seal["HasEnoughKeepers"] == false {
+            errln!(
+                "warning: {what} cannot be opened: too few keepers are enabled and separate people. \
+                 Give each a certificate for a key of their own, or seal it again"
+            );
+        }
+    }
+    Ok(())
+}
+
+fn rows(objects: &Value, columns: &[&str]) -> Vec<Vec<Value>> {
+    let row = |object: &Value| columns.iter().map(|column| object[column].clone()).collect();
+    items(objects).iter().map(row).collect()
+}
+
+fn print_changes(opening: &Value) {
+    let columns = ["Time", "Caller", "Operation", "Resource", "Details"];
+    let rows = rows(&opening["Changes"], &columns);
+    if !rows.is_empty() {
+        outln!(
+            "\nChanges in {}. Its access keys end with break-glass; all else stays:",
+            text(&opening["Account"])
+        );
+        print_list(Format::Table, "Changes", &columns, &rows);
+    }
+    if let Some(more @ 1..) = opening["UnlistedChanges"].as_u64() {
+        outln!("and {more} more: see `keyward audit query`");
+    }
+}
+
+fn warn_about_shares(what: &str) {
+    errln!(
+        "warning: {what} opens with shares, and whoever sealed it has seen them all. Name keepers \
+         instead: keyward break-glass seal --threshold 2 --keeper user/NAME --keeper user/NAME"
+    );
+}
+
+/// Writes new shares, unless the directory has pending ones. Returns the digest of the secret that
+/// the files contain, in hex.
+fn prepare_shares(directory: &Path, count: u8, threshold: u8) -> Result<String, Failure> {
+    if threshold > count {
+        return Err(Failure::usage(format!("--threshold {threshold} exceeds --shares {count}")));
+    }
+    let paths: Vec<_> = (1..=count).map(|n| directory.join(format!("share-{n}"))).collect();
+    let pending = directory.join(PENDING_FILE);
+    let options = format!("--shares {count} --threshold {threshold}");
+    match fs::read_to_string(&pending) {
+        Ok(earlier) if earlier == options => {}
+        Ok(earlier) => {
+            return Err(Failure::usage(format!(
+                "{} has shares for {earlier}",
+                directory.display()
+            ))
+            .next("pass these options again, or choose another directory"));
+        }
+        Err(_) => {
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(directory)
+                .map_err(|e| Failure::new(format!("cannot create {}: {e}", directory.display())))?;
+            let files: Result<Vec<_>, _> =
+                paths.iter().map(|path| NewFile::open(path, 0o600)).collect();
+            for (file, share) in files?.into_iter().zip(shares::generate(count, threshold)?) {
+                file.write(&Zeroizing::new([share.expose().expose(), b"\n"].concat()))?;
+            }
+            NewFile::open(&pending, 0o600)?.write(options.as_bytes())?;
+        }
+    }
+    Ok(hex::encode(shares::sha256(shares::combine(&paths)?.as_bytes())))
+}

@@ -1,0 +1,278 @@
+//! `keyward root`: manages the root keys, for which the domain keys are sealed.
+
+use std::io::IsTerminal;
+
+use clap::Subcommand;
+use keyward_client::{Client, Retry};
+use keyward_hsm::Sharing;
+use keyward_input::{Input, Kind};
+use keyward_node::RootSpec;
+use keyward_proto::v1;
+use keyward_terminal::output::{
+    Format, check_secret_output, format_fields, outln, print_done, print_fields, print_list,
+    print_secret,
+};
+use keyward_terminal::prompt;
+use keyward_terminal::{ConnectArgs, Failure};
+use serde_json::{Value, json};
+
+use crate::root_probe::{ProbeArgs, probe};
+
+/// The commands of `keyward root`.
+#[derive(Subcommand)]
+pub enum RootCommand {
+    /// List the roots of every node, and their health
+    List,
+    /// List the roots, and fail if one is unavailable or lacks a copy of a domain key. For scripts
+    Status,
+    /// Say whether a PKCS#11 token on this host works as a root or for a custom key store, and how
+    /// fast it is. Changes nothing in the token
+    Probe(ProbeArgs),
+    /// Add a root to a node: open an existing one, or create it. Returns once every domain key is
+    /// sealed for it
+    #[command(after_help = "Examples:
+  keyward root add 2 file --path /etc/keyward/second.key
+  keyward root add 2 pkcs11 --module /usr/lib/softhsm/libsofthsm2.so --token-label keyward --key-label root-2 \\
+      --pin-file /etc/keyward/pin
+  keyward root add 2 tpm --path /etc/keyward/root.tpm
+  keyward root add 2 aws-kms --path /etc/keyward/root.kms --credentials-file /etc/keyward/root.credentials \\
+      --key-arn arn:aws:kms:us-east-1:111122223333:alias/keyward-root
+  keyward root add 2 shamir --path /etc/keyward/shares.root --needed 2 \\
+      --keeper arn:aws:iam::111122223333:user/ada --keeper arn:aws:iam::111122223333:user/max \\
+      --keeper arn:aws:iam::111122223333:user/lee
+
+Each keeper of a share is an operator, and is the only one who can take that share: keyward root take-share")]
+    Add {
+        /// Id of the node
+        node: u64,
+        #[command(subcommand)]
+        spec: RootSpec,
+    },
+    /// Remove a root from a node. The last root of a node cannot be removed
+    #[command(
+        after_help = "Example:\n  keyward root remove 2 file:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a"
+    )]
+    Remove {
+        /// Id of the node
+        node: u64,
+        /// Id of the root, from `keyward root list`
+        root: String,
+    },
+    /// Replace a root: add the new one, then remove the old one. For a Shamir root, use `add`, and
+    /// `remove` once all shares are taken
+    #[command(
+        after_help = "Example:\n  keyward root rotate 2 file:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a file \
+                      --path /etc/keyward/root-2027.key"
+    )]
+    Rotate {
+        /// Id of the node
+        node: u64,
+        /// Id of the old root, from `keyward root list`
+        root: String,
+        #[command(subcommand)]
+        spec: RootSpec,
+    },
+    /// Take your own share of a new Shamir root. It is shown only once
+    #[command(after_help = "Example:
+  keyward root take-share 2 shamir:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a
+
+The share belongs to the operator whose certificate is used (--operator-cert). `keyward root list` shows which shares
+were taken.")]
+    TakeShare {
+        /// Id of the node
+        node: u64,
+        /// Id of the root, from `keyward root list`
+        root: String,
+    },
+    /// Submit a share to unlock a Shamir root. The command prompts for the share, and does not show
+    /// it
+    #[command(after_help = "Example:\n  keyward root submit-share 2 \
+                            shamir:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a")]
+    #[command(alias = "give-share")]
+    SubmitShare {
+        /// Id of the node
+        node: u64,
+        /// Id of the root, from `keyward root list`
+        root: String,
+    },
+}
+
+async fn roots(client: &Client) -> Result<v1::ListRootsResponse, Failure> {
+    let request = v1::ListRootsRequest {};
+    Ok(client
+        .operator(Retry::Safe, request, |mut c, r| async move { c.list_roots(r).await })
+        .await?)
+}
+
+fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
+    let columns = ["Node", "Root", "Health", "Registered", "Copies", "Place", "Reason", "Shares"];
+    let share = |share: &v1::RootShare| match format {
+        Format::Table => json!(format!("{} ({})", share.keeper, share.state)),
+        Format::Json => json!({ "Keeper": share.keeper, "State": share.state }),
+    };
+    let rows: Vec<Vec<Value>> = listed
+        .roots
+        .iter()
+        .map(|root| {
+            vec![
+                json!(root.node_id),
+                json!(root.root_id),
+                json!(root.health),
+                json!(root.registered),
+                json!(format!("{}/{}", root.copies, root.domain_keys)),
+                json!(root.location),
+                json!(root.reason),
+                Value::Array(root.shares.iter().map(share).collect()),
+            ]
+        })
+        .collect();
+    print_list(format, "Roots", &columns, &rows);
+    if format == Format::Table && !listed.missing_nodes.is_empty() {
+        let nodes: Vec<String> = listed.missing_nodes.iter().map(ToString::to_string).collect();
+        outln!("\nno response from node {}", nodes.join(", "));
+    }
+    warn_of_cycle(listed);
+}
+
+fn warn_of_cycle(listed: &v1::ListRootsResponse) {
+    if !listed.cycle_warning.is_empty() {
+        keyward_terminal::output::errln!("warning: {}", listed.cycle_warning);
+    }
+}
+
+/// Adds a root to a node. All paths are those of the node.
+async fn add(client: &Client, node: u64, mut spec: RootSpec) -> Result<String, Failure> {
+    let keepers = match &mut spec {
+        RootSpec::Shamir(root) => {
+            root.shares = Some(u8::try_from(root.keepers.len()).unwrap_or(u8::MAX));
+            root.keepers.clone()
+        }
+        _ => Vec::new(),
+    };
+    let spec = toml::to_string(&spec).map_err(|e| Failure::new(e.to_string()))?;
+    let request = v1::AddRootRequest { node_id: node, spec, keepers };
+    let added = client
+        .operator(Retry::IfUnsent, request, |mut c, r| async move { c.add_root(r).await })
+        .await?;
+    Ok(added.root_id)
+}
+
+async fn remove(client: &Client, node: u64, root: String) -> Result<(), Failure> {
+    let request = v1::RemoveRootRequest { node_id: node, root_id: root };
+    client
+        .operator(Retry::IfUnsent, request, |mut c, r| async move { c.remove_root(r).await })
+        .await?;
+    // Only a removal can close a cycle. It has succeeded, even if this call fails.
+    if let Ok(listed) = roots(client).await {
+        warn_of_cycle(&listed);
+    }
+    Ok(())
+}
+
+pub async fn root(
+    connect: &ConnectArgs,
+    format: Format,
+    command: RootCommand,
+) -> Result<(), Failure> {
+    match command {
+        RootCommand::Probe(args) => probe(format, args).await?,
+        RootCommand::List => print_roots(format, &roots(&connect.operator()?).await?),
+        RootCommand::Status => {
+            let listed = roots(&connect.operator()?).await?;
+            print_roots(format, &listed);
+            // The health of a root is unknown until its first probe. That is no failure: each copy
+            // of a domain key was opened as soon as it was sealed for the new root.
+            let is_healthy = |root: &v1::Root| {
+                matches!(root.health.as_str(), "healthy" | "unknown")
+                    && root.registered
+                    && root.copies == root.domain_keys
+            };
+            if !listed.missing_nodes.is_empty() || !listed.roots.iter().all(is_healthy) {
+                return Err(Failure::new("not every root is healthy"));
+            }
+        }
+        RootCommand::Add { node, spec } => {
+            let shares = matches!(spec, RootSpec::Shamir(_));
+            let id = add(&connect.operator()?, node, spec).await?;
+            print_fields(format, &[("NodeId", json!(node)), ("RootId", json!(id))]);
+            if shares && format == Format::Table {
+                outln!(
+                    "\nNow each keeper must take a share, with the keeper's own certificate: \
+                     keyward root take-share {node} {id}\nUntil then, the share is only in the \
+                     memory of node {node}, and a restart loses it. `keyward root list` shows \
+                     which shares were taken."
+                );
+            }
+        }
+        RootCommand::Remove { node, root } => {
+            remove(&connect.operator()?, node, root).await?;
+            print_done(format, "removed; its key file or token stays, but is not used any more");
+        }
+        RootCommand::Rotate { node, root, spec } => {
+            let client = &connect.operator()?;
+            let id = add(client, node, spec).await?;
+            remove(client, node, root.clone()).await.map_err(|failure| {
+                failure.next(format!(
+                    "{id} was added, but the old one was not removed: keyward root remove {node} \
+                     {root}"
+                ))
+            })?;
+            print_fields(
+                format,
+                &[("NodeId", json!(node)), ("RootId", json!(id)), ("Removed", json!(root))],
+            );
+        }
+        RootCommand::TakeShare { node, root } => {
+            let client = connect.operator()?;
+            check_secret_output()?;
+            let request = v1::TakeShareRequest { node_id: node, root_id: root };
+            let share = client
+                .operator(Retry::IfUnsent, request, |mut c, r| async move { c.take_share(r).await })
+                .await?;
+            let fields = [
+                ("Share", json!(share.share)),
+                ("Number", json!(share.index)),
+                ("Left", json!(share.left)),
+            ];
+            print_secret(
+                &format_fields(format, &fields),
+                "the share is lost, because it is handed out only once. If the other shares do not \
+                 suffice (`keyward root list`), remove this root and add another one",
+            )?;
+        }
+        RootCommand::SubmitShare { node, root } => {
+            let client = connect.operator()?;
+            let sharing = Sharing::new().map_err(Failure::from_error)?;
+            let input = match std::io::stdin().is_terminal() {
+                true => prompt::paste("Share", &|input| sharing.find(input).is_ok())?,
+                false => Input::argument("-", Kind::TOKEN)?,
+            };
+            // Without a share the node is still asked, since the root may need none.
+            let found = sharing.find(&input);
+            let share = found.as_ref().map(|share| String::from_utf8_lossy(share.expose()));
+            let share = share.unwrap_or_default().into_owned();
+            let request = v1::SubmitShareRequest { node_id: node, root_id: root, share };
+            let progress =
+                client
+                    .operator(Retry::IfUnsent, request, |mut c, r| async move {
+                        c.submit_share(r).await
+                    })
+                    .await
+                    .map_err(|error| match found {
+                        Err(why) if error.message.contains("invalid share") => {
+                            Failure::from(error).with_message_of(&why)
+                        }
+                        _ => error.into(),
+                    })?;
+            if progress.given >= progress.needed {
+                print_done(format, "the root is open");
+            } else {
+                print_done(
+                    format,
+                    &format!("{} of {} shares were submitted", progress.given, progress.needed),
+                );
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,16 @@
+//! Tests of the HSM that can share a process.
+
+#![allow(clippy::unwrap_used, reason = "helpers of a test")]
+
+#[path = "../common/mod.rs"]
+mod common;
+#[path = "../../../../../tests/support/fuzz.rs"]
+mod fuzz;
+#[path = "../../../../../tests/support/timing.rs"]
+mod timing;
+
+mod ciphertext;
+mod hierarchy;
+mod types;
+mod vectors;
+mod watch;

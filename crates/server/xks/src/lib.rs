@@ -1,0 +1,24 @@
+//! Version 1 of AWS's XKS proxy API, through which a node uses keys in an external key manager.
+//!
+//! **Invariants:** the client opens no connection itself: the node's [`Dialer`] decides which
+//! addresses it reaches. It follows no redirect, and no error quotes a response.
+//!
+//! # Files
+//! * `client.rs` builds and signs requests, to the place that `target.rs` has checked.
+//! * `pool.rs` keeps the connections, and `response.rs` checks what arrives.
+//! * `rehearsal.rs` is a proxy for drills.
+
+mod client;
+#[cfg(test)]
+#[path = "../../../../tests/support/fuzz.rs"]
+mod fuzz;
+mod pool;
+pub mod rehearsal;
+mod response;
+mod target;
+#[cfg(test)]
+mod tests;
+
+pub use client::ProxyClient;
+pub use pool::Dialer;
+pub use target::Endpoint;

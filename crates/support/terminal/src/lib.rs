@@ -1,0 +1,35 @@
+//! What the commands of `keyward` share: how they connect to a Region, what they print, how they
+//! fail, and how they write files.
+//!
+//! # Files
+//! * `connect.rs`: the options that connect a command to a Region. `session.rs`: those for a
+//!   caller without a certificate. `aws_credentials.rs` reads an access key.
+//! * `output.rs`: all output, as tables or JSON. `failure.rs` has the errors of commands.
+//! * `new_file.rs` and `atomic_file.rs`: files for results, and files that are replaced in one
+//!   step.
+
+// All output goes through `output.rs`, which reports write errors and escapes control characters.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+mod atomic_file;
+mod aws_credentials;
+mod config_file;
+mod connect;
+mod failure;
+mod new_file;
+mod old_fields;
+pub mod output;
+pub mod pem;
+mod progress;
+pub mod prompt;
+mod session;
+
+pub use atomic_file::{AtomicFile, replace_file};
+pub use aws_credentials::aws_credentials;
+pub use config_file::{ConfigFile, DEFAULT_CONFIG_FILE};
+pub use connect::ConnectArgs;
+pub use failure::{Exit, Failure};
+pub use new_file::NewFile;
+pub use old_fields::OldFields;
+pub use progress::{progress, with_spinner};
+pub use session::{SessionArgs, has_option};

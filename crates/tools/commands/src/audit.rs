@@ -1,0 +1,307 @@
+//! `keyward audit`: searches, verifies and exports audit trails.
+
+mod cloudtrail;
+pub mod coverage;
+mod export;
+mod prune;
+mod query;
+pub mod remote;
+mod signing;
+mod verify;
+mod verify_export;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use keyward_audit::{
+    CallOutcome, Filter, ReadError, RealFiles, RecordedToken, TokenFilter, cloudtrail_events,
+    compatible_events, follow,
+};
+use keyward_env::{Env, RealEnv};
+use keyward_model::{KeyId, Timestamp};
+use keyward_terminal::ConfigFile;
+use keyward_terminal::output::{Format, errln, print_line};
+use keyward_terminal::{ConnectArgs, Failure};
+use serde_json::Value;
+
+use crate::LocalNode;
+use crate::access::parse_issuer;
+use crate::usage::parse_time;
+
+pub use verify::{NodeResult, not_verified, uncommitted};
+
+/// The interval between checks for new records.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The commands of `keyward audit`.
+#[derive(Subcommand)]
+pub enum AuditCommand {
+    /// Print the new records of this machine's node as they are written
+    #[command(
+        after_help = "Example:\n  keyward audit tail --directory /var/lib/keyward/audit --error \
+                      AccessDenied"
+    )]
+    Tail {
+        #[command(flatten)]
+        location: TrailLocation,
+        #[command(flatten)]
+        matching: RecordFilter,
+    },
+    /// Search the audit trails of all nodes (operators only), or local files
+    #[command(after_help = "Examples:
+  keyward audit query --key-id 1234abcd-12ab-34cd-56ef-1234567890ab --newest --limit 20
+  keyward audit query --since 2026-11-01T00:00:00Z --outcome denied
+  keyward audit query --subject system:serviceaccount:shop:orders
+  keyward audit query --directory /var/lib/keyward/audit --event ScheduleKeyDeletion")]
+    Query(query::QueryArgs),
+    /// Check that no record was changed or removed
+    #[command(after_help = "Examples:
+  keyward audit verify
+  keyward audit verify --directory copy --node 2 --heads heads.json --public-key audit.pub
+  keyward audit verify --export november --public-key audit.pub")]
+    Verify(verify::VerifyArgs),
+    /// Save and sign the committed chain heads, to verify files offline (operators only)
+    #[command(
+        after_help = "Example:\n  keyward audit heads --out heads.json --signing-key audit.key"
+    )]
+    Heads(verify::HeadsArgs),
+    /// Write verified records as CloudTrail's log files and signed digests (operators only)
+    #[command(after_help = "Example:
+  keyward audit export --out november --signing-key audit.key --since 2026-11-01 --until 2026-12-01
+  keyward audit export --out node-2 --signing-key audit.key --directory copy")]
+    Export(export::ExportArgs),
+    /// Remove the oldest records of the nodes whose disks are nearly full (operators only)
+    #[command(after_help = "Example:\n  keyward audit prune --keep-days 1")]
+    Prune(prune::PruneArgs),
+}
+
+/// The times of the selected records.
+#[derive(Args)]
+pub struct TimeRange {
+    /// Only records since this date or time (RFC 3339)
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<Timestamp>,
+    /// Only records before this date or time (RFC 3339)
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<Timestamp>,
+}
+
+impl TimeRange {
+    fn restrict(&self, filter: Filter) -> Result<Filter, Failure> {
+        if self.since.zip(self.until).is_some_and(|(since, until)| since >= until) {
+            return Err(Failure::usage("--since must be earlier than --until"));
+        }
+        Ok(Filter { since: self.since, until: self.until, ..filter })
+    }
+}
+
+/// The location of the audit trail.
+#[derive(Args)]
+pub struct TrailLocation {
+    /// Directory of the audit trail [default: as in the node's configuration]
+    #[arg(long, alias = "folder", value_name = "DIR")]
+    directory: Option<PathBuf>,
+    #[command(flatten)]
+    node: ConfigFile,
+}
+
+/// The records to print.
+#[derive(Args)]
+pub struct RecordFilter {
+    /// Only calls of this principal
+    #[arg(long, value_name = "ARN")]
+    principal: Option<String>,
+    /// Only calls of web identities of this issuer, and of their sessions
+    #[arg(long, value_name = "URL", value_parser = parse_issuer)]
+    issuer: Option<String>,
+    /// Only calls of web identities with this subject, and of their sessions
+    #[arg(long)]
+    subject: Option<String>,
+    /// Only calls on this key: its id or ARN
+    #[arg(long, value_parser = parse_key)]
+    key_id: Option<String>,
+    /// Only calls of this operation, such as Decrypt or s3:GetObject
+    #[arg(long, value_name = "OPERATION")]
+    event: Option<String>,
+    /// Only calls that were rejected with this error, such as AccessDenied
+    #[arg(long)]
+    error: Option<String>,
+    /// Only calls with this outcome: success, failure (any error) or denied
+    #[arg(long)]
+    outcome: Option<CallOutcome>,
+    /// Print JSON in exactly CloudTrail's shape, as in exports
+    #[arg(long)]
+    cloudtrail: bool,
+}
+
+/// Reads a date, or a time of RFC 3339.
+pub fn parse_date_or_time(text: &str) -> Result<Timestamp, &'static str> {
+    parse_time(text)
+}
+
+/// Returns an operation's name in records. Policies name it with its service.
+pub fn event_name(operation: &str) -> &str {
+    match operation.split_once(':') {
+        Some((service, name))
+            if matches!(&*service.to_lowercase(), "kms" | "iam" | "sts" | "keyward") =>
+        {
+            name
+        }
+        _ => operation,
+    }
+}
+
+/// Returns a record's operation and its resource. For a service's request, they are the service's.
+pub fn operation_of(record: &Value) -> (Option<&str>, Option<&str>) {
+    let text = |pointer: &str| record.pointer(pointer).and_then(Value::as_str);
+    match (text("/eventName"), text("/requestParameters/actionName")) {
+        (Some("AuthorizeRequest"), action @ Some(_)) => {
+            (action, text("/requestParameters/resources.member.1"))
+        }
+        (name, _) => (name, text("/resources/0/ARN")),
+    }
+}
+
+/// Checks a key's id or ARN.
+pub fn parse_key(text: &str) -> Result<String, &'static str> {
+    if text.contains("alias/") {
+        return Err("cannot search by alias: pass the key id from `keyward alias list`");
+    }
+    // A mistyped id would match no record, and so make the key look unused.
+    let id = text.rsplit_once(":key/").map_or(text, |(_, id)| id);
+    match id.parse::<KeyId>() {
+        Ok(parsed) if parsed.to_string() == id => Ok(text.to_owned()),
+        _ => Err("expected a key id in lower case, or a key ARN"),
+    }
+}
+
+/// Formats seconds since 1970 as RFC 3339.
+fn format_time(seconds: i64) -> String {
+    keyward_terminal::output::date(Some(&prost_types::Timestamp { seconds, nanos: 0 }))
+}
+
+fn configured_directory(node: &dyn LocalNode, config: &Path) -> Result<PathBuf, Failure> {
+    let fix = "pass --directory, or --config with the node's configuration";
+    Ok(node.settings(config).map_err(|failure| failure.next(fix))?.audit_directory)
+}
+
+impl RecordFilter {
+    fn printer(&self, format: Format) -> Printer {
+        let format = if self.cloudtrail { Format::Json } else { format };
+        let names_caller =
+            self.principal.is_some() || self.issuer.is_some() || self.subject.is_some();
+        Printer { format, is_exact: self.cloudtrail, has_owners: !names_caller }
+    }
+
+    fn filter(self) -> Filter {
+        if self.principal.as_ref().is_some_and(|principal| !principal.starts_with("arn:")) {
+            errln!(
+                "warning: --principal needs a whole ARN, such as arn:aws:iam::111122223333:user/dev"
+            );
+        }
+        let name = self.event.map(|event| event_name(&event).to_owned());
+        Filter {
+            principal: self.principal,
+            key: self.key_id,
+            name,
+            error: self.error,
+            outcome: self.outcome,
+            token: TokenFilter { issuer: self.issuer, subject: self.subject },
+            ..Filter::default()
+        }
+    }
+}
+
+/// How records are printed.
+struct Printer {
+    format: Format,
+    is_exact: bool,
+    /// Whether the events for the owners of keys and roles match. They name no principal.
+    has_owners: bool,
+}
+
+impl Printer {
+    /// Prints at most `limit` lines for a record, and returns their number.
+    fn print(&self, line: &str, limit: usize) -> usize {
+        if self.format == Format::Table {
+            print_row(line);
+            return 1;
+        }
+        let mut events =
+            if self.is_exact { cloudtrail_events(line) } else { compatible_events(line) };
+        events.truncate(if self.has_owners { limit } else { 1 });
+        if events.is_empty() {
+            print_line(line);
+        }
+        events.iter().for_each(|event| print_line(&event.to_string()));
+        events.len().max(1)
+    }
+}
+
+/// Prints a record on one line: when, what, who, on which key, and the outcome.
+fn print_row(line: &str) {
+    let record: Value = serde_json::from_str(line).unwrap_or_default();
+    let text = |pointer: &str| record.pointer(pointer).and_then(Value::as_str).unwrap_or("-");
+    let outcome = match record.get("errorCode").and_then(Value::as_str) {
+        Some(code) => format!("{code}: {}", text("/errorMessage")),
+        None => "ok".to_owned(),
+    };
+    let identity = &record["userIdentity"];
+    let caller = identity["arn"].as_str().or(identity["invokedBy"].as_str());
+    // The quotes keep a subject from posing as further columns.
+    let token = RecordedToken::of(identity)
+        .map(|RecordedToken { issuer, subject, .. }| format!("{subject:?} of https://{issuer}"));
+    let who = match (caller, token) {
+        (Some(caller), Some(token)) => format!("{caller} ({token})"),
+        (Some(caller), None) => caller.to_owned(),
+        (None, token) => token.unwrap_or_else(|| "unknown".to_owned()),
+    };
+    let (name, resource) = operation_of(&record);
+    let (name, resource) = (name.unwrap_or("-"), resource.unwrap_or("-"));
+    let line = format!("{}  {name:<22}  {who}  {resource}  {outcome}", text("/eventTime"));
+    print_one_line(&line);
+}
+
+/// Prints a text with parts from a caller or a file name, which must not fake further lines.
+fn print_one_line(text: &str) {
+    print_line(&text.replace(char::is_control, " "));
+}
+
+pub async fn audit(
+    connect: &ConnectArgs,
+    node: &dyn LocalNode,
+    command: AuditCommand,
+) -> Result<(), Failure> {
+    match command {
+        AuditCommand::Query(args) => query::query(connect, node, args).await,
+        AuditCommand::Verify(args) => verify::verify(connect, args).await,
+        AuditCommand::Heads(args) => verify::save_heads(connect, args).await,
+        AuditCommand::Prune(args) => prune::prune(connect, args).await,
+        AuditCommand::Export(args) => export::export(connect, args).await,
+        AuditCommand::Tail { location, matching } => {
+            let directory = match location.directory {
+                Some(directory) => directory,
+                None => configured_directory(node, &location.node.config)?,
+            };
+            let printer = matching.printer(connect.output);
+            let mut following = follow(Arc::new(RealFiles), &directory, matching.filter(), None)
+                .map_err(Failure::from_error)?;
+            errln!(
+                "note: these are the new records in {}. For earlier ones and other nodes, use \
+                 `keyward audit query`",
+                directory.display()
+            );
+            loop {
+                match following.poll_next() {
+                    Ok(Some(entry)) => drop(printer.print(&entry.line, usize::MAX)),
+                    Ok(None) => RealEnv.sleep(POLL_INTERVAL).await,
+                    // Reading continues after the damaged part.
+                    Err(error @ ReadError::Damaged(_)) => errln!("warning: {error}"),
+                    Err(error) => return Err(Failure::from_error(error)),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Judges the status of a cluster: `keyward cluster status --check`.
+
+use keyward_client::{CallError, Client, Retry};
+use keyward_env::{Env, RealEnv};
+use keyward_model::limits::CLOCK_OFFSET_WARNING_MS;
+use keyward_proto::v1;
+use keyward_terminal::{ConnectArgs, Exit, Failure};
+
+/// How long the check waits for a second opinion.
+const OTHERS_TIMEOUT_SECONDS: u64 = 2;
+/// A minute less than the difference at which nodes reject signatures.
+const CALLER_SKEW_MINUTES: i64 = 4;
+
+/// How well a Region works, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Health {
+    Healthy,
+    /// The Region serves calls, but something has failed.
+    Degraded,
+    NotServing,
+}
+
+impl Health {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::NotServing => "not serving",
+        }
+    }
+}
+
+/// The health of a Region, as the node that reported the status sees it.
+#[derive(Debug)]
+pub struct Verdict {
+    pub health: Health,
+    /// What is wrong. Empty if the Region is healthy.
+    pub reasons: Vec<String>,
+}
+
+impl Verdict {
+    /// Fails unless the Region is healthy.
+    pub fn into_result(self) -> Result<(), Failure> {
+        let exit = match self.health {
+            Health::Healthy => return Ok(()),
+            Health::Degraded => Exit::Degraded,
+            Health::NotServing => Exit::NotServing,
+        };
+        let message = format!("the Region is {}: {}", self.health.name(), self.reasons.join("; "));
+        Err(Failure::new(message).with_exit(exit).next("read the logs of these nodes"))
+    }
+}
+
+/// Like [`judge`], and also compares the Region's time with this machine's clock. If the clocks of all
+/// nodes are wrong, only an outsider can tell.
+pub fn judge_from_here(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verdict {
+    let mut verdict = judge(status, voters_expected);
+    let here = RealEnv.wall_now_ms().saturating_add(status.clock_offset_ms) / 1000;
+    let lead_minutes = status.time.map_or(0, |time| time.seconds.saturating_sub(here) / 60);
+    if lead_minutes.abs() >= CALLER_SKEW_MINUTES {
+        let side = if lead_minutes > 0 { "ahead of" } else { "behind" };
+        verdict.health = verdict.health.max(Health::Degraded);
+        verdict.reasons.push(format!(
+            "its time is {} min {side} this machine's clock, and SDKs fail from 5 min on: correct the clocks that are wrong",
+            lead_minutes.abs()
+        ));
+    }
+    verdict
+}
+
+/// Judges what the nodes report.
+pub fn judge(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verdict {
+    let voters = || status.nodes.iter().filter(|node| node.role == "voter");
+    let (count, up) = (voters().count(), voters().filter(|node| node.reachable).count());
+    let has_majority = up > count / 2;
+    let mut reasons = Vec::new();
+    if !has_majority {
+        reasons.push(format!("only {up} of {count} voters respond, which is no majority"));
+    } else if status.leader_id.is_none() {
+        reasons.push("there is no leader".to_owned());
+    }
+    if count < voters_expected {
+        reasons.push(format!("it has {count} voters instead of {voters_expected}"));
+    }
+    if status.voters_change {
+        reasons.push("a change of the voters is not finished".to_owned());
+    }
+    for node in &status.nodes {
+        let id = node.node_id;
+        reasons.extend(outage(node).map(|why| format!("node {id} {why}")));
+        reasons.extend(
+            node.failing_root_ids.iter().map(|root| format!("root {root} of node {id} fails")),
+        );
+        if let Some(ms) =
+            node.clock_off_ms.filter(|ms| ms.saturating_abs() > CLOCK_OFFSET_WARNING_MS)
+        {
+            reasons.push(format!("the clock of node {id} is off by {} s", ms / 1000));
+        }
+    }
+    let mut findings = std::collections::BTreeMap::<&str, Vec<String>>::new();
+    for node in &status.nodes {
+        for finding in node.findings.iter().filter(|it| node.outage.as_ref() != Some(&it.text)) {
+            findings.entry(&finding.text).or_default().push(format!("node {}", node.node_id));
+        }
+    }
+    reasons.extend(findings.iter().map(|(text, nodes)| format!("{}: {text}", nodes.join(", "))));
+    let health = if !has_majority || status.nodes.iter().all(|node| outage(node).is_some()) {
+        Health::NotServing
+    } else if reasons.is_empty() {
+        Health::Healthy
+    } else {
+        Health::Degraded
+    };
+    Verdict { health, reasons }
+}
+
+/// Returns why a node serves no calls.
+pub fn outage(node: &v1::NodeStatus) -> Option<String> {
+    if !node.reachable {
+        Some(format!("does not respond at {}", node.address))
+    } else if let Some(why) = &node.outage {
+        Some(format!("serves no calls: {why}"))
+    } else {
+        (node.lease == "none").then(|| "has no serving lease".to_owned())
+    }
+}
+
+/// Asks for the status of the cluster.
+pub async fn fetch_status(client: &Client) -> Result<v1::ClusterStatusResponse, CallError> {
+    let request = v1::ClusterStatusRequest {};
+    client.operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await }).await
+}
+
+/// Returns the status to judge. A node that is cut off sees no majority, although the others may
+/// serve. So before the verdict is "not serving", each endpoint is asked.
+pub async fn status_to_judge(connect: &ConnectArgs) -> Result<v1::ClusterStatusResponse, Failure> {
+    let serves = |status: &v1::ClusterStatusResponse| judge(status, 0).health != Health::NotServing;
+    let first = fetch_status(&connect.operator()?).await.map_err(without_status)?;
+    if serves(&first) || first.nodes.iter().all(|node| node.reachable) {
+        return Ok(first);
+    }
+    let others = connect.endpoint.iter().map(|endpoint| async {
+        let one = ConnectArgs {
+            endpoint: vec![endpoint.clone()],
+            timeout: OTHERS_TIMEOUT_SECONDS,
+            ..connect.clone()
+        };
+        fetch_status(&one.operator().ok()?).await.ok()
+    });
+    let mut others = futures_util::future::join_all(others).await.into_iter().flatten();
+    // Whoever calls it healthy does not know the first node, and is a restored copy.
+    let is_degraded = |it: &v1::ClusterStatusResponse| {
+        it.region_id == first.region_id && judge(it, 0).health == Health::Degraded
+    };
+    Ok(others.find(is_degraded).unwrap_or(first))
+}
+
+/// Returns the failure of a check that got no status. If no node responds, none serves this caller.
+fn without_status(error: CallError) -> Failure {
+    let is_unavailable = (error.retryable || error.outcome_unknown)
+        && matches!(error.code.as_deref(), None | Some("DependencyTimeoutException"));
+    match is_unavailable {
+        true => Failure::from(error).about("no node reports a status").with_exit(Exit::NotServing),
+        false => error.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Judges three voters and a learner, after a change.
+    fn judged(change: impl FnOnce(&mut v1::ClusterStatusResponse)) -> (Health, String) {
+        let node = |node_id| v1::NodeStatus {
+            node_id,
+            address: format!("kms-{node_id}:7100"),
+            role: if node_id < 4 { "voter" } else { "learner" }.to_owned(),
+            reachable: true,
+            lease: "follower".to_owned(),
+            clock_off_ms: Some(-CLOCK_OFFSET_WARNING_MS),
+            ..Default::default()
+        };
+        let nodes = (1..=4).map(node).collect();
+        let mut status =
+            v1::ClusterStatusResponse { leader_id: Some(1), nodes, ..Default::default() };
+        change(&mut status);
+        let verdict = judge(&status, 3);
+        (verdict.health, verdict.reasons.join("; "))
+    }
+
+    #[test]
+    fn each_fault_degrades_a_region_that_still_serves() {
+        type Change = fn(&mut v1::ClusterStatusResponse);
+        assert_eq!(judged(|_| {}), (Health::Healthy, String::new()));
+        let cases: [(Change, &str); 9] = [
+            (|it| it.nodes[2].reachable = false, "node 3 does not respond at kms-3:7100"),
+            (|it| it.nodes[3].reachable = false, "node 4 does not respond at kms-4:7100"),
+            (|it| it.nodes[1].lease = "none".into(), "node 2 has no serving lease"),
+            (|it| it.nodes[1].outage = Some("full".into()), "node 2 serves no calls: full"),
+            (|it| it.nodes[0].failing_root_ids.push("r".into()), "root r of node 1 fails"),
+            (|it| it.nodes[0].clock_off_ms = Some(-6000), "the clock of node 1 is off by -6 s"),
+            (|it| it.nodes[2].role = "learner".into(), "it has 2 voters instead of 3"),
+            (|it| it.leader_id = None, "there is no leader"),
+            (|it| it.voters_change = true, "a change of the voters is not finished"),
+        ];
+        for (change, reason) in cases {
+            assert_eq!(judged(change), (Health::Degraded, reason.to_owned()));
+        }
+    }
+
+    #[test]
+    fn a_region_without_a_majority_or_a_working_node_does_not_serve() {
+        let (health, why) =
+            judged(|it| it.nodes[1..3].iter_mut().for_each(|one| one.reachable = false));
+        assert_eq!(health, Health::NotServing);
+        assert!(why.starts_with("only 1 of 3 voters respond"), "{why}");
+        let (health, _) = judged(|it| {
+            it.nodes[0].lease = "none".into();
+            it.nodes[1..].iter_mut().for_each(|one| one.outage = Some("no root".into()));
+        });
+        assert_eq!(health, Health::NotServing);
+    }
+}

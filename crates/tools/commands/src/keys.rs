@@ -1,0 +1,985 @@
+//! `keyward key` and `keyward alias`: manage and use keys, and manage aliases.
+
+/// Calls an operation that changes something. The client only retries if the request was certainly
+/// not sent.
+macro_rules! change {
+    ($client:expr, $method:ident, $message:expr) => {
+        keyward_terminal::with_spinner(
+            "waiting for the Region",
+            $client.key(Retry::IfUnsent, $message, |mut c, r| async move { c.$method(r).await }),
+        )
+        .await?
+    };
+}
+
+/// Calls an operation that changes nothing.
+macro_rules! query {
+    ($client:expr, $method:ident, $message:expr) => {
+        keyward_terminal::with_spinner(
+            "waiting for the Region",
+            $client.key(Retry::Safe, $message, |mut c, r| async move { c.$method(r).await }),
+        )
+        .await?
+    };
+}
+
+mod encryption;
+mod grants;
+mod import;
+pub(crate) mod input;
+mod policy;
+mod shared_secrets;
+mod signatures;
+mod stores;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use clap::builder::PossibleValuesParser;
+use keyward_client::{Client, Retry};
+use keyward_model::{AliasName, KeySpec, KeyUsage, Origin};
+use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, outln, print_done, print_fields, print_list};
+use keyward_terminal::{ConnectArgs, Exit, Failure};
+use serde_json::{Value, json};
+
+use super::access::{KeyAccessArgs, KeySearchArgs, WhoCanArgs};
+use super::all_regions;
+use encryption::EncryptionCommand;
+use import::ImportCommand;
+use policy::KeyPolicyArgs;
+use shared_secrets::SharedSecretCommand;
+use signatures::SignatureCommand;
+
+pub use grants::GrantCommand;
+pub use policy::{print_policy, read_policy};
+pub use stores::KeyStoreCommand;
+
+/// Parses `NAME=VALUE`, for encryption contexts and tags.
+pub fn parse_pair(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    if name.is_empty() {
+        return Err("the name before = is empty".to_owned());
+    }
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+/// Parses the alias of a new key. An invalid alias is rejected here, before the key is created.
+fn parse_new_alias(text: &str) -> Result<String, String> {
+    let name: AliasName = text.parse().map_err(|e| format!("it is {e}"))?;
+    if name.is_reserved() {
+        return Err("names that start with alias/aws/ are reserved".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+/// The commands of `keyward key`.
+#[derive(Subcommand)]
+pub enum KeyCommand {
+    /// Create a key
+    #[command(after_help = "Examples:
+  keyward key create --description 'orders' --alias alias/orders --tag team=shop
+  keyward key create --spec ECC_NIST_P256 --usage SIGN_VERIFY --alias alias/releases
+  keyward key create --external                  then: keyward key import
+  keyward key create --key-store signing --spec ECC_NIST_P256 --usage SIGN_VERIFY
+  keyward key create --key-store vault --xks-key-id orders-2026")]
+    Create {
+        /// Description of the key
+        #[arg(long, default_value = "")]
+        description: String,
+        /// Create this alias for the key
+        #[arg(long, value_name = "alias/NAME", value_parser = parse_new_alias)]
+        alias: Option<String>,
+        /// Tag of the key. Can be given several times
+        #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = parse_pair)]
+        tags: Vec<(String, String)>,
+        /// Create a multi-Region key, which can have replicas in other Regions. This cannot be
+        /// changed later
+        #[arg(long)]
+        multi_region: bool,
+        /// Kind and size of the key material
+        #[arg(long, default_value = "SYMMETRIC_DEFAULT")]
+        #[arg(value_parser = PossibleValuesParser::new(KeySpec::ALL.iter().map(|one| one.name())))]
+        spec: String,
+        /// What the key is for. Required if the spec allows several usages
+        #[arg(long)]
+        #[arg(value_parser = PossibleValuesParser::new(KeyUsage::ALL.iter().map(|one| one.name())))]
+        usage: Option<String>,
+        /// Create the key without key material, and import yours with `keyward key import`
+        #[arg(long)]
+        external: bool,
+        /// Create the key in this custom key store: its id or name
+        #[arg(long, value_name = "STORE", conflicts_with_all = ["external", "multi_region"])]
+        key_store: Option<String>,
+        /// Id of the existing external key. Required in an external key store
+        #[arg(long, value_name = "ID", requires = "key_store")]
+        xks_key_id: Option<String>,
+        /// Key policy; - for standard input [default: the account's IAM policies decide]
+        #[arg(long, value_name = "FILE")]
+        policy: Option<PathBuf>,
+    },
+    /// Create a replica of a multi-Region key in another Region
+    #[command(after_help = "Example:\n  keyward key replicate mrk-1234... us-east-1")]
+    Replicate {
+        /// Id or ARN of the key
+        key_id: String,
+        /// Name of the other Region
+        region: String,
+        /// Description of the replica
+        #[arg(long, default_value = "")]
+        description: String,
+        /// Tag of the replica. Can be given several times
+        #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = parse_pair)]
+        tags: Vec<(String, String)>,
+    },
+    /// Move the primary of a multi-Region key to another Region
+    #[command(after_help = "Example:
+  keyward key update-primary mrk-1234... us-east-1      offers the primary to us-east-1
+  keyward key update-primary mrk-1234... eu-west-1      in eu-west-1 itself: withdraws an offer that is still open")]
+    UpdatePrimary {
+        /// Id or ARN of the key
+        key_id: String,
+        /// Region of the new primary; this Region's own name withdraws an open offer
+        region: String,
+    },
+    /// Show how far each Region has replicated a multi-Region key
+    Replication {
+        /// Id or ARN of the key
+        key_id: String,
+    },
+    /// List the account's keys
+    List,
+    /// Find keys by alias, description, tag, state and last use
+    Search(KeySearchArgs),
+    /// Show the properties of a key
+    Describe {
+        /// Id, ARN or alias of the key
+        key_id: String,
+    },
+    /// Change the description of a key
+    SetDescription {
+        /// Id or ARN of the key
+        key_id: String,
+        /// New description
+        description: String,
+    },
+    /// Wait until a change of another Region has reached every node of this Region
+    #[command(after_help = "Example:
+  keyward key replication mrk-1234... --output json      there: Change is the id to wait for
+  keyward key wait-for us-east-1/1f0c.../42              here")]
+    WaitFor {
+        /// Id of the change, from `key replication`
+        change: String,
+    },
+    /// Enable a key
+    Enable {
+        /// Id or ARN of the key
+        key_id: String,
+        /// Enable the key in every Region that has it, and print a report for each
+        #[arg(long)]
+        all_regions: bool,
+    },
+    /// Give a policy to a key that has returned from another Region without one, and enable it
+    #[command(after_help = "Example:
+  keyward region history                       as an operator: lists the closed keys
+  keyward key reopen mrk-1234... policy.json")]
+    Reopen {
+        /// Id or ARN of the key
+        key_id: String,
+        /// Key policy, which must let you enable the key; - for standard input
+        file: PathBuf,
+    },
+    /// Disable a key. Returns once every node rejects it
+    #[command(after_help = "Example:
+  keyward key disable mrk-1234... --all-regions
+      calls each Region that has the key, and reports for each whether it has disabled the key")]
+    Disable {
+        /// Id or ARN of the key
+        key_id: String,
+        /// Disable the key in every Region that has it, and print a report for each
+        #[arg(long)]
+        all_regions: bool,
+    },
+    /// Schedule the deletion of a key. During the waiting period, every use is rejected
+    ScheduleDeletion {
+        /// Id or ARN of the key
+        key_id: String,
+        /// Waiting period in days (7 to 30)
+        #[arg(long, default_value_t = 30)]
+        days: i32,
+    },
+    /// Cancel a scheduled deletion. The key is then disabled
+    CancelDeletion {
+        /// Id or ARN of the key
+        key_id: String,
+    },
+    /// Show the progress of a deletion
+    #[command(subcommand)]
+    Deletion(DeletionCommand),
+    /// Rotate the key material now
+    #[command(
+        after_help = "A multi-Region key encrypts with the new material once every Region that has the key has the material. After a
+compromise, do not wait for an unreachable Region:
+  keyward key rotate mrk-1234... --without-region eu-west-1
+Until that Region is back and has the material, it cannot decrypt what the new material encrypts, and it encrypts with
+the old material."
+    )]
+    Rotate {
+        /// Id or ARN of the key
+        key_id: String,
+        /// Do not wait for this Region, which is unreachable. Can be given several times. This also
+        /// completes a rotation that is already waiting for the Region
+        #[arg(long = "without-region", value_name = "REGION")]
+        without_regions: Vec<String>,
+    },
+    /// Show the last successful use of a key, on any node of the Region; up to a minute late
+    #[command(
+        after_help = "Example:\n  keyward key last-usage 1234abcd-12ab-34cd-56ef-1234567890ab"
+    )]
+    LastUsage {
+        /// Id or ARN of the key
+        key_id: String,
+    },
+    /// Show the rotation setting and the key materials
+    Rotations {
+        /// Id or ARN of the key
+        key_id: String,
+    },
+    /// Rotate the key material automatically
+    EnableRotation {
+        /// Id or ARN of the key
+        key_id: String,
+        /// Rotation period in days (90 to 2560)
+        #[arg(long, default_value_t = 365)]
+        days: i32,
+    },
+    /// Stop the automatic rotation
+    DisableRotation {
+        /// Id or ARN of the key
+        key_id: String,
+    },
+    /// Add or change tags of a key
+    Tag {
+        /// Id or ARN of the key
+        key_id: String,
+        #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_pair)]
+        tags: Vec<(String, String)>,
+    },
+    /// Remove tags from a key
+    Untag {
+        /// Id or ARN of the key
+        key_id: String,
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+    /// List the tags of a key
+    Tags {
+        /// Id or ARN of the key
+        key_id: String,
+    },
+    /// Show or replace the key policy
+    #[command(arg_required_else_help = true)]
+    #[command(override_usage = "keyward key policy [OPTIONS] <COMMAND>")]
+    Policy(KeyPolicyArgs),
+    /// List the principals that could call an action on a key, and why
+    #[command(after_help = "Example:
+  keyward key who-can alias/orders decrypt
+
+Calls with --operator-cert if it is set, and otherwise with --cert.")]
+    WhoCan(WhoCanArgs),
+    /// Show what each principal can do with a key, beside what it did
+    Access(KeyAccessArgs),
+    #[command(flatten)]
+    Import(ImportCommand),
+    #[command(flatten)]
+    Encryption(EncryptionCommand),
+    #[command(flatten)]
+    Signature(SignatureCommand),
+    #[command(flatten)]
+    SharedSecret(SharedSecretCommand),
+}
+
+/// The commands of `keyward key deletion`.
+#[derive(Subcommand)]
+pub enum DeletionCommand {
+    /// Show for each node whether a file still holds the key
+    #[command(
+        after_help = "Example:\n  keyward key deletion status 1234abcd-12ab-34cd-56ef-1234567890ab"
+    )]
+    Status {
+        /// Id or ARN of the key
+        key_id: String,
+    },
+}
+
+/// The commands of `keyward alias`.
+#[derive(Subcommand)]
+pub enum AliasCommand {
+    /// Create an alias for a key
+    #[command(after_help = "Example:\n  keyward alias create alias/app \
+                            1234abcd-12ab-34cd-56ef-1234567890ab")]
+    Create {
+        /// Name of the alias: alias/NAME
+        name: String,
+        /// Id or ARN of the key
+        key_id: String,
+    },
+    /// Point an alias to another key
+    Update {
+        /// Name of the alias: alias/NAME
+        name: String,
+        /// Id or ARN of the key
+        key_id: String,
+    },
+    /// Delete an alias
+    Delete {
+        /// Name of the alias: alias/NAME
+        name: String,
+    },
+    /// List aliases
+    List {
+        /// Only list the aliases of this key
+        #[arg(long)]
+        key_id: Option<String>,
+    },
+}
+
+/// Returns the encryption context from the command line as a map.
+pub fn context_map(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>, Failure> {
+    let mut context = BTreeMap::new();
+    for (name, value) in pairs {
+        if context.contains_key(&name) {
+            return Err(Failure::usage(format!("the encryption context has '{name}' twice"))
+                .next("pass each name once"));
+        }
+        context.insert(name, value);
+    }
+    Ok(context)
+}
+
+fn tags(pairs: Vec<(String, String)>) -> Vec<v1::Tag> {
+    pairs.into_iter().map(|(tag_key, tag_value)| v1::Tag { tag_key, tag_value }).collect()
+}
+
+fn show_key(format: Format, key: Option<v1::KeyMetadata>) {
+    let key = key.unwrap_or_default();
+    let mut fields = vec![
+        ("KeyId", json!(key.key_id)),
+        ("Arn", json!(key.arn)),
+        ("KeyState", json!(key.key_state)),
+        ("Enabled", json!(key.enabled)),
+        ("Description", json!(key.description)),
+        ("CreationDate", json!(date(key.creation_date.as_ref()))),
+        ("KeySpec", json!(key.key_spec)),
+        ("KeyUsage", json!(key.key_usage)),
+        ("Origin", json!(key.origin)),
+        ("MultiRegion", json!(key.multi_region)),
+    ];
+    fields.extend(key.custom_key_store_id.map(|id| ("CustomKeyStoreId", json!(id))));
+    fields.extend(key.cloud_hsm_cluster_id.map(|id| ("CloudHsmClusterId", json!(id))));
+    fields
+        .extend(key.xks_key_configuration.map(|it| ("XksKeyConfiguration", json!({"Id": it.id}))));
+    if !key.current_key_material_id.is_empty() {
+        fields.push(("CurrentKeyMaterialId", json!(key.current_key_material_id)));
+    }
+    let algorithms = [
+        ("EncryptionAlgorithms", key.encryption_algorithms),
+        ("SigningAlgorithms", key.signing_algorithms),
+        ("MacAlgorithms", key.mac_algorithms),
+        ("KeyAgreementAlgorithms", key.key_agreement_algorithms),
+        ("EncapsulationAlgorithms", key.encapsulation_algorithms),
+    ];
+    let algorithms = algorithms.into_iter().filter(|(_, names)| !names.is_empty());
+    fields.extend(algorithms.map(|(field, names)| (field, json!(names))));
+    fields.extend(key.expiration_model.map(|model| ("ExpirationModel", json!(model))));
+    fields.extend(key.valid_to.map(|at| ("ValidTo", json!(date(Some(&at))))));
+    if key.deletion_date.is_some() {
+        fields.push(("DeletionDate", json!(date(key.deletion_date.as_ref()))));
+    }
+    if let Some(days) = key.pending_deletion_window_in_days {
+        fields.push(("PendingDeletionWindowInDays", json!(days)));
+    }
+    if let Some(configuration) = key.multi_region_configuration {
+        let one = |key: v1::MultiRegionKey| json!({"Arn": key.arn, "Region": key.region});
+        let regions = |keys: Vec<v1::MultiRegionKey>| match format {
+            Format::Json => json!(keys.into_iter().map(one).collect::<Vec<_>>()),
+            Format::Table => json!(keys.into_iter().map(|key| key.region).collect::<Vec<_>>()),
+        };
+        if format == Format::Table {
+            fields.push(("Type", json!(configuration.multi_region_key_type)));
+            fields.push(("Primary", json!(configuration.primary_key.unwrap_or_default().region)));
+            fields.push(("Replicas", regions(configuration.replica_keys)));
+        } else {
+            fields.push((
+                "MultiRegionConfiguration",
+                json!({
+                    "MultiRegionKeyType": configuration.multi_region_key_type,
+                    "PrimaryKey": one(configuration.primary_key.unwrap_or_default()),
+                    "ReplicaKeys": regions(configuration.replica_keys),
+                }),
+            ));
+        }
+    }
+    print_fields(format, &fields);
+}
+
+fn show_replication(format: Format, status: &v1::GetKeyReplicationStatusResponse) {
+    if format == Format::Json {
+        let regions: Vec<Value> = status
+            .regions
+            .iter()
+            .map(|one| {
+                json!({
+                    "Region": one.region,
+                    "Arn": one.arn,
+                    "Primary": one.primary,
+                    "Creating": one.creating,
+                    "UpToDate": one.up_to_date,
+                    "BehindMilliseconds": one.behind_milliseconds,
+                })
+            })
+            .collect();
+        print_fields(
+            format,
+            &[
+                ("KeyId", json!(status.key_id)),
+                ("Epoch", json!(status.epoch)),
+                ("PrimaryRegion", json!(status.primary_region)),
+                ("OfferedTo", json!(status.offered_to)),
+                ("RotationWaits", json!(status.rotation_waits)),
+                ("Regions", json!(regions)),
+                ("Change", json!(status.change)),
+            ],
+        );
+        return;
+    }
+    let mut fields = vec![
+        ("KeyId", json!(status.key_id)),
+        ("Primary", json!(format!("{} (epoch {})", status.primary_region, status.epoch))),
+    ];
+    if let Some(to) = &status.offered_to {
+        fields.push(("OfferedTo", json!(to)));
+    }
+    if status.rotation_waits {
+        fields.push((
+            "Rotation",
+            json!(
+                "waits until every Region has the new material. To continue without an unreachable \
+                 Region: keyward key rotate KEY --without-region REGION"
+            ),
+        ));
+    }
+    fields.push(("Change", json!(status.change)));
+    print_fields(format, &fields);
+    outln!("");
+    let rows: Vec<Vec<Value>> = status
+        .regions
+        .iter()
+        .map(|one| {
+            let state = match (one.up_to_date, one.creating, one.behind_milliseconds) {
+                (true, _, _) => "up to date".to_owned(),
+                (_, true, _) => "being created".to_owned(),
+                (_, _, Some(ms)) => format!("behind by {:.1} s", ms as f64 / 1000.0),
+                _ => "behind".to_owned(),
+            };
+            vec![
+                json!(one.region),
+                json!(if one.primary { "primary" } else { "replica" }),
+                json!(state),
+            ]
+        })
+        .collect();
+    print_list(format, "Regions", &["Region", "Role", "State"], &rows);
+}
+
+fn show_deletion(format: Format, status: v1::GetKeyDeletionStatusResponse) {
+    let deleted = status.deleted_date.is_some();
+    let until = status.in_backups_until.map(|at| date(Some(&at)));
+    if format == Format::Json {
+        let nodes: Vec<Value> = status
+            .nodes
+            .iter()
+            .map(|n| json!({"Node": n.node_id, "Address": n.address, "Reachable": n.reachable, "Purged": n.purged}))
+            .collect();
+        print_fields(
+            format,
+            &[
+                ("KeyId", json!(status.key_id)),
+                ("KeyState", json!(status.key_state)),
+                ("DeletionDate", json!(date(status.deletion_date.as_ref()))),
+                ("DeletedDate", json!(date(status.deleted_date.as_ref()))),
+                ("InBackups", json!(status.in_backups)),
+                ("InBackupsUntil", json!(until)),
+                ("Nodes", json!(nodes)),
+            ],
+        );
+        return;
+    }
+    let mut fields = vec![("KeyId", json!(status.key_id)), ("KeyState", json!(status.key_state))];
+    if status.deletion_date.is_some() {
+        fields.push(("DeletionDate", json!(date(status.deletion_date.as_ref()))));
+    }
+    if deleted {
+        fields.push(("DeletedDate", json!(date(status.deleted_date.as_ref()))));
+    }
+    let held = match (status.in_backups, until) {
+        (None, _) => "unknown: no backup job has reported its retention".to_owned(),
+        (Some(false), _) => "no store of a backup job has it any more".to_owned(),
+        (Some(true), Some(until)) => format!("until about {until}"),
+        (Some(true), None) => "yes, and no retention is known to remove it".to_owned(),
+    };
+    fields.extend(status.deletion_date.map(|_| ("InBackups", json!(held))));
+    print_fields(format, &fields);
+    if !deleted {
+        return;
+    }
+    outln!("");
+    let rows: Vec<Vec<Value>> = status
+        .nodes
+        .into_iter()
+        .map(|node| {
+            let state = match (node.purged, node.reachable) {
+                (true, _) => "deleted from every file",
+                (false, true) => "still being purged",
+                (false, false) => "not reachable: unknown",
+            };
+            vec![json!(node.node_id), json!(node.address), json!(state)]
+        })
+        .collect();
+    print_list(format, "Nodes", &["Node", "Address", "Material"], &rows);
+    outln!(
+        "\nBackups taken before the deletion still hold the key. InBackups counts neither copies nor the old versions in a bucket."
+    );
+}
+
+impl KeyCommand {
+    /// Returns the file with the policy that the command sends.
+    pub fn policy_file(&self) -> Option<&PathBuf> {
+        match self {
+            Self::Create { policy, .. } => policy.as_ref(),
+            Self::Policy(args) => args.policy_file(),
+            Self::Reopen { file, .. } => Some(file),
+            _ => None,
+        }
+    }
+}
+
+pub async fn key(
+    connect: &ConnectArgs,
+    format: Format,
+    command: KeyCommand,
+) -> Result<(), Failure> {
+    let client = &match command {
+        KeyCommand::WhoCan(_) | KeyCommand::Access(_) | KeyCommand::Search(_) => {
+            connect.operator_or_caller()?
+        }
+        _ => connect.client()?,
+    };
+    match command {
+        KeyCommand::Enable { key_id, all_regions: true } => {
+            all_regions::set_key_enabled(client, &connect.config()?, format, &key_id, true).await?;
+        }
+        KeyCommand::Disable { key_id, all_regions: true } => {
+            all_regions::set_key_enabled(client, &connect.config()?, format, &key_id, false)
+                .await?;
+        }
+        KeyCommand::WaitFor { change } => {
+            query!(client, wait_for_change, v1::WaitForChangeRequest { change });
+            print_done(format, "the change has reached every node");
+        }
+        KeyCommand::Replicate { key_id, region, description, tags: pairs } => {
+            let request = v1::ReplicateKeyRequest {
+                key_id,
+                replica_region: region,
+                description: Some(description),
+                tags: tags(pairs),
+                ..Default::default()
+            };
+            show_key(format, change!(client, replicate_key, request).replica_key_metadata);
+        }
+        KeyCommand::UpdatePrimary { key_id, region } => {
+            let request = v1::UpdatePrimaryRegionRequest {
+                key_id: key_id.clone(),
+                primary_region: region.clone(),
+            };
+            change!(client, update_primary_region, request);
+            let request = v1::GetKeyReplicationStatusRequest { key_id };
+            let status = query!(client, get_key_replication_status, request);
+            let message = match status.primary_region == region && status.offered_to.is_none() {
+                true => format!("the primary is in {region}"),
+                false => format!(
+                    "the primary is moving to {region}: `keyward key replication` shows the \
+                     progress"
+                ),
+            };
+            print_done(format, &message);
+        }
+        KeyCommand::Replication { key_id } => {
+            let request = v1::GetKeyReplicationStatusRequest { key_id };
+            show_replication(format, &query!(client, get_key_replication_status, request));
+        }
+        KeyCommand::Create {
+            description,
+            alias,
+            tags: pairs,
+            multi_region,
+            spec,
+            usage,
+            external,
+            key_store,
+            xks_key_id,
+            policy,
+        } => {
+            let usage = usage.map_or_else(|| only_usage(&spec), Ok)?;
+            if let Some(alias) = &alias {
+                check_alias_is_free(client, alias).await?;
+            }
+            let (origin, custom_key_store_id) = match key_store {
+                None => (external.then_some(Origin::External), None),
+                Some(store) => {
+                    let origin = xks_key_id.as_ref().map(|_| Origin::ExternalKeyStore);
+                    (origin.or(Some(Origin::CloudHsm)), Some(stores::id_of(client, &store).await?))
+                }
+            };
+            let request = v1::CreateKeyRequest {
+                description: Some(description),
+                tags: tags(pairs),
+                multi_region: multi_region.then_some(true),
+                key_spec: Some(spec),
+                key_usage: Some(usage),
+                origin: origin.map(|origin| origin.to_string()),
+                custom_key_store_id,
+                xks_key_id,
+                policy: policy.as_deref().map(read_policy).transpose()?,
+                ..v1::CreateKeyRequest::default()
+            };
+            let created = change!(client, create_key, request).key_metadata;
+            if let (Some(alias_name), Some(key)) = (alias, &created) {
+                let target_key_id = key.key_id.clone();
+                let named =
+                    v1::CreateAliasRequest { alias_name: alias_name.clone(), target_key_id };
+                let result = client
+                    .key(Retry::IfUnsent, named, |mut c, r| async move { c.create_alias(r).await })
+                    .await;
+                if let Err(error) = result {
+                    return Err(Failure::from(error).next(format!(
+                        "the key {} was created without an alias: create the alias with `keyward \
+                         alias create`",
+                        key.key_id
+                    )));
+                }
+            }
+            show_key(format, created);
+        }
+        KeyCommand::List => {
+            let mut rows = Vec::new();
+            let mut marker = None;
+            loop {
+                let page =
+                    query!(client, list_keys, v1::ListKeysRequest { limit: Some(1000), marker });
+                rows.extend(page.keys.into_iter().map(|k| vec![json!(k.key_id), json!(k.key_arn)]));
+                marker = page.next_marker;
+                if marker.is_none() {
+                    break;
+                }
+            }
+            print_list(format, "Keys", &["KeyId", "KeyArn"], &rows);
+        }
+        KeyCommand::Describe { key_id } => {
+            let response = query!(
+                client,
+                describe_key,
+                v1::DescribeKeyRequest { key_id, ..Default::default() }
+            );
+            show_key(format, response.key_metadata);
+        }
+        KeyCommand::SetDescription { key_id, description } => {
+            let request = v1::UpdateKeyDescriptionRequest { key_id, description };
+            change!(client, update_key_description, request);
+            print_done(format, "the description was changed");
+        }
+        KeyCommand::Enable { key_id, all_regions: false } => {
+            change!(client, enable_key, v1::EnableKeyRequest { key_id });
+            print_done(format, "enabled, on every node");
+        }
+        KeyCommand::Disable { key_id, all_regions: false } => {
+            change!(client, disable_key, v1::DisableKeyRequest { key_id });
+            print_done(format, "disabled: every node rejects it");
+        }
+        KeyCommand::ScheduleDeletion { key_id, days } => {
+            let request =
+                v1::ScheduleKeyDeletionRequest { key_id, pending_window_in_days: Some(days) };
+            let response = change!(client, schedule_key_deletion, request);
+            print_fields(
+                format,
+                &[
+                    ("KeyId", json!(response.key_id)),
+                    ("KeyState", json!(response.key_state)),
+                    (
+                        "DeletionDate",
+                        response.deletion_date.map_or(Value::Null, |at| json!(date(Some(&at)))),
+                    ),
+                    ("PendingWindowInDays", json!(response.pending_window_in_days)),
+                ],
+            );
+        }
+        KeyCommand::CancelDeletion { key_id } => {
+            change!(client, cancel_key_deletion, v1::CancelKeyDeletionRequest { key_id });
+            print_done(format, "cancelled: the key is disabled; `keyward key enable` enables it");
+        }
+        KeyCommand::Deletion(DeletionCommand::Status { key_id }) => {
+            let request = v1::GetKeyDeletionStatusRequest { key_id };
+            show_deletion(format, query!(client, get_key_deletion_status, request));
+        }
+        KeyCommand::Rotate { key_id, without_regions } => {
+            let waits_for_regions = key_id.contains("mrk-") && without_regions.is_empty();
+            let absent = without_regions.join(", ");
+            let request = v1::RotateKeyOnDemandRequest { key_id, without_regions };
+            let response = change!(client, rotate_key_on_demand, request);
+            let mut message = if response.awaits_backup == Some(true) {
+                "started: the new material is used once a backup job has stored it (`keyward backup \
+                 status`)"
+            } else if waits_for_regions {
+                "started: the new material is used once every Region has it (`keyward key \
+                 replication`)"
+            } else {
+                "rotated: new ciphertexts use the new material, and old ones can still be \
+                 decrypted"
+            }
+            .to_owned();
+            if !absent.is_empty() {
+                message += &format!(
+                    ". {absent} cannot decrypt new ciphertexts until it has the new material. If \
+                     the material is imported, import it there: encryption needs it too"
+                );
+            }
+            print_done(format, &message);
+        }
+        KeyCommand::Rotations { key_id } => rotations(client, format, key_id).await?,
+        KeyCommand::LastUsage { key_id } => last_usage(client, format, key_id).await?,
+        KeyCommand::EnableRotation { key_id, days } => {
+            let request =
+                v1::EnableKeyRotationRequest { key_id, rotation_period_in_days: Some(days) };
+            change!(client, enable_key_rotation, request);
+            print_done(format, &format!("rotates every {days} days"));
+        }
+        KeyCommand::DisableRotation { key_id } => {
+            change!(client, disable_key_rotation, v1::DisableKeyRotationRequest { key_id });
+            print_done(format, "no longer rotates automatically");
+        }
+        KeyCommand::Tag { key_id, tags: pairs } => {
+            change!(client, tag_resource, v1::TagResourceRequest { key_id, tags: tags(pairs) });
+            print_done(format, "tagged");
+        }
+        KeyCommand::Untag { key_id, names } => {
+            let request = v1::UntagResourceRequest { key_id, tag_keys: names };
+            change!(client, untag_resource, request);
+            print_done(format, "untagged");
+        }
+        KeyCommand::Tags { key_id } => {
+            let request = v1::ListResourceTagsRequest { key_id, limit: None, marker: None };
+            let response = query!(client, list_resource_tags, request);
+            let rows: Vec<Vec<Value>> = response
+                .tags
+                .into_iter()
+                .map(|tag| vec![json!(tag.tag_key), json!(tag.tag_value)])
+                .collect();
+            print_list(format, "Tags", &["TagKey", "TagValue"], &rows);
+        }
+        KeyCommand::Reopen { key_id, file } => {
+            policy::reopen(client, format, key_id, &file).await?
+        }
+        KeyCommand::Policy(command) => command.run(client, format).await?,
+        KeyCommand::WhoCan(args) => args.run(connect).await?,
+        KeyCommand::Search(args) => args.run(connect).await?,
+        KeyCommand::Access(args) => args.run(connect).await?,
+        KeyCommand::Import(command) => import::run(client, format, command).await?,
+        KeyCommand::Encryption(command) => {
+            finish_dry_run(format, encryption::run(client, format, command).await)?
+        }
+        KeyCommand::Signature(command) => {
+            finish_dry_run(format, signatures::run(client, format, command).await)?
+        }
+        KeyCommand::SharedSecret(command) => {
+            finish_dry_run(format, shared_secrets::run(client, format, command).await)?
+        }
+    }
+    Ok(())
+}
+
+/// Returns the usage of keys of this spec, if there is only one.
+fn only_usage(spec: &str) -> Result<String, Failure> {
+    let fits = |usage: &&KeyUsage| {
+        KeySpec::named(spec).is_some_and(|spec| !spec.algorithms(**usage).is_empty())
+    };
+    match &KeyUsage::ALL.iter().filter(fits).map(|usage| usage.name()).collect::<Vec<_>>()[..] {
+        [only] => Ok((*only).to_owned()),
+        several => Err(Failure::usage(format!("keys of spec {spec} can have several usages"))
+            .next(format!("pass --usage {}", several.join(" or --usage ")))),
+    }
+}
+
+/// Reports a successful dry run as a success. The API reports it as an error.
+fn finish_dry_run(format: Format, result: Result<(), Failure>) -> Result<(), Failure> {
+    match result {
+        Err(failure) if failure.code() == Some("DryRunOperationException") => {
+            print_done(format, "dry run: the call is allowed, and nothing was done");
+            Ok(())
+        }
+        other => other,
+    }
+}
+
+/// Prints the result of a cryptographic operation. People get only the first field, so that they
+/// can redirect it to a file. The JSON output has all fields.
+fn print_result(format: Format, fields: &[(&str, Value)]) {
+    match (format, fields) {
+        (Format::Table, [(_, Value::String(first)), ..]) => outln!("{first}"),
+        _ => print_fields(format, fields),
+    }
+}
+
+/// Fails if the alias exists. Otherwise, a key would be created and then left without an alias.
+async fn check_alias_is_free(client: &Client, alias: &str) -> Result<(), Failure> {
+    let request = v1::DescribeKeyRequest { key_id: alias.to_owned(), ..Default::default() };
+    let described =
+        client.key(Retry::Safe, request, |mut c, r| async move { c.describe_key(r).await });
+    match described.await {
+        Ok(response) => {
+            let key = response.key_metadata.unwrap_or_default().key_id;
+            Err(Failure::new(format!(
+                "{alias} already exists, as an alias of {key}. No key was created"
+            ))
+            .with_exit(Exit::Rejected)
+            .next(format!(
+                "choose another name, or point the alias to another key: keyward alias update \
+                 {alias} KEY"
+            )))
+        }
+        Err(error) if error.code.as_deref() == Some("NotFoundException") => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn last_usage(client: &Client, format: Format, key_id: String) -> Result<(), Failure> {
+    let response = query!(client, get_key_last_usage, v1::GetKeyLastUsageRequest { key_id });
+    let last = response.key_last_usage.unwrap_or_default();
+    print_fields(
+        format,
+        &[
+            ("KeyId", json!(response.key_id)),
+            ("Operation", json!(last.operation)),
+            ("Timestamp", json!(date(last.timestamp.as_ref()))),
+            ("CloudTrailEventId", json!(last.cloud_trail_event_id)),
+            ("KmsRequestId", json!(last.kms_request_id)),
+            ("TrackingStartDate", json!(date(response.tracking_start_date.as_ref()))),
+            ("KeyCreationDate", json!(date(response.key_creation_date.as_ref()))),
+            ("NotCovered", json!(response.not_covered)),
+        ],
+    );
+    Ok(())
+}
+
+async fn rotations(client: &Client, format: Format, key_id: String) -> Result<(), Failure> {
+    let request = v1::GetKeyRotationStatusRequest { key_id: key_id.clone() };
+    let status = query!(client, get_key_rotation_status, request);
+    let request = v1::ListKeyRotationsRequest {
+        key_id,
+        include_key_material: Some("ALL_KEY_MATERIAL".to_owned()),
+        limit: Some(1000),
+        marker: None,
+    };
+    let response = query!(client, list_key_rotations, request);
+    if format == Format::Table {
+        match (status.key_rotation_enabled, status.rotation_period_in_days) {
+            (true, Some(days)) => outln!(
+                "rotates every {days} days, next on {}",
+                date(status.next_rotation_date.as_ref())
+            ),
+            _ => outln!("does not rotate automatically"),
+        }
+    }
+    let mut columns = vec!["KeyMaterialId", "KeyMaterialState", "RotationDate", "RotationType"];
+    if response.rotations.iter().any(|material| material.import_state.is_some()) {
+        columns.extend(["ImportState", "ValidTo", "KeyMaterialDescription"]);
+    }
+    let rows: Vec<Vec<Value>> = response
+        .rotations
+        .into_iter()
+        .map(|r| {
+            let row = [
+                json!(r.key_material_id),
+                json!(r.key_material_state),
+                json!(date(r.rotation_date.as_ref())),
+                json!(r.rotation_type.unwrap_or_default()),
+                json!(r.import_state),
+                json!(date(r.valid_to.as_ref())),
+                json!(r.key_material_description.unwrap_or_default()),
+            ];
+            row[..columns.len()].to_vec()
+        })
+        .collect();
+    if format == Format::Table {
+        print_list(format, "Rotations", &columns, &rows);
+        return Ok(());
+    }
+    let rotations: Vec<Value> = rows
+        .into_iter()
+        .map(|row| Value::Object(columns.iter().map(ToString::to_string).zip(row).collect()))
+        .collect();
+    let next = status.next_rotation_date.as_ref();
+    print_fields(
+        format,
+        &[
+            ("KeyRotationEnabled", json!(status.key_rotation_enabled)),
+            ("RotationPeriodInDays", json!(status.rotation_period_in_days)),
+            ("NextRotationDate", json!(next.map(|at| date(Some(at))))),
+            ("Rotations", json!(rotations)),
+        ],
+    );
+    Ok(())
+}
+
+pub async fn alias(client: &Client, format: Format, command: AliasCommand) -> Result<(), Failure> {
+    match command {
+        AliasCommand::Create { name, key_id } => {
+            let request = v1::CreateAliasRequest { alias_name: name, target_key_id: key_id };
+            change!(client, create_alias, request);
+            print_done(format, "created");
+        }
+        AliasCommand::Update { name, key_id } => {
+            let request = v1::UpdateAliasRequest { alias_name: name, target_key_id: key_id };
+            change!(client, update_alias, request);
+            print_done(format, "updated, on every node");
+        }
+        AliasCommand::Delete { name } => {
+            change!(client, delete_alias, v1::DeleteAliasRequest { alias_name: name });
+            print_done(format, "deleted");
+        }
+        AliasCommand::List { key_id } => {
+            let mut rows = Vec::new();
+            let mut marker = None;
+            loop {
+                let request =
+                    v1::ListAliasesRequest { key_id: key_id.clone(), limit: Some(100), marker };
+                let page = query!(client, list_aliases, request);
+                rows.extend(page.aliases.into_iter().map(|a| {
+                    vec![
+                        json!(a.alias_name),
+                        json!(a.target_key_id),
+                        json!(date(a.last_updated_date.as_ref())),
+                        json!(a.alias_arn),
+                    ]
+                }));
+                marker = page.next_marker;
+                if marker.is_none() {
+                    break;
+                }
+            }
+            let columns = ["AliasName", "TargetKeyId", "LastUpdatedDate", "AliasArn"];
+            print_list(format, "Aliases", &columns, &rows);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! The commands for operators, key administrators and key users.
+//!
+//! **Invariant:** a command reads its options, calls the Region and prints the result. Only the
+//! Region decides.
+//!
+//! # Files
+//! * Each file has one command of `keyward`, such as `regions.rs` or `quotas.rs`. A
+//!   directory of the same name has its parts.
+//! * `keys.rs` and `keys/`: keys, aliases, grants, key stores, and the commands that use keys.
+//! * `access.rs` and `access/`: users, groups, roles, policies and approvals.
+//! * `all_regions.rs`: changes that a command makes in every Region.
+//! * `signals.rs`: Ctrl-C and SIGTERM.
+
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+#![allow(missing_docs, reason = "the help texts document the options")]
+
+pub mod access;
+pub mod access_keys;
+mod all_regions;
+pub mod audit;
+pub mod authorities;
+pub mod bench;
+mod budgets;
+pub mod certificate_files;
+pub mod cluster_health;
+pub mod diagnose;
+pub mod file;
+#[cfg(test)]
+#[path = "../../../../tests/support/fuzz.rs"]
+mod fuzz;
+mod gaps;
+mod hsms;
+pub mod keys;
+mod local_node;
+mod pending;
+pub mod principals;
+pub mod quotas;
+pub mod regions;
+mod secrets;
+pub mod signals;
+pub mod upgrade;
+pub mod usage;
+
+pub use access::{AccessCommand, Request};
+pub use access_keys::AccessKeyCommand;
+pub use audit::AuditCommand;
+pub use authorities::AuthorityCommand;
+pub use bench::BenchCommand;
+pub use cluster_health::{Health, Verdict, fetch_status, judge, judge_from_here, outage};
+pub use diagnose::{DiagnoseArgs, Finding, Severity, findings};
+pub use file::FileCommand;
+pub use hsms::HsmCommand;
+pub use keys::{AliasCommand, GrantCommand, KeyCommand, KeyStoreCommand};
+pub use local_node::{LocalNode, NodeSettings};
+pub use principals::PrincipalCommand;
+pub use quotas::{QuotaCommand, quota_usage};
+pub use regions::{RegionCommand, add as add_region, peer_bundle};
+pub use secrets::SecretsCommand;
+pub use signals::on_stop_signal;
+pub use usage::UsageCommand;

@@ -1,0 +1,191 @@
+//! `keyward secrets`: replaces the secrets that a stolen disk or an old snapshot opens.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use clap::Subcommand;
+use keyward_client::{CallError, Client, Retry};
+use keyward_env::{Env, RealEnv};
+use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, errln, objects, outln, print_json, print_list};
+use keyward_terminal::{Failure, with_spinner};
+use serde_json::{Value, json};
+
+/// How long `replace` waits for the steps that need no person. They go on without it.
+const AUTOMATIC_STEPS_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+const STEP_COLUMNS: [&str; 3] = ["Step", "For", "Next"];
+const EXPOSED_COLUMNS: [&str; 4] = ["Kind", "Id", "Owner", "Action"];
+
+/// The commands of `keyward secrets`.
+#[derive(Subcommand)]
+pub enum SecretsCommand {
+    /// Replace the domain key, the certificate authority and the transfer key, end all sessions and
+    /// invitations, and remove the recovery key. Continues a replacement that is incomplete. Exits
+    /// with 1 until it is complete. Needs Region version 10
+    #[command(after_help = "Examples:
+  keyward cluster remove 3        # first, if that node is in the wrong hands
+  keyward secrets replace
+  keyward secrets replace --restart --yes")]
+    Replace {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Begin again although a replacement is incomplete, because its new secrets are exposed too
+        #[arg(long)]
+        restart: bool,
+    },
+    /// Show what the last replacement still needs, and which CA files, access keys, credentials and
+    /// KMS keys you must replace yourself. Exits with 1 while it is incomplete
+    #[command(after_help = "Example:\n  keyward secrets status")]
+    Status,
+}
+
+impl SecretsCommand {
+    pub async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
+        let mut last = last_replacement(client).await?;
+        if let Self::Replace { yes, restart } = self {
+            // The snapshot from which a Region was restored has the secrets of its replacement.
+            let open =
+                last.as_ref().filter(|it| !it.open_steps.is_empty() && !it.of_earlier_history);
+            match open.filter(|_| !restart) {
+                Some(open) => errln!(
+                    "Continuing the replacement of {}. If secrets were exposed after that, pass \
+                     --restart.",
+                    date(open.began_at.as_ref())
+                ),
+                None => begin(client, last.as_ref().map_or(0, |it| it.number) + 1, yes).await?,
+            }
+            last = with_spinner("replacing the secrets", after_automatic_steps(client)).await?;
+        }
+        report(client, format, last.as_ref()).await
+    }
+}
+
+async fn last_replacement(client: &Client) -> Result<Option<v1::SecretReplacement>, CallError> {
+    let request = v1::GetSecretReplacementRequest {};
+    let response = client
+        .secrets(Retry::Safe, request, |mut c, r| async move { c.get_secret_replacement(r).await })
+        .await?;
+    Ok(response.last)
+}
+
+async fn begin(client: &Client, number: u64, is_confirmed: bool) -> Result<(), Failure> {
+    if !is_confirmed {
+        confirm(client).await?;
+    }
+    let request = v1::ReplaceSecretsRequest { number };
+    // A repeated call would need another approval.
+    client
+        .secrets(Retry::IfUnsent, request, |mut c, r| async move { c.replace_secrets(r).await })
+        .await?;
+    Ok(())
+}
+
+async fn confirm(client: &Client) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::usage("replacing the secrets needs a confirmation")
+            .next("run this on a terminal, or pass --yes"));
+    }
+    let request = v1::ClusterStatusRequest {};
+    let status = client
+        .operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await })
+        .await?;
+    errln!("These nodes of {} get new secrets. Remove any that you distrust first:", status.region);
+    for node in &status.nodes {
+        errln!("  node {} at {}", node.node_id, node.address);
+    }
+    errln!(
+        "All sessions and invitations end. The Region has no recovery key until you set a new one,\n\
+         and exchanges no key material with a linked Region until that has a new peer bundle.\n\
+         This cannot be undone. Type yes to continue."
+    );
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).map_err(Failure::from_error)?;
+    if line.trim() != "yes" {
+        return Err(Failure::new("not confirmed, and nothing was changed"));
+    }
+    Ok(())
+}
+
+async fn after_automatic_steps(client: &Client) -> Result<Option<v1::SecretReplacement>, Failure> {
+    let until = RealEnv.boot_now() + AUTOMATIC_STEPS_TIMEOUT;
+    loop {
+        let last = last_replacement(client).await.map_err(|error| {
+            Failure::from(error)
+                .next("the Region continues by itself: run `keyward secrets status`")
+        })?;
+        let is_busy = last.iter().flat_map(|it| &it.open_steps).any(|step| step.automatic);
+        if !is_busy || RealEnv.boot_now() >= until {
+            return Ok(last);
+        }
+        RealEnv.sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn exposed_rows(client: &Client) -> Result<Vec<Vec<Value>>, CallError> {
+    let (mut rows, mut marker) = (Vec::new(), None);
+    loop {
+        let request = v1::ListExposedSecretsRequest { marker };
+        let page = client
+            .secrets(
+                Retry::Safe,
+                request,
+                |mut c, r| async move { c.list_exposed_secrets(r).await },
+            )
+            .await?;
+        rows.extend(
+            page.secrets.iter().map(|one| {
+                vec![json!(one.kind), json!(one.id), json!(one.owner), json!(one.action)]
+            }),
+        );
+        marker = page.next_marker;
+        if marker.is_none() {
+            return Ok(rows);
+        }
+    }
+}
+
+/// Prints a replacement. Fails if it is incomplete.
+async fn report(
+    client: &Client,
+    format: Format,
+    last: Option<&v1::SecretReplacement>,
+) -> Result<(), Failure> {
+    let exposed = exposed_rows(client).await?;
+    let steps = last.iter().flat_map(|it| &it.open_steps);
+    let steps: Vec<_> =
+        steps.map(|step| vec![json!(step.name), json!(step.subject), json!(step.next)]).collect();
+    let began = last.map(|it| date(it.began_at.as_ref()));
+    let state = match last {
+        None => "none",
+        Some(_) if steps.is_empty() => "complete",
+        Some(_) => "incomplete",
+    };
+    match (format, &began) {
+        (Format::Json, _) => print_json(json!({
+            "State": state,
+            "Number": last.map(|it| it.number),
+            "BeganAt": began,
+            "ReplacedAt": last.and_then(|it| it.replaced_at.as_ref()).map(|at| date(Some(at))),
+            "OpenSteps": objects(&STEP_COLUMNS, &steps),
+            "Exposed": objects(&EXPOSED_COLUMNS, &exposed),
+        })),
+        (Format::Table, None) => outln!("The Region's secrets were never replaced."),
+        (Format::Table, Some(began)) => {
+            outln!("Replace these yourself. Old material still decrypts what it has encrypted.\n");
+            print_list(format, "Exposed", &EXPOSED_COLUMNS, &exposed);
+            outln!("\nThe replacement of {began} is {state}.");
+            if !steps.is_empty() {
+                outln!("");
+                print_list(format, "OpenSteps", &STEP_COLUMNS, &steps);
+            }
+        }
+    }
+    if steps.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new("the replacement of secrets is incomplete")
+        .next("take the open steps, and then run `keyward secrets status`"))
+}

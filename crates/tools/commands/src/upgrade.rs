@@ -1,0 +1,180 @@
+//! `keyward cluster upgrade`: shows the versions of a Region and its nodes, and finalizes upgrades.
+
+use std::io::IsTerminal;
+
+use clap::Subcommand;
+use keyward_client::{Client, Retry};
+use keyward_proto::v1;
+use keyward_terminal::Failure;
+use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
+use serde_json::{Value, json};
+
+/// Keyward 0.1.0 reports no Region versions, and runs only this one.
+pub const VERSION_OF_0_1_0: u32 = 3;
+
+/// The commands of `keyward cluster upgrade`.
+#[derive(Subcommand)]
+pub enum UpgradeCommand {
+    /// Show the Region's version and that of each node, and what to do next
+    #[command(after_help = "Example:\n  keyward cluster upgrade status")]
+    Status,
+    /// Raise the Region's version once all nodes run the new binary. This switches on new features,
+    /// and cannot be undone: the earlier binary no longer starts
+    #[command(after_help = "Example:
+  keyward snapshot save before-upgrade.snapshot
+  keyward cluster upgrade finalize")]
+    Finalize {
+        /// Do not ask for confirmation on a terminal
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// The versions in the status of a cluster.
+pub struct Versions<'a>(pub &'a v1::ClusterStatusResponse);
+
+impl Versions<'_> {
+    pub fn region(&self) -> u32 {
+        self.0.region_version.max(VERSION_OF_0_1_0)
+    }
+
+    /// Returns the newest Region version that a node can run. A node of 0.1.0 knows that only of
+    /// its like, and so does this command.
+    fn newest(node: &v1::NodeStatus) -> Option<u32> {
+        let own = keyward_model::RegionVersion::NEWEST.number().into();
+        node.newest_region_version.or(match node.version.as_str() {
+            "0.1.0" => Some(VERSION_OF_0_1_0),
+            env!("CARGO_PKG_VERSION") => Some(own),
+            _ => None,
+        })
+    }
+
+    /// Returns the newest Region version that some node can run.
+    fn available(&self) -> u32 {
+        self.0.nodes.iter().filter_map(Self::newest).fold(self.region(), u32::max)
+    }
+
+    pub fn is_pending(&self) -> bool {
+        self.available() > self.region()
+    }
+
+    /// Returns what keeps the Region from its available version.
+    fn obstacles(&self) -> Vec<String> {
+        let obstacle = |node: &v1::NodeStatus| {
+            let name = format!("node {} at {}", node.node_id, node.address);
+            match Self::newest(node) {
+                _ if !node.reachable => Some(format!("{name} does not respond")),
+                Some(newest) if newest < self.available() => Some(format!(
+                    "{name} runs {}, which supports only Region version {newest}",
+                    node.version
+                )),
+                _ => None,
+            }
+        };
+        self.0.nodes.iter().filter_map(obstacle).collect()
+    }
+
+    /// Returns the Region's version and the next step, for people.
+    pub fn summary(&self) -> String {
+        let (region, available) = (self.region(), self.available());
+        let obstacles = self.obstacles();
+        if !self.is_pending() {
+            format!("Region version {region}. No upgrade waits to be finalized.")
+        } else if obstacles.is_empty() {
+            format!(
+                "Region version {region}. The upgrade to {available} waits to be finalized: keyward \
+                 cluster upgrade finalize"
+            )
+        } else {
+            format!(
+                "Region version {region}. The upgrade to {available} cannot be finalized yet: {}.",
+                obstacles.join("; ")
+            )
+        }
+    }
+
+    fn print(&self, format: Format) {
+        let columns = ["Node", "Address", "Up", "Version", "NewestRegionVersion"];
+        let row = |node: &v1::NodeStatus| {
+            vec![
+                json!(node.node_id),
+                json!(node.address),
+                json!(node.reachable),
+                json!(node.version),
+                json!(Self::newest(node)),
+            ]
+        };
+        let rows: Vec<Vec<Value>> = self.0.nodes.iter().map(row).collect();
+        match format {
+            Format::Table => {
+                outln!("{}\n", self.summary());
+                print_list(format, "Nodes", &columns, &rows);
+            }
+            Format::Json => print_json(json!({
+                "RegionVersion": self.region(),
+                "AvailableRegionVersion": self.available(),
+                "UpgradePending": self.is_pending(),
+                "Nodes": keyward_terminal::output::objects(&columns, &rows),
+            })),
+        }
+    }
+}
+
+pub async fn upgrade(
+    client: &Client,
+    format: Format,
+    command: UpgradeCommand,
+) -> Result<(), Failure> {
+    let request = v1::ClusterStatusRequest {};
+    let mut status = client
+        .operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await })
+        .await?;
+    if let UpgradeCommand::Finalize { yes } = command {
+        let before = Versions(&status).region();
+        status.region_version = finalize(client, &Versions(&status), yes).await?;
+        if status.region_version > before && format == Format::Table {
+            outln!("The upgrade is finalized. Save a new snapshot: keyward snapshot save FILE\n");
+        }
+    }
+    Versions(&status).print(format);
+    Ok(())
+}
+
+/// Returns the version that the Region has afterwards.
+async fn finalize(client: &Client, versions: &Versions<'_>, yes: bool) -> Result<u32, Failure> {
+    let (current, available) = (versions.region(), versions.available());
+    let own = u32::from(keyward_model::RegionVersion::NEWEST.number());
+    // The Region checks this too, but a node of 0.1.0 does not know the call.
+    let mut obstacles = versions.obstacles();
+    if available == current && current < own && obstacles.is_empty() {
+        let nodes = versions.0.nodes.iter();
+        obstacles.extend(nodes.map(|node| format!("node {} runs {}", node.node_id, node.version)));
+    }
+    if current < available.max(own) && !obstacles.is_empty() {
+        return Err(Failure::new(format!(
+            "the upgrade cannot be finalized, and nothing was changed: {}",
+            obstacles.join("; ")
+        ))
+        .next("start every node with the new binary, or remove it (`keyward cluster remove`)"));
+    }
+    if available == current {
+        return Ok(current);
+    }
+    if !yes && std::io::stdin().is_terminal() {
+        errln!(
+            "This raises {} from version {current} to {available}. That cannot be undone: earlier \
+             binaries no longer run it. Type yes to continue.",
+            versions.0.region
+        );
+        let mut line = String::new();
+        std::io::stdin().read_line(&mut line).map_err(Failure::from_error)?;
+        if line.trim() != "yes" {
+            return Err(Failure::new("not confirmed, and nothing was changed"));
+        }
+    }
+    let request = v1::FinalizeUpgradeRequest { region_version: available };
+    let finalized = client
+        .operator(Retry::Safe, request, |mut c, r| async move { c.finalize_upgrade(r).await })
+        .await?;
+    Ok(finalized.region_version)
+}
