@@ -67,6 +67,7 @@ pub fn encrypt_body(key: &str) -> String {
 pub fn connector(authority_pem: &[u8]) -> TlsConnector {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority_pem).expect("PEM")).expect("a root");
+    drop(rustls::crypto::ring::default_provider().install_default());
     let config =
         rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     TlsConnector::from(Arc::new(config))

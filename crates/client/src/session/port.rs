@@ -63,7 +63,10 @@ pub(super) fn connector(pem: &[u8]) -> Result<TlsConnector, SessionConfigError> 
     let authorities = authorities.map_err(|error| SessionConfigError::Authority(error.detail()))?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities.into_iter().map(Into::into));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    // As for gRPC, the program's own choice comes first.
+    let provider = rustls::crypto::CryptoProvider::get_default()
+        .cloned()
+        .unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()));
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(unusable)?

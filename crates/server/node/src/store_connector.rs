@@ -60,11 +60,10 @@ fn authorities(section: &KeyStoresSection) -> Result<RootCertStore, Failure> {
 }
 
 fn tls(section: &KeyStoresSection) -> Result<ClientConfig, Failure> {
-    let builder =
-        ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(Failure::from_error)?
-            .with_root_certificates(authorities(section)?);
+    let builder = ClientConfig::builder_with_provider(keyward_tls::provider().into())
+        .with_safe_default_protocol_versions()
+        .map_err(Failure::from_error)?
+        .with_root_certificates(authorities(section)?);
     let (Some(chain), Some(key)) = (&section.client_certificate, &section.client_private_key)
     else {
         return Ok(builder.with_no_client_auth());

@@ -20,7 +20,7 @@ pub(super) fn client_config(
 ) -> Result<ClientConfig, String> {
     let own = ca.map(|ca| Input::memory("the provider's CA", ca.as_bytes(), Kind::PEM));
     let roots = own.transpose().and_then(crate::outbound::trusted).map_err(|e| e.to_string())?;
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = keyward_tls::provider();
     let thumbprints = if ca.is_some() { Vec::new() } else { thumbprints };
     let algorithms = provider.signature_verification_algorithms;
     Ok(ClientConfig::builder_with_provider(provider.into())

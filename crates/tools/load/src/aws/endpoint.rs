@@ -113,7 +113,7 @@ pub(super) struct Connector {
 
 impl Connector {
     pub fn new(authorities: &Authorities, http: HttpVersion) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(keyward_tls::provider());
         let mut config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring has the default versions")

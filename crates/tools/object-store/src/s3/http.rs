@@ -141,7 +141,7 @@ impl Endpoint {
         roots: RootCertStore,
         timeout: Duration,
     ) -> Result<Self, Failure> {
-        let provider = rustls::crypto::ring::default_provider().into();
+        let provider = keyward_tls::provider().into();
         let tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(Failure::from_error)?

@@ -51,7 +51,7 @@ pub(super) fn shown(text: &str, secrets: &[&str]) -> String {
 fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, String> {
     let own = ca_file.map(|path| Input::file(path, Kind::PEM)).transpose();
     let roots = own.and_then(outbound::trusted).map_err(|error| error.to_string())?;
-    Ok(ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+    Ok(ClientConfig::builder_with_provider(keyward_tls::provider().into())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .with_root_certificates(roots)
