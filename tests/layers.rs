@@ -179,7 +179,7 @@ const SERVICE_MODULES: &[&[&str]] = &[
     &["errors", "digest", "compute", "buckets", "audit", "fuzz"],
     &["resolve", "messages"],
     &["host", "access"],
-    &["searches", "quota", "certificates", "issuers", "key_stores"],
+    &["searches", "quota", "certificates", "faults", "issuers", "key_stores"],
     &["usage", "trails", "identities"],
     &["links"],
     &["keys", "cluster", "secrets"],

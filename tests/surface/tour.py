@@ -75,6 +75,7 @@ def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
         quotas(k, key)
         hsms(k)
         records(k, key, config)
+        faults(k)
         found = metrics.entries(root, tomllib.loads(config.read_text())["observe"]["listen"])
         k("parity")
         k("cluster status --check")
@@ -304,6 +305,16 @@ def quotas(k: Shell, key: str) -> None:
         quota budget reset --account {ACCOUNT}
         quota profile list
         quota profile apply aws-us-east-1
+    """)
+
+
+def faults(k: Shell) -> None:
+    k.script("""
+        fault add --delay 1ms
+        key random
+        fault list
+        cluster status
+        fault clear
     """)
 
 

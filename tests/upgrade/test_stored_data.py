@@ -29,7 +29,7 @@ VERSIONS = {
     "bce37ef": 10,
     "0ffb1e5": 11,
 }
-NEWEST_VERSION = 12
+NEWEST_VERSION = 13
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)

@@ -433,6 +433,18 @@ impl KmsError {
         }
     }
 
+    /// Creates the result of a call that must get no response: its protocol closes the connection.
+    #[must_use]
+    pub fn withheld() -> Self {
+        Self { outcome_unknown: true, ..Self::new(ErrorCode::ConflictException, "") }
+    }
+
+    /// Returns whether this is [`Self::withheld`]. A real conflict has a known outcome.
+    #[must_use]
+    pub fn is_withheld(&self) -> bool {
+        self.outcome_unknown && self.code == ErrorCode::ConflictException && self.message.is_empty()
+    }
+
     /// Creates an `InvalidCiphertextException`. Like AWS's, it has no message, so it does not
     /// reveal which check failed.
     #[must_use]

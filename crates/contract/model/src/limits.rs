@@ -182,3 +182,10 @@ pub const PAGE_PRINCIPALS: PageSize = PageSize { default: 100, max: 1000 };
 pub const CLOCK_OFFSET_MAX_MS: i64 = 10_000;
 /// A clock that is further from the median needs attention: half of what a Region tolerates.
 pub const CLOCK_OFFSET_WARNING_MS: i64 = CLOCK_OFFSET_MAX_MS / 2;
+
+/// The most active fault rules of a Region.
+pub const FAULT_RULES_MAX: usize = 32;
+/// The longest life of a fault rule.
+pub const FAULT_RULE_SECONDS_MAX: u32 = 86_400;
+/// The longest delay of a fault rule.
+pub const FAULT_DELAY_MS_MAX: u32 = 120_000;

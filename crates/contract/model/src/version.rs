@@ -32,8 +32,10 @@ impl RegionVersion {
     pub const JOURNAL: Self = Self(11);
     /// Added retired nodes, the authors in backups, and the gaps of Region time that a deletion waits for.
     pub const RETIREMENT: Self = Self(12);
+    /// Added fault rules.
+    pub const FAULT_RULES: Self = Self(13);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::RETIREMENT;
+    pub const NEWEST: Self = Self::FAULT_RULES;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.

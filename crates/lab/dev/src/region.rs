@@ -220,6 +220,7 @@ impl DevRegion {
                 listen: local(port),
                 advertise: None,
                 drain_seconds: None,
+                allow_fault_rules: false,
                 data: "data".into(),
             },
             tls: TlsSection {

@@ -287,6 +287,9 @@ fn print_status(format: Format, status: &v1::ClusterStatusResponse, verdict: Opt
             ms => format!(" (moved ahead by {} h)", ms / 3_600_000),
         };
         let leader = status.leader_id.map_or("none".to_owned(), |id| format!("node {id}"));
+        for rule in &status.fault_rules {
+            outln!("{}\n", keyward_commands::faults::describe(rule));
+        }
         if status.rehearsal {
             outln!(
                 "This is a rehearsal: a copy that tests a backup. It has no contact with the real \
@@ -323,6 +326,7 @@ fn print_status(format: Format, status: &v1::ClusterStatusResponse, verdict: Opt
             "Nodes": objects(&columns, &rows),
             "RegionVersion": versions.region(),
             "UpgradePending": versions.is_pending(),
+            "FaultRules": status.fault_rules.iter().map(keyward_commands::faults::to_json).collect::<Vec<_>>(),
             "Rehearsal": status.rehearsal,
             "Time": date(status.time.as_ref()),
         });

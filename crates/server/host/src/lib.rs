@@ -24,6 +24,7 @@ mod snapshot;
 
 use clap::Subcommand;
 use keyward_commands::access::InAccount;
+use keyward_commands::faults::FaultRuleCommand;
 use keyward_commands::{
     AccessCommand, AccessKeyCommand, AliasCommand, AuditCommand, AuthorityCommand, BenchCommand,
     DiagnoseArgs, FileCommand, GrantCommand, HsmCommand, KeyCommand, KeyStoreCommand,
@@ -108,6 +109,9 @@ pub enum Command {
     Backup(BackupCommand),
     /// Encrypt the secrets of a Kubernetes cluster: serve KMS v2 to its API server
     KubernetesPlugin(Box<KubernetesPluginArgs>),
+    /// Make calls fail on purpose, to test applications (operators only)
+    #[command(subcommand)]
+    Fault(FaultRuleCommand),
     /// Measure a deployment under load
     Bench(Box<BenchCommand>),
     /// Search, verify and export the audit trails
@@ -131,6 +135,7 @@ impl Command {
             Self::Quota(_) => "keyward quota list",
             Self::Cluster(_) => "keyward cluster status",
             Self::Region(_) => "keyward region status, keyward region report",
+            Self::Fault(_) => "keyward fault list, keyward key list",
             Self::Hsm(_) => "keyward hsm list",
             Self::Root(_) => "keyward root list",
             Self::RecoveryKey(_) => "keyward recovery-key show",
@@ -181,6 +186,7 @@ impl Command {
             Self::Cluster(command) => cluster::cluster(connect, format, command).await,
             Self::Region(command) => regions::region(&connect.operator()?, format, command).await,
             Self::Root(command) => roots::root(connect, format, command).await,
+            Self::Fault(command) => command.run(&connect.operator()?, format).await,
             Self::Hsm(command) => command.run(&connect.operator()?, format).await,
             Self::Snapshot(command) => snapshot::snapshot(connect, format, command).await,
             Self::RecoveryKey(command) => recovery_key(connect, command).await,

@@ -149,6 +149,10 @@ pub struct NodeSection {
     /// How long a stopping node is unready and still serves, in seconds. By default, 10 if something
     /// keeps checking its readiness, and otherwise 0.
     pub drain_seconds: Option<u32>,
+    /// Whether operators may make calls fail on purpose, with `keyward fault add`. Set it only in a
+    /// Region for tests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_fault_rules: bool,
 }
 
 mod region_text {

@@ -361,6 +361,9 @@ async fn run_node(
         .set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), reloaded)));
     let data = config.node.data.clone();
     kms.cluster.set_eraser(Arc::new(move || crate::retired::erase(&data)));
+    if config.node.allow_fault_rules || development.is_some() {
+        kms.faults.allow();
+    }
     kms.start();
     if let Some(development) = development {
         development.start(&kms);

@@ -64,6 +64,8 @@ pub(crate) struct Client {
     signer: ArcSwapOption<Signer>,
     /// Notified when a valid signature or token has proved who the client is.
     identified: Notify,
+    /// Notified when the connection must be closed without a response.
+    pub(crate) hang_up: Notify,
     /// Whether the latest request has exchanged a web identity token for a session.
     has_exchanged_token: AtomicBool,
 }
@@ -155,6 +157,7 @@ impl Client {
             proxy: None,
             signer,
             identified: Notify::new(),
+            hang_up: Notify::new(),
             has_exchanged_token: AtomicBool::new(false),
         }
     }
@@ -206,6 +209,10 @@ impl Client {
                 Err(self.reject(Event::of(&head.headers), None, &trace, error.clone()).await)
             }
         };
+        if result.as_ref().is_err_and(KmsError::is_withheld) {
+            self.hang_up.notify_one();
+            std::future::pending::<()>().await;
+        }
         let result = result.map_err(|error| {
             let event = Event::of(&head.headers);
             match event.changes || !matches!(event.source, EventSource::Kms) {

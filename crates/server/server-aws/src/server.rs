@@ -158,12 +158,13 @@ async fn serve_connection(
     });
     tokio::select! {
         () = requests.drive(served) => {}
-        () = evicted(unidentified, &client) => {}
+        () = rarely(evicted(unidentified, &client)) => {}
     }
 }
 
 /// Completes if the connection must be closed because its client has sent no valid signature
-/// or token yet: in favor of other connections, or after [`NEXT_REQUEST_TIMEOUT`].
+/// or token yet: in favor of other connections, or after [`NEXT_REQUEST_TIMEOUT`]. Later, only a fault
+/// rule closes it.
 async fn evicted(unidentified: Option<PendingHandshake>, client: &Client) {
     if let Some(mut handshake) = unidentified {
         tokio::select! {
@@ -172,5 +173,5 @@ async fn evicted(unidentified: Option<PendingHandshake>, client: &Client) {
             () = client.identified() => {}
         }
     }
-    std::future::pending().await
+    client.hang_up.notified().await;
 }

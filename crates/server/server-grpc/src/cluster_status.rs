@@ -60,6 +60,7 @@ pub fn status_response(cluster: ClusterStatus) -> v1::ClusterStatusResponse {
         region_version: cluster.version.number().into(),
         rehearsal: cluster.is_rehearsal,
         former_authorities: u32::try_from(cluster.former_authorities).unwrap_or(u32::MAX),
+        fault_rules: cluster.fault_rules.iter().map(|it| crate::fault_rules::message(it)).collect(),
         signing_keys_end: cluster.signing_keys_end.map(date),
     }
 }

@@ -129,6 +129,11 @@ pub(crate) struct ConnectionContext {
 }
 
 impl ConnectionContext {
+    /// Closes the connection at once.
+    pub(crate) fn hang_up(&self) {
+        self.close.notify_one();
+    }
+
     /// Counts a failed call if it was rejected because of its caller. After many such calls, the
     /// connection is closed. So is one to a node that cannot serve, if a balancer would choose another.
     pub(crate) fn record_error(&self, rpc: &Rpc, code: ErrorCode) {

@@ -75,6 +75,10 @@ impl DataPlane for DataPlaneHandler {
             .take_until(Box::pin(stopped));
         let replies = Multiplex::new(self.pipeline.clone(), calls).map(move |(call, result)| {
             if let (Err(error), Some(connection)) = (&result, &connection) {
+                if error.is_withheld() {
+                    connection.hang_up();
+                    return Err(Status::unavailable("the connection was closed"));
+                }
                 connection.record_error(rpc, error.code);
             }
             Ok(response(call, result))

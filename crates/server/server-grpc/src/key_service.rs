@@ -169,6 +169,11 @@ impl Future for CallFuture {
                 Step::Rejecting(error) => Err(ready!(error.as_mut().poll(context))),
             };
             if let Err(error) = &result {
+                if error.is_withheld() {
+                    this.connection.hang_up();
+                    this.step = Step::Rejecting(Box::pin(std::future::pending()));
+                    continue;
+                }
                 this.connection.record_error(this.rpc, error.code);
             }
             return Poll::Ready(response(

@@ -30,6 +30,7 @@ mod common;
 mod connection;
 mod data_plane;
 mod errors;
+mod fault_rules;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;

@@ -19,6 +19,7 @@ use tonic::Request;
 use zeroize::Zeroize;
 
 use crate::common::{Parameters, RpcResult, caller, operator_request, record_rejection, respond};
+use crate::fault_rules;
 use keyward_connection::Terminator;
 
 /// The default validity of an invitation.
@@ -423,6 +424,30 @@ impl OperatorService for OperatorServiceHandler {
             let (index, share, left) =
                 self.kms.cluster.take_share(call, r.node_id, root_id).await?;
             Ok(v1::TakeShareResponse { index: u32::from(index), share, left: u32::from(left) })
+        })
+        .await
+    }
+
+    async fn add_fault_rule(
+        &self,
+        request: Request<v1::AddFaultRuleRequest>,
+    ) -> RpcResult<v1::AddFaultRuleResponse> {
+        let r = request.get_ref();
+        self.serve(&request, fault_rules::parameters(r), |call| async move {
+            let rule = self.kms.faults.add(call, fault_rules::parse(r.clone())).await?;
+            Ok(v1::AddFaultRuleResponse { rule: Some(fault_rules::message(&rule)) })
+        })
+        .await
+    }
+
+    async fn clear_fault_rules(
+        &self,
+        request: Request<v1::ClearFaultRulesRequest>,
+    ) -> RpcResult<v1::ClearFaultRulesResponse> {
+        let id = &request.get_ref().id;
+        self.serve(&request, id.iter().map(|id| ("id", id.clone())).collect(), |call| async move {
+            let cleared = self.kms.faults.clear(call, id.clone()).await? as u64;
+            Ok(v1::ClearFaultRulesResponse { cleared })
         })
         .await
     }

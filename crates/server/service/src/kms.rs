@@ -12,6 +12,7 @@ use crate::audit::Audit;
 use crate::certificates::Certificates;
 use crate::cluster::Cluster;
 use crate::cluster::roots::RootStore;
+use crate::faults::Faults;
 use crate::host::Host;
 use crate::identities::Identities;
 use crate::issuers::Issuers;
@@ -34,6 +35,7 @@ pub struct Kms<E: Env> {
     pub(crate) host: Arc<Host<E>>,
     pub(crate) keys: Arc<Keys<E>>,
     pub identities: Arc<Identities<E>>,
+    pub faults: Faults<E>,
     pub issuers: Arc<Issuers<E>>,
     pub key_stores: Arc<KeyStores<E>>,
     pub certificates: Arc<Certificates<E>>,
@@ -80,6 +82,7 @@ impl<E: Env> Kms<E> {
                 identities: Identities::new(&host, &certificates),
                 cluster: Cluster::new(&host, &certificates, &links, &roots),
                 secrets: Secrets::new(&host, &certificates, &links),
+                faults: Faults::new(&host),
                 issuers: Issuers::new(&host),
                 analyses: Analyses::new(&host, &searches, &usage),
                 host,

@@ -11,7 +11,7 @@
 //! * `host`: the node, the HSM and the audit trail, which all parts use.
 //! * `access`: authentication and authorization.
 //! * The parts, each with its own state: `searches`, `quota`, `usage`, `trails`, `certificates`,
-//!   `issuers`, `key_stores`, `identities`, `links`, `keys`, `cluster`, `secrets`, `analysis`.
+//!   `faults`, `issuers`, `key_stores`, `identities`, `links`, `keys`, `cluster`, `secrets`, `analysis`.
 //! * [`Kms`] composes the parts. `pipeline` serves calls with them, `peer` the requests of other
 //!   nodes, and `housekeeping` does their periodic work. `multiplex` serves streams of calls,
 //!   and `readiness` health checks.
@@ -25,6 +25,7 @@ mod cluster;
 mod compute;
 mod digest;
 mod errors;
+mod faults;
 #[cfg(test)]
 mod formats;
 #[cfg(test)]
@@ -72,6 +73,7 @@ pub use cluster::snapshot::{SnapshotJob, snapshot_error};
 pub use cluster::status::{ClusterStatus, MemberStatus};
 pub use cluster::{Cluster, InitializationRequest};
 pub use digest::sha256;
+pub use faults::{Faults, NewFaultRule};
 pub use history::HistoryReport;
 pub use identities::Identities;
 pub use identities::access_keys::{AccessKeyScope, AccessKeyUse, SecretKey, SigningKey};

@@ -4,6 +4,7 @@
 pub(crate) mod action_call;
 pub(crate) mod change_queue;
 pub(crate) mod failed_authentication;
+mod faults;
 pub(crate) mod kms_call;
 pub(crate) mod load;
 pub(crate) mod metrics;

@@ -784,6 +784,10 @@ pub enum Command {
         #[serde(with = "crate::codec::Requires::<12>")]
         node: NodeId,
     },
+    /// Adds a fault rule, and forgets those that have expired.
+    AddFaultRule(std::sync::Arc<crate::FaultRule>),
+    /// Removes the fault rule with this id, or all.
+    ClearFaultRules(#[serde(with = "crate::codec::Requires::<13>")] Option<String>),
 }
 
 impl Command {

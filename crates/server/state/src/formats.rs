@@ -129,6 +129,8 @@ fn formats() -> Formats {
     written(f, "authors", |tx, row| tx.put_authored(row));
     written(f, "meta/clock", |tx, row| tx.put_clock(row));
     f.row::<journal::JournalEntry>("journal", |_| 1u64.to_be_bytes().into());
+    f.since(13);
+    written(f, "meta/fault_rules", |tx, row| tx.put_fault_rules(row));
     formats
 }
 

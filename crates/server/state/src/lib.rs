@@ -36,6 +36,7 @@ mod clock;
 mod closed_keys;
 pub mod codec;
 mod command;
+mod fault_rules;
 #[cfg(test)]
 mod formats;
 mod frozen;
@@ -87,6 +88,7 @@ pub use budget::{BudgetScope, BudgetUse};
 pub use certificate_family::CertificateFamily;
 pub use clock::{Clock, TimeCommand};
 pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
+pub use fault_rules::{FaultEffect, FaultRule, FaultRules};
 pub use frozen::Frozen;
 pub use history::{
     Conflict, ConflictKind, Conflicts, Destruction, FeedRun, HistoryCause, HistoryStart,

@@ -91,6 +91,8 @@ pub(crate) const META_LAST_BACKUP: &[u8] = b"last_backup";
 pub(crate) const META_JOURNAL: &[u8] = b"journal";
 /// Key of the row with what the backup stores keep.
 pub(crate) const META_RETENTIONS: &[u8] = b"retentions";
+/// The fault rules.
+pub(crate) const META_FAULT_RULES: &[u8] = b"fault_rules";
 /// Key of the row with the recovery key.
 pub(crate) const META_RECOVERY_KEY: &[u8] = b"recovery_key";
 /// Key of the row with the two-person rule.
@@ -160,6 +162,8 @@ pub struct State {
     pub approvals: Arc<BTreeMap<String, Arc<Approval>>>,
     /// The break-glass identity of each account that has one.
     pub break_glass: Arc<BTreeMap<AccountId, BreakGlass>>,
+    /// The rules that make calls fail on purpose.
+    pub fault_rules: Arc<crate::FaultRules>,
     /// The last backup that a job has stored.
     pub last_backup: Option<Arc<crate::BackupRecord>>,
     /// The end of the journal, and the backup rule.
@@ -265,6 +269,7 @@ impl Default for State {
             approvals: Arc::default(),
             break_glass: Arc::default(),
             last_backup: None,
+            fault_rules: Arc::default(),
             journal: Arc::default(),
             waiting: RedBlackTreeMapSync::new_sync(),
             authored: RedBlackTreeMapSync::new_sync(),

@@ -10,7 +10,7 @@ use crate::diagnostics::closest_name;
 use crate::step_command::{StepCommand, StepCommandLine};
 
 /// The `keyward` commands that a step can run, by their first words.
-const STEP_COMMANDS: [&str; 15] = [
+const STEP_COMMANDS: [&str; 16] = [
     "key",
     "key-store",
     "alias",
@@ -24,6 +24,7 @@ const STEP_COMMANDS: [&str; 15] = [
     "snapshot",
     "backup",
     "recovery-key",
+    "fault",
     "dev fault",
     "dev clock",
 ];

@@ -109,6 +109,7 @@ fn config_text(
             listen,
             advertise: Some(address),
             drain_seconds: None,
+            allow_fault_rules: false,
             data: absolute(data.as_deref().unwrap_or(Path::new("/var/lib/keyward")))?,
         },
         tls: TlsSection {

@@ -181,6 +181,8 @@ pub struct CallRequest {
     pub(crate) retry_of: OnceLock<String>,
     /// The custom key store that a cryptographic call uses.
     pub(crate) key_store: OnceLock<keyward_model::CustomKeyStoreId>,
+    /// The fault rule that has selected the call.
+    pub(crate) fault: OnceLock<Arc<keyward_state::FaultRule>>,
 }
 
 impl std::ops::Deref for CallRequest {
@@ -230,6 +232,7 @@ impl Call {
                 unnamed_key: OnceLock::new(),
                 key_store: OnceLock::new(),
                 retry_of: OnceLock::new(),
+                fault: OnceLock::new(),
             }),
             timeout,
             trace: Trace::default(),

@@ -45,6 +45,7 @@ pub struct ClusterStatus {
     pub is_rehearsal: bool,
     pub former_authorities: usize,
     pub signing_keys_end: Option<Timestamp>,
+    pub fault_rules: Vec<std::sync::Arc<keyward_state::FaultRule>>,
 }
 
 /// The status of one node. `status` is None if the node does not respond.
@@ -121,6 +122,7 @@ impl<E: Env> Cluster<E> {
             leader: self.host.node.leader_id(),
             nodes,
             keys: state.key_count(),
+            fault_rules: state.fault_rules.active(self.host.now()).cloned().collect(),
             active_domain_key: facts.active_domain_key.to_string(),
             domain_keys: state.domain_keys.len(),
             purpose: facts.purpose,

@@ -76,8 +76,9 @@ const GROUPS: [(&str, &[&str]); 4] = [
     ("Restore", &["AdmitRegion", "Reconcile"]),
 ];
 /// The RPCs with which one operator could become a second person, get a node's power, destroy a
-/// key or a record, revive what has expired, or make backups useless.
-const ALWAYS: [&str; 20] = [
+/// key or a record, revive what has expired, make backups useless, or make calls fail.
+const ALWAYS: [&str; 21] = [
+    "AddFaultRule",
     "PruneAuditTrail",
     "RetireNode",
     "ResetTime",

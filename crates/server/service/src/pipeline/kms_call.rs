@@ -35,8 +35,10 @@ use crate::kms::Kms;
 pub struct Pipeline<E: Env> {
     kms: Arc<Kms<E>>,
     /// A pointer, so that only the crate that calls [`Self::new`] compiles the operations.
-    run: fn(Arc<Kms<E>>, Call) -> ResponseFuture,
+    run: Run<E>,
 }
+
+pub(super) type Run<E> = fn(Arc<Kms<E>>, Call) -> ResponseFuture;
 
 /// The future of a call of KMS.
 pub type ResponseFuture = BoxFuture<'static, Result<Response, KmsError>>;
@@ -44,9 +46,9 @@ pub type ResponseFuture = BoxFuture<'static, Result<Response, KmsError>>;
 impl<E: Env> Pipeline<E> {
     /// Creates the entry to a node's service.
     pub fn new(kms: Arc<Kms<E>>) -> Self {
-        let run = |kms, call| match on(Bug::AuditAfterResponse) {
-            true => Box::pin(record_later(kms, call)) as ResponseFuture,
-            false => Box::pin(super::run(kms, call)),
+        let run: Run<E> = |kms, call| match kms.faults.may_apply() {
+            true => Box::pin(super::faults::serve(kms, call, plain)),
+            false => plain(kms, call),
         };
         Self { kms, run }
     }
@@ -83,6 +85,13 @@ impl<E: Env> tower::Service<Call> for Pipeline<E> {
 
     fn call(&mut self, call: Call) -> Self::Future {
         self.handle(call)
+    }
+}
+
+fn plain<E: Env>(kms: Arc<Kms<E>>, call: Call) -> ResponseFuture {
+    match on(Bug::AuditAfterResponse) {
+        true => Box::pin(record_later(kms, call)),
+        false => Box::pin(super::run(kms, call)),
     }
 }
 
@@ -159,6 +168,9 @@ impl<E: Env> Kind<E> for Call {
         if operation.since() > 0 {
             let since = RegionVersion::new(operation.since());
             attempt.state.version().require(since, operation.name())?;
+        }
+        if let Some(rule) = self.request.fault.get() {
+            super::faults::check(rule, attempt.state, self)?;
         }
         validate(&self.request)?;
         check_tokens(&self.request)
@@ -306,6 +318,10 @@ impl<E: Env> Kind<E> for Call {
                         ("customKeyStoreId", key_store.as_deref().into()),
                         ("grantId", retired_grant.as_deref().into()),
                         ("retryOf", self.request.retry_of.get().map(String::as_str).into()),
+                        (
+                            "faultRuleId",
+                            self.request.fault.get().map(|rule| rule.id.as_str()).into(),
+                        ),
                         reasons,
                     ],
                     key_arns: arns,
@@ -343,7 +359,7 @@ fn count<E: Env>(
 }
 
 /// Returns the key and the account in a key's ARN.
-fn owned_key(arn: &str) -> Option<OwnedKey> {
+pub(super) fn owned_key(arn: &str) -> Option<OwnedKey> {
     let (rest, key) = arn.rsplit_once('/')?;
     let (_, account) = rest.strip_suffix(":key")?.rsplit_once(':')?;
     Some((key.parse().ok()?, account.parse().ok()?))

@@ -328,6 +328,8 @@ impl Tx<'_> {
             Command::DismissConflicts { count } => self.dismiss_conflicts(*count),
             Command::Backup(command) => self.run_backup_command(command),
             Command::RetireNode { node } => self.retire_node(*node),
+            Command::AddFaultRule(rule) => self.add_fault_rule(rule),
+            Command::ClearFaultRules(id) => self.clear_fault_rules(id.as_deref()),
             Command::Time(command) => self.run_time_command(*command),
             Command::Secrets(command) => self.run_secrets_command(command),
             Command::SetRecoveryKey { public_key, authority } => {

@@ -142,6 +142,7 @@ impl Tx<'_> {
         self.give_up_nodes(plan);
         let mut ended = EndedAccess::default();
         self.end_temporary_access(&mut ended)?;
+        self.clear_fault_rules(None)?;
         for later in timeline.news() {
             self.keep_revoked(later, &mut ended)?;
             self.keep_store_restrictions(later, &certainly_deleted);

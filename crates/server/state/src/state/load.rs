@@ -97,6 +97,9 @@ impl State {
         if let Some(bytes) = store.get(Table::Meta, super::META_JOURNAL)? {
             state.journal = row(Table::Meta, &bytes)?;
         }
+        if let Some(bytes) = store.get(Table::Meta, super::META_FAULT_RULES)? {
+            state.fault_rules = row(Table::Meta, &bytes)?;
+        }
         if let Some(bytes) = store.get(Table::Meta, super::META_RETENTIONS)? {
             state.retentions = row(Table::Meta, &bytes)?;
         }

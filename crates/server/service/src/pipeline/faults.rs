@@ -1,0 +1,76 @@
+//! The effects of fault rules. A selected call passes the same pipeline, and so has its record. A rule
+//! can only make it fail there, or hold its response back afterwards.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyward_api::Response;
+use keyward_env::Env;
+use keyward_model::{ErrorCode, KeyArn, KmsError};
+use keyward_state::{FaultEffect, FaultRule, State};
+
+use super::kms_call::{Run, owned_key};
+use super::parameters::arns_of;
+use crate::access::authenticate::authenticate;
+use crate::access::call::Call;
+use crate::kms::Kms;
+
+/// How often a call that is held back looks whether its rule has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) async fn serve<E: Env>(
+    kms: Arc<Kms<E>>,
+    call: Call,
+    run: Run<E>,
+) -> Result<Response, KmsError> {
+    let Some(rule) = select(&kms, &call) else { return run(kms, call).await };
+    call.request.fault.get_or_init(|| Arc::clone(&rule));
+    metrics::counter!("keyward_injected_faults_total", "effect" => rule.effect.name()).increment(1);
+    let result = run(Arc::clone(&kms), call).await;
+    let (end, result) = match rule.effect {
+        FaultEffect::Error(_) => return result,
+        FaultEffect::Reset | FaultEffect::LoseResponse => return Err(KmsError::withheld()),
+        FaultEffect::Delay(ms) => (kms.host.boot_now() + Duration::from_millis(ms.into()), result),
+        FaultEffect::Hang => (Duration::MAX, Err(KmsError::withheld())),
+    };
+    while kms.host.boot_now() < end && kms.faults.is_active(&rule.id) && !kms.is_stopping() {
+        kms.host.env().sleep(kms.host.remaining(end).min(POLL_INTERVAL)).await;
+    }
+    result
+}
+
+fn select<E: Env>(kms: &Kms<E>, call: &Call) -> Option<Arc<FaultRule>> {
+    let state = kms.faults.may_apply().then(|| kms.host.node.state())?;
+    let identity = authenticate(&state, &call.caller, kms.host.now()).ok()?;
+    if identity.is_operator() || identity.is_backup() {
+        return None;
+    }
+    let arns = arns_of(&state, &call.caller, &call.request);
+    let keys: Vec<_> =
+        arns.iter().flatten().filter_map(|arn| Some(owned_key(arn.as_str())?.0)).collect();
+    kms.faults.select(&state, call, &keys)
+}
+
+/// Fails a selected call that must not be served. Where AWS's message is known, the error has it.
+#[cold]
+pub(super) fn check(rule: &FaultRule, state: &State, call: &Call) -> Result<(), KmsError> {
+    let code = match rule.effect {
+        FaultEffect::Delay(_) | FaultEffect::LoseResponse => return Ok(()),
+        FaultEffect::Hang | FaultEffect::Reset => ErrorCode::DependencyTimeoutException,
+        FaultEffect::Error(code) => code,
+    };
+    // No policy was asked, so the message names no key of another account.
+    let [arn, _] = arns_of(state, &call.caller, &call.request);
+    let is_own = |arn: &&str| {
+        owned_key(arn).is_some_and(|(_, account)| account == call.caller.principal.account())
+    };
+    let message = match (code, arn.as_ref().map(KeyArn::as_str).filter(is_own)) {
+        (ErrorCode::ThrottlingException, _) => "You have exceeded the rate at which you may call KMS. Reduce the frequency of your calls.".to_owned(),
+        (ErrorCode::InvalidCiphertextException, _) => String::new(),
+        (ErrorCode::DisabledException, Some(arn)) => format!("{arn} is disabled."),
+        (ErrorCode::KMSInvalidStateException, Some(arn)) => format!("{arn} is pending deletion."),
+        (ErrorCode::NotFoundException, Some(arn)) => format!("Key '{arn}' does not exist"),
+        _ => format!("fault rule {} has injected this error", rule.id),
+    };
+    Err(KmsError::new(code, message))
+}
