@@ -176,7 +176,7 @@ fn the_tests_of_every_crate_give_libraries_the_same_features() {
 
 /// The modules of `keyward-service`, from the bottom. Those in one line do not use each other.
 const SERVICE_MODULES: &[&[&str]] = &[
-    &["errors", "digest", "compute", "buckets", "audit", "fuzz"],
+    &["errors", "digest", "emulation", "compute", "buckets", "audit", "fuzz"],
     &["resolve", "messages"],
     &["host", "access"],
     &["searches", "quota", "certificates", "faults", "issuers", "key_stores"],

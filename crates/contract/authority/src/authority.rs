@@ -371,13 +371,15 @@ impl Authority {
         public_key: &[u8],
         region: &Region,
         region_id: [u8; 16],
+        is_for_development: bool,
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<IssuedCertificate, AuthorityError> {
         let der = [&P256_SPKI, public_key].concat();
         let key = SubjectPublicKeyInfo::from_der(&der).map_err(AuthorityError::Request)?;
         let subject = Subject::Region(region.clone(), region_id);
-        self.certify(&key, &subject, &[], now.plus_days(AUTHORITY_DAYS), entropy, now)
+        let mark = is_for_development.then(|| DEVELOPMENT_MARK.to_owned());
+        self.certify(&key, &subject, mark.as_slice(), now.plus_days(AUTHORITY_DAYS), entropy, now)
     }
 
     fn sign(
@@ -458,7 +460,12 @@ pub struct AttestedRegion {
     pub region_id: [u8; 16],
     /// The public key that key material is sealed to: an uncompressed P-256 point.
     pub public_key: Vec<u8>,
+    /// Whether it says that it is a development Region.
+    pub is_for_development: bool,
 }
+
+/// A name in the attestation of a development Region. No host can have it.
+const DEVELOPMENT_MARK: &str = "development.invalid";
 
 /// Reads an attestation ([`Authority::attest_region_key`]), and verifies that `authority` issued
 /// it.
@@ -481,7 +488,10 @@ pub fn verify_attestation(
         return Err(invalid("does not identify a Region"));
     };
     let public_key = own.public_key().subject_public_key.data.to_vec();
-    Ok(AttestedRegion { region, region_id, public_key })
+    let mark = x509_parser::extensions::GeneralName::DNSName(DEVELOPMENT_MARK);
+    let names = own.subject_alternative_name().ok().flatten();
+    let is_for_development = names.is_some_and(|names| names.value.general_names.contains(&mark));
+    Ok(AttestedRegion { region, region_id, public_key, is_for_development })
 }
 
 /// Validates the requested validity of a certificate, in days.
@@ -602,7 +612,7 @@ mod tests {
         let public_key = crate::requested_key(&request).unwrap();
         let point = &public_key[P256_SPKI.len()..];
         let attested =
-            authority.attest_region_key(point, &region, [7; 16], &OsEntropy, now).unwrap();
+            authority.attest_region_key(point, &region, [7; 16], false, &OsEntropy, now).unwrap();
         let own = authority.certificate();
         let samples =
             [&attested.certificate[..], own, &request[..], &public_key[..], &private_key[..]];

@@ -291,6 +291,7 @@ impl DevRegion {
         let (user, operator) = (caller("dev")?, caller("operator")?);
         Ok(Development {
             wrap_transport: None,
+            emulation: Default::default(),
             fixed_access_key: fixed_credentials.then(|| user.arn.clone()),
             callers: vec![user, operator],
         })

@@ -75,12 +75,23 @@ impl Hsm {
             return Err(HsmError::ExpiredImportToken);
         }
         let bytes = wrapping_key.parse()?.unwrap_import(algorithm, wrapped)?;
+        self.seal_known_material(domain, key, spec, &bytes)
+    }
+
+    /// Checks and seals material that its owner knows in clear.
+    pub fn seal_known_material(
+        &self,
+        domain: DomainKeyId,
+        key: KeyId,
+        spec: KeySpec,
+        bytes: &[u8],
+    ) -> Result<(KeyMaterialId, SealedToken), HsmError> {
         let plain = match spec {
             KeySpec::SymmetricDefault if bytes.len() == BACKING_KEY_BYTES => {
-                self.symmetric_material(&bytes)?
+                self.symmetric_material(bytes)?
             }
             KeySpec::SymmetricDefault => return Err(CryptoError::InvalidKeyMaterial.into()),
-            _ => PlainMaterial::labeled(spec, &keyward_crypto::canonicalize(spec, &bytes)?),
+            _ => PlainMaterial::labeled(spec, &keyward_crypto::canonicalize(spec, bytes)?),
         };
         self.seal_material(domain, key, &plain)
     }

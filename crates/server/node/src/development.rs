@@ -9,7 +9,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_model::{NodeId, PrincipalArn, Timestamp};
 use keyward_raft::Transport;
-use keyward_service::Kms;
+use keyward_service::{Emulation, Kms};
 use keyward_state::{Purpose, State};
 use keyward_terminal::{Failure, pem, replace_file};
 
@@ -34,6 +34,8 @@ pub struct Development {
     pub fixed_access_key: Option<PrincipalArn>,
     /// The callers whose certificates the node renews while it leads.
     pub callers: Vec<CallerFiles>,
+    /// What else it accepts and reports.
+    pub emulation: Emulation,
 }
 
 /// A principal and its PEM files.
@@ -70,6 +72,7 @@ impl Development {
     }
 
     pub(crate) fn start(self, kms: &Arc<Kms<RealEnv>>) {
+        kms.emulate(self.emulation);
         if let Some(principal) = self.fixed_access_key {
             kms.identities.accept_fixed_access_key(principal);
         }

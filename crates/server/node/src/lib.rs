@@ -67,6 +67,9 @@ pub use config::{
 pub use config::{KeyStoresSection, PROXY_TIMEOUT_MS_MAX};
 pub use development::{CALLER_CERTIFICATE_DAYS, CallerFiles, Development};
 pub use keyward_service::FIXED_ACCESS_KEY;
+pub use keyward_service::{
+    CUSTOM_ID_TAG, CUSTOM_MATERIAL_TAG, CallWatcher, Emulation, WatchedCall,
+};
 pub use observe::{start_log, start_metrics};
 pub use readdress::{ReaddressArgs, readdress};
 pub use recover::{RecoverArgs, recover};

@@ -319,9 +319,10 @@ impl Client {
             return Err(KmsError::new(ErrorCode::UnknownOperationException, message));
         }
         let Services { kms, region, .. } = &*self.services;
-        let signed = SignedRequest::parse(head)?;
+        let mut signed = SignedRequest::parse(head)?;
         let other_region = match (signed.region(), &self.forwarded_by) {
             (Some(name), None) if name != region.as_str() => {
+                signed.is_for_any_region = kms.identities.accepts_any_credentials();
                 Box::pin(kms.links.find_linked_region(name)).await?
             }
             // A forwarded request is never forwarded again.
@@ -356,6 +357,14 @@ impl Client {
         other_region: Option<Region>,
     ) -> Result<VerifiedRequest, KmsError> {
         let Services { kms, limits, .. } = &*self.services;
+        if let Some(caller) = kms.identities.caller_of_any_key(signed.access_key_id).await? {
+            body.receive(&self.limits).await?;
+            self.identified.notify_one();
+            let signing_key = SigningKey::derive(b"", signed.scope);
+            let signer =
+                Signer { caller, signing_key, limits: limits.of("any access key".to_owned()) };
+            return signer.admit(service, other_region);
+        }
         let access_key = kms
             .identities
             .find_access_key(signed.access_key_id, signed.session_token())
@@ -430,8 +439,8 @@ impl Client {
                 return Err(self.reject(event, Some(&request.caller), &trace, error).await);
             }
         };
-        let changes = message.operation().rpc().changes;
-        let invocation_id = changes.then(|| invocation_id(headers)).flatten();
+        let has_id = message.operation().rpc().changes || self.services.kms.reports_calls();
+        let invocation_id = has_id.then(|| invocation_id(headers)).flatten();
         let call = Call::new(Arc::clone(&request.caller), message, CALL_TIMEOUT_DEFAULT);
         let result = self.services.pipeline.handle(Call { trace, invocation_id, ..call }).await;
         if let Err(error) = &result

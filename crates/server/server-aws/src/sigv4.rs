@@ -81,6 +81,8 @@ pub(crate) struct SignedRequest<'a> {
     /// The four parts of the credential scope.
     scope_parts: [&'a str; 4],
     authorization: Authorization<'a>,
+    /// Whether the Region in the scope does not matter.
+    pub(crate) is_for_any_region: bool,
 }
 
 impl<'a> SignedRequest<'a> {
@@ -94,7 +96,14 @@ impl<'a> SignedRequest<'a> {
         }
         let Credential { access_key_id, scope, scope_parts } =
             authorization.credential().map_err(malformed)?;
-        Ok(Self { head, access_key_id, scope, scope_parts, authorization })
+        Ok(Self {
+            head,
+            access_key_id,
+            scope,
+            scope_parts,
+            authorization,
+            is_for_any_region: false,
+        })
     }
 
     /// Returns the Region in the credential scope. `None` for IAM, which is a global service: SDKs
@@ -128,12 +137,14 @@ impl<'a> SignedRequest<'a> {
         }
         // AWS names all errors of the scope at once.
         let errors = [
-            self.region().is_some_and(|name| name != region.as_str()).then(|| {
-                format!(
-                    "Credential should be scoped to a valid Region, not '{scope_region}': this \
+            self.region()
+                .is_some_and(|name| name != region.as_str() && !self.is_for_any_region)
+                .then(|| {
+                    format!(
+                        "Credential should be scoped to a valid Region, not '{scope_region}': this \
                      endpoint belongs to '{region}', which has no link with that Region."
-                )
-            }),
+                    )
+                }),
             service
                 .is_none()
                 .then(|| "Credential should be scoped to correct service: 'kms'.".to_owned()),

@@ -44,6 +44,7 @@ fn no_change() -> KmsError {
 pub(crate) struct Host<E: Env> {
     pub(crate) node: Arc<Node<E>>,
     pub(crate) hsm: Arc<Hsm>,
+    pub(crate) emulation: crate::emulation::EmulationSlot,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) audit: Audit,
     pub(crate) costly_decisions: CostlyDecisions,

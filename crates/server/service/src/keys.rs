@@ -1,6 +1,7 @@
 //! The operations of KMS. `crypto` has the data plane; the other files have the control plane.
 
 mod backup_rule;
+mod chosen;
 pub(crate) mod context;
 pub(crate) mod crypto;
 pub(crate) mod deletion;

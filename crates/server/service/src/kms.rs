@@ -12,6 +12,7 @@ use crate::audit::Audit;
 use crate::certificates::Certificates;
 use crate::cluster::Cluster;
 use crate::cluster::roots::RootStore;
+use crate::emulation::Emulation;
 use crate::faults::Faults;
 use crate::host::Host;
 use crate::identities::Identities;
@@ -72,7 +73,15 @@ impl<E: Env> Kms<E> {
         Arc::new_cyclic(|this: &Weak<Self>| {
             let entropy = node.env().entropy();
             let (costly_decisions, leader) = (Default::default(), this.clone());
-            let host = Arc::new(Host { node, hsm, entropy, audit, costly_decisions, leader });
+            let host = Arc::new(Host {
+                node,
+                hsm,
+                entropy,
+                audit,
+                costly_decisions,
+                leader,
+                emulation: Default::default(),
+            });
             let (quotas, certificates) = (Quotas::new(&host), Certificates::new(&host));
             let links = RegionLinks::new(&host, &certificates, &quotas);
             let (searches, key_stores) = (Searches::new(&host), KeyStores::new(&host));
@@ -113,6 +122,16 @@ impl<E: Env> Kms<E> {
     #[must_use]
     pub fn audit(&self) -> &Audit {
         &self.host.audit
+    }
+
+    /// Makes this the node of a development Region.
+    pub fn emulate(&self, emulation: Emulation) {
+        self.host.emulation.get_or_init(|| emulation);
+    }
+
+    /// Returns whether somebody is told about each call.
+    pub fn reports_calls(&self) -> bool {
+        self.host.emulation.get().is_some_and(|it| it.watcher.is_some())
     }
 
     /// Returns the HSM.

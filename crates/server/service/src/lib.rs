@@ -7,7 +7,7 @@
 //!
 //! # Modules
 //! A module uses only those that are listed before it. `tests/layers.rs` checks that.
-//! * `errors`, `digest`, `resolve`, `compute`, `buckets`, `messages`, `audit`: shared helpers and types.
+//! * `errors`, `digest`, `emulation`, `resolve`, `compute`, `buckets`, `messages`, `audit`: shared helpers and types.
 //! * `host`: the node, the HSM and the audit trail, which all parts use.
 //! * `access`: authentication and authorization.
 //! * The parts, each with its own state: `searches`, `quota`, `usage`, `trails`, `certificates`,
@@ -24,6 +24,7 @@ mod certificates;
 mod cluster;
 mod compute;
 mod digest;
+mod emulation;
 mod errors;
 mod faults;
 #[cfg(test)]
@@ -73,6 +74,7 @@ pub use cluster::snapshot::{SnapshotJob, snapshot_error};
 pub use cluster::status::{ClusterStatus, MemberStatus};
 pub use cluster::{Cluster, InitializationRequest};
 pub use digest::sha256;
+pub use emulation::{CUSTOM_ID_TAG, CUSTOM_MATERIAL_TAG, CallWatcher, Emulation, WatchedCall};
 pub use faults::{Faults, NewFaultRule};
 pub use history::HistoryReport;
 pub use identities::Identities;

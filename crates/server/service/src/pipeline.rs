@@ -13,6 +13,7 @@ pub(crate) mod parameters;
 pub(crate) mod record;
 mod rehearsal;
 mod retries;
+mod watch;
 mod web_identity_call;
 
 use std::future::{Future, poll_fn};

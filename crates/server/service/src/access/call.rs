@@ -15,6 +15,7 @@ use super::authorize::Decisions;
 use crate::audit::Trace;
 use crate::buckets::plan::PlanSlot;
 use crate::digest::sha256;
+use crate::emulation::ChosenMaterial;
 
 /// The caller that a certificate or an access key identifies.
 #[derive(Debug)]
@@ -181,6 +182,7 @@ pub struct CallRequest {
     pub(crate) retry_of: OnceLock<String>,
     /// The custom key store that a cryptographic call uses.
     pub(crate) key_store: OnceLock<keyward_model::CustomKeyStoreId>,
+    pub(crate) chosen_material: Option<Box<ChosenMaterial>>,
     /// The fault rule that has selected the call.
     pub(crate) fault: OnceLock<Arc<keyward_state::FaultRule>>,
 }
@@ -223,10 +225,11 @@ pub struct Call {
 impl Call {
     /// Creates a call of unknown origin.
     #[must_use]
-    pub fn new(caller: Arc<Caller>, request: Request, timeout: Duration) -> Self {
+    pub fn new(caller: Arc<Caller>, mut request: Request, timeout: Duration) -> Self {
         Self {
             caller,
             request: Arc::new(CallRequest {
+                chosen_material: ChosenMaterial::take(&mut request),
                 request,
                 decisions: Decisions::default(),
                 unnamed_key: OnceLock::new(),

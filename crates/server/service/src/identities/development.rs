@@ -27,7 +27,7 @@ pub(super) struct FixedAccessKey {
     open: ArcSwapOption<AccessKeyUse>,
 }
 
-fn is_development(state: &State) -> bool {
+pub(crate) fn is_development(state: &State) -> bool {
     state.region.as_ref().is_some_and(|facts| facts.purpose == Purpose::Dev)
 }
 
@@ -36,6 +36,24 @@ impl<E: Env> Identities<E> {
     /// process ends. It has no effect in a production Region.
     pub fn accept_fixed_access_key(&self, principal: PrincipalArn) {
         self.access_keys.fixed.principal.get_or_init(|| principal);
+    }
+
+    /// Returns whether this node serves requests that are signed for any Region.
+    pub fn accepts_any_credentials(&self) -> bool {
+        self.host.emulation.get().is_some_and(|it| it.accepts_any_credentials)
+    }
+
+    /// Returns for whom an access key stands whose signature does not matter. Those that the Region
+    /// knows are always verified, so that tests can see them fail.
+    pub async fn caller_of_any_key(&self, id: &str) -> Result<Option<Arc<Caller>>, KmsError> {
+        if !self.accepts_any_credentials() {
+            return Ok(None);
+        }
+        let state = self.host.admit(self.host.step_deadline()).await?;
+        if state.access_key(id).is_some() {
+            return Ok(None);
+        }
+        Ok(self.find_fixed_access_key(&state).await?.map(|key| key.caller))
     }
 
     pub(super) async fn find_fixed_access_key(

@@ -229,7 +229,7 @@ fn import_options(
     Err(KmsError::validation(problem))
 }
 
-fn import_error(error: &HsmError, spec: KeySpec) -> KmsError {
+pub(super) fn import_error(error: &HsmError, spec: KeySpec) -> KmsError {
     let start_again =
         |code| KmsError::new(code, format!("{error}: call GetParametersForImport again"));
     match error {

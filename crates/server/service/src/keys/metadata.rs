@@ -34,7 +34,7 @@ impl<E: Env> Keys<E> {
         request: &CreateKeyRequest,
     ) -> Result<CreateKeyResponse, KmsError> {
         let description = request.description.clone().unwrap_or_default();
-        let tags = resolve::tags(&request.tags)?;
+        let mut tags = resolve::tags(&request.tags)?;
         let key_type = key_type(request)?;
         self.host.require_backup_job(ctx.state, ctx.deadline).await?;
 
@@ -44,6 +44,8 @@ impl<E: Env> Keys<E> {
             Some(true) => KeyId::from_parts(true, bytes),
             _ => KeyId::from_random(bytes),
         };
+        let key = self.chosen_id(request, &mut tags)?.unwrap_or(key);
+        let mut chosen = self.seal_chosen(ctx, key, key_type).await?.into_iter();
         if concerns_store(request, key_type) {
             self.create_in_store(ctx, request, key, key_type).await?;
             return self.created(ctx, key).await;
@@ -62,6 +64,7 @@ impl<E: Env> Keys<E> {
             }
             false => {
                 let sealed = match key_type.spec {
+                    _ if let Some(sealed) = chosen.next() => Ok(sealed),
                     KeySpec::SymmetricDefault => {
                         self.host.hsm.generate_backing_key(domain_key, key)
                     }
@@ -86,6 +89,9 @@ impl<E: Env> Keys<E> {
         };
         ctx.request.unnamed_key.get_or_init(|| key);
         self.host.change(ctx.deadline, command).await?;
+        for sealed in chosen {
+            Box::pin(self.rotate_to(ctx, key, sealed)).await?;
+        }
         self.created(ctx, key).await
     }
 

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::access::call::OperatorCall;
 use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
+use crate::identities::development::is_development;
 use crate::messages::{LeaderCommand, LeaderResponse, LinkReport};
 use crate::resolve::{host_of, region_name};
 
@@ -48,6 +49,7 @@ impl<E: Env> RegionLinks<E> {
                 &key.public_key,
                 &facts.region,
                 facts.region_id,
+                is_development(&state),
                 &*self.host.entropy,
                 self.host.now(),
             )
@@ -82,6 +84,12 @@ impl<E: Env> RegionLinks<E> {
         }
         endpoints.iter().try_for_each(|endpoint| host_of(endpoint).map(drop))?;
         let attested = keyward_authority::verify_attestation(attestation, &ca_certificate)?;
+        if attested.is_for_development && !is_development(&call.state) {
+            return Err(KmsError::validation(format!(
+                "{} is a development Region, whose credentials and keys can be public: link it only with other development Regions",
+                attested.region
+            )));
+        }
         // An invalid key is rejected now, and not when material must be sealed to it.
         if attested.public_key.len() != 65 {
             return Err(KmsError::validation(

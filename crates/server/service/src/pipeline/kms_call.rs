@@ -47,6 +47,7 @@ impl<E: Env> Pipeline<E> {
     /// Creates the entry to a node's service.
     pub fn new(kms: Arc<Kms<E>>) -> Self {
         let run: Run<E> = |kms, call| match kms.faults.may_apply() {
+            _ if kms.reports_calls() => Box::pin(super::watch::serve(kms, call, plain)),
             true => Box::pin(super::faults::serve(kms, call, plain)),
             false => plain(kms, call),
         };
@@ -171,6 +172,9 @@ impl<E: Env> Kind<E> for Call {
         }
         if let Some(rule) = self.request.fault.get() {
             super::faults::check(rule, attempt.state, self)?;
+        }
+        if self.request.chosen_material.is_some() {
+            attempt.kms.keys.check_chosen_material(operation)?;
         }
         validate(&self.request)?;
         check_tokens(&self.request)
