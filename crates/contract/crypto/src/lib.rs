@@ -88,3 +88,9 @@ pub fn canonicalize(spec: KeySpec, imported: &[u8]) -> Result<SecretBytes> {
         }
     })
 }
+
+/// Wraps a private key of PKCS#1 or SEC 1 into PKCS#8. Only [`canonicalize`] checks it.
+pub fn to_pkcs8(spec: KeySpec, der: &[u8]) -> Result<SecretBytes> {
+    let key = pkcs8::der::AnyRef::try_from(der).map_err(|_| CryptoError::InvalidKeyMaterial)?;
+    encoding::encode_pkcs8(spec, &key)
+}

@@ -47,7 +47,7 @@ fn not_writable(directory: &Path, error: &std::io::Error) -> Failure {
     )
 }
 
-async fn lock(directory: &Path, name: &str) -> Result<File, Failure> {
+pub(super) async fn lock(directory: &Path, name: &str) -> Result<File, Failure> {
     let path = directory.join(name);
     let file = File::create(&path).map_err(|e| not_writable(directory, &e))?;
     let end = RealEnv.boot_now() + LOCK_TIMEOUT;
@@ -74,6 +74,15 @@ fn is_locked(path: &Path) -> bool {
 /// Returns whether a `dev up` uses the directory.
 pub(super) fn is_running(directory: &Path) -> bool {
     is_locked(&directory.join(RUNNING))
+}
+
+/// Fails unless a `dev up` uses the directory.
+pub(super) fn require_running(data: &Path) -> Result<(), Failure> {
+    if !is_running(data) {
+        return Err(Failure::new(format!("no `keyward dev up` runs in {}", data.display()))
+            .next(format!("keyward dev up --data {}", data.display())));
+    }
+    Ok(())
 }
 
 /// Returns whether a `dev up` is starting the Regions in the directory.

@@ -1,5 +1,5 @@
 //! `keyward dev fault`: injects faults into development Regions. The command writes the requested
-//! faults to a file. The supervisor of `dev up --regions`, which owns the processes and the
+//! faults to a file. The supervisor of `dev up`, which owns the processes and the
 //! proxies, applies them, and confirms that in another file.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,13 +10,15 @@ use std::{fmt, fs};
 use clap::Subcommand;
 use keyward_env::{Env, RealEnv};
 use keyward_terminal::Failure;
-use keyward_terminal::output::{Format, print_done};
 use serde::{Deserialize, Serialize};
 
-use super::directory::is_running;
-use super::io_failure;
+use super::baseline::Baseline;
+use super::directory::{self, is_running};
 use super::regions::DevRegions;
+use super::{READY_TIMEOUT, io_failure};
 
+/// Locked while a command changes the requested faults.
+const LOCK: &str = "faults.lock";
 /// How long the command waits for the supervisor, and how often it looks.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
 const CONFIRM_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -140,6 +142,9 @@ root waits for it.")]
         /// Node or whole Region [default: all]
         #[arg(value_name = "REGION[/NODE]")]
         target: Option<String>,
+        /// Return only once the Regions serve again
+        #[arg(long, conflicts_with = "target")]
+        wait: bool,
     },
     /// Show the active faults
     List,
@@ -199,9 +204,17 @@ pub struct RequestedFaults {
     /// How often each node was restarted gracefully.
     #[serde(default)]
     restarts: BTreeMap<String, u64>,
+    /// How often the Regions were reset.
+    #[serde(default)]
+    pub resets: u64,
 }
 
 impl RequestedFaults {
+    /// Returns no faults.
+    pub fn after_resets(resets: u64) -> Self {
+        Self { resets, ..Self::default() }
+    }
+
     pub fn is_down(&self, target: &FaultTarget) -> bool {
         self.down.contains(&target.to_string())
     }
@@ -355,6 +368,7 @@ pub fn check(regions: &[String], nodes: u16, command: &FaultCommand) -> Result<(
         aws_like_delays: false,
         root_grace_seconds: None,
         trust_keys: None,
+        is_single: false,
         ready: true,
     };
     match command {
@@ -368,11 +382,13 @@ pub fn check(regions: &[String], nodes: u16, command: &FaultCommand) -> Result<(
         | FaultCommand::Isolate { target }
         | FaultCommand::RootUnavailable { target }
         | FaultCommand::Skew { target, .. }
-        | FaultCommand::Heal { target: Some(target) } => target_nodes(&config, target).map(drop),
+        | FaultCommand::Heal { target: Some(target), .. } => {
+            target_nodes(&config, target).map(drop)
+        }
         FaultCommand::Cut { from, to, .. } | FaultCommand::Slow { from, to, .. } => {
             check_link(&config, from, to)
         }
-        FaultCommand::Heal { target: None } | FaultCommand::List => Ok(()),
+        FaultCommand::Heal { target: None, .. } | FaultCommand::List => Ok(()),
     }
 }
 
@@ -386,8 +402,43 @@ fn check_link(config: &DevRegions, from: &str, to: &str) -> Result<(), Failure> 
     Ok(())
 }
 
-pub async fn run(directory: &Path, command: FaultCommand, format: Format) -> Result<(), Failure> {
+pub fn list(directory: &Path) -> Result<serde_json::Value, Failure> {
+    DevRegions::open(directory)?;
+    serde_json::to_value(requested(directory)).map_err(Failure::from_error)
+}
+
+/// Has the supervisor reset the Regions, and waits until they serve.
+pub async fn reset(directory: &Path) -> Result<String, Failure> {
+    directory::wait_for_start(directory).await;
+    directory::require_running(directory)?;
+    if !Baseline::of(directory).exists() {
+        return Err(Failure::new(format!("{} has no state to return to", directory.display()))
+            .next("start a new directory with --seed or --control"));
+    }
+    let lock = directory::lock(directory, LOCK).await?;
+    write(&path(directory), &RequestedFaults::after_resets(requested(directory).resets + 1))?;
+    drop(lock);
+    wait_until_applied(directory).await?;
+    match applied_path(directory).exists() && is_running(directory) {
+        true => Ok("the Regions are as after their first start".to_owned()),
+        false => {
+            Err(Failure::new("`keyward dev up` has ended during the reset").next("read its output"))
+        }
+    }
+}
+
+/// Requests a fault, and returns what has happened.
+pub async fn run(directory: &Path, command: FaultCommand) -> Result<String, Failure> {
     let config = DevRegions::open(directory)?;
+    if config.is_single {
+        directory::wait_for_start(directory).await;
+        directory::require_running(directory)?;
+        if !applied_path(directory).exists() {
+            return Err(Failure::usage("this Region's only node is no process of its own").next("start it with --nodes 3, --regions, --seed or --control; or use `keyward fault add`"));
+        }
+    }
+    let waits = matches!(command, FaultCommand::Heal { wait: true, .. });
+    let lock = directory::lock(directory, LOCK).await?;
     let mut faults = requested(directory);
     let message = match command {
         FaultCommand::Kill { target } => {
@@ -465,13 +516,18 @@ pub async fn run(directory: &Path, command: FaultCommand, format: Format) -> Res
             let way = if by < 0 { "behind" } else { "ahead" };
             format!("the clock of {target} is {seconds} s {way} until `keyward dev fault heal`")
         }
-        FaultCommand::Heal { target: None } => {
+        FaultCommand::Heal { target: None, .. } => {
             // The counters stay: they count what has happened.
             let (kills, losses, restarts) = (faults.kills, faults.losses, faults.restarts);
-            faults = RequestedFaults { kills, losses, restarts, ..RequestedFaults::default() };
+            faults = RequestedFaults {
+                kills,
+                losses,
+                restarts,
+                ..RequestedFaults::after_resets(faults.resets)
+            };
             "all faults have ended".to_owned()
         }
-        FaultCommand::Heal { target: Some(target) } => {
+        FaultCommand::Heal { target: Some(target), .. } => {
             for name in target_nodes(&config, &target)? {
                 faults.down.remove(&name);
                 faults.paused.remove(&name);
@@ -483,16 +539,22 @@ pub async fn run(directory: &Path, command: FaultCommand, format: Format) -> Res
             faults.links.retain(|link| link.from != target && link.to != target);
             format!("the faults of {target} have ended")
         }
-        FaultCommand::List => {
-            let shown = serde_json::to_string_pretty(&faults).unwrap_or_default();
-            keyward_terminal::output::print_line(&shown);
-            return Ok(());
-        }
+        FaultCommand::List => return Ok(list(directory)?.to_string()),
     };
     write(&path(directory), &faults)?;
+    drop(lock);
     wait_until_applied(directory).await?;
-    print_done(format, &message);
-    Ok(())
+    if waits {
+        directory::require_running(directory)?;
+        let end = RealEnv.boot_now() + READY_TIMEOUT;
+        for region in config.all(directory)? {
+            region.wait_serving(end).await?;
+            if config.regions.len() > 1 {
+                region.wait_admitted(end).await?;
+            }
+        }
+    }
+    Ok(message)
 }
 
 #[cfg(test)]

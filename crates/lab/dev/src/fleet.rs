@@ -9,7 +9,8 @@ use keyward_env::{Env, RealEnv};
 use keyward_terminal::Failure;
 use tokio::process::{Child, Command};
 
-use super::{DevRegion, POLL_INTERVAL, READY_TIMEOUT, RESTART_DELAY, io_failure, print_status};
+use super::{DevRegion, POLL_INTERVAL, READY_TIMEOUT, io_failure, print_status};
+use crate::node::EmulationArgs;
 
 pub(super) fn this_program() -> Result<PathBuf, Failure> {
     std::env::current_exe()
@@ -64,8 +65,8 @@ pub struct Fleet {
     children: Vec<Option<Child>>,
     /// The chosen binary with which each node was last started, if it had one.
     binaries: Vec<Option<PathBuf>>,
-    /// Whether the nodes accept the fixed access key.
-    pub fixed_credentials: bool,
+    /// What the nodes accept and report.
+    pub(crate) emulation: EmulationArgs,
 }
 
 impl Fleet {
@@ -74,7 +75,13 @@ impl Fleet {
         let program = this_program()?;
         let children = (0..region.config.nodes).map(|_| None).collect();
         let binaries = vec![None; usize::from(region.config.nodes)];
-        Ok(Self { region: region.clone(), program, children, binaries, fixed_credentials: false })
+        Ok(Self {
+            region: region.clone(),
+            program,
+            children,
+            binaries,
+            emulation: EmulationArgs::default(),
+        })
     }
 
     /// Starts a node. Its log goes to `node.log` in its directory.
@@ -90,7 +97,7 @@ impl Fleet {
             .arg(self.region.skew_file(node))
             .arg("--isolated-nodes")
             .arg(self.region.isolated_file())
-            .args(self.fixed_credentials.then_some("--fixed-credentials"))
+            .args(self.emulation.flags())
             .spawn()
             .map_err(|e| Failure::new(format!("cannot start node {node}: {e}")))?;
         if let (Some(_), Some(pid)) = (&binary, child.id()) {
@@ -217,22 +224,6 @@ impl Fleet {
                 let _ = pid
                     .map(|pid| rustix::process::kill_process(pid, rustix::process::Signal::TERM));
             }
-        }
-    }
-
-    /// Starts nodes again that have exited. Returns if that fails.
-    pub(super) async fn supervise(&mut self) -> Failure {
-        loop {
-            for node in 1..=self.region.config.nodes {
-                if let Some(status) = self.status_before_restart(node) {
-                    print_status(&format!("node {node} exited ({status}); starting it again"));
-                    RealEnv.sleep(RESTART_DELAY).await;
-                    if let Err(failure) = self.start(node) {
-                        return failure;
-                    }
-                }
-            }
-            RealEnv.sleep(POLL_INTERVAL * 8).await;
         }
     }
 }

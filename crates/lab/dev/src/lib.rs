@@ -2,22 +2,31 @@
 //! processes of their own, under a supervisor. The data is kept for the next start.
 //!
 //! # Files
+//! * `up.rs` prepares a start, and `start.rs` has its steps. `in_process.rs` or `supervisor.rs` runs it.
+//! * `seed.rs` creates chosen keys, and `baseline.rs` keeps the files for a reset.
 //! * `directory.rs` guards the directory. `region.rs` creates the files of a Region, and
 //!   `bootstrap.rs` the Region itself, with `retry.rs`. `allow.rs` says what its nodes may call.
 //! * `fleet.rs` supervises its processes. `node.rs` is one such process. `node_binary.rs` chooses
 //!   another binary for it.
-//! * `publish.rs` serves clients beyond this machine. `ui.rs` starts the web console.
-//! * `regions.rs` links several Regions through `proxy.rs`. `s3.rs` adds S3 servers.
+//! * `publish.rs` serves clients beyond this machine, and `control.rs` their tests.
+//!   `ui.rs` starts the web console.
+//! * `regions.rs` describes the Regions, and `proxy.rs` links them. `s3.rs` adds S3 servers.
 //! * `fault.rs` injects faults.
 //! * `demo.rs` and `demo_regions.rs` are the demos.
 
 mod allow;
+mod baseline;
 mod bootstrap;
+mod control;
 mod demo;
 mod demo_regions;
 mod directory;
 mod fault;
 mod fleet;
+#[cfg(test)]
+#[path = "../../../../tests/support/fuzz.rs"]
+mod fuzz;
+mod in_process;
 mod node;
 mod node_binary;
 mod proxy;
@@ -26,30 +35,25 @@ mod region;
 mod regions;
 mod retry;
 mod s3;
+mod seed;
+mod start;
+mod supervisor;
 mod ui;
+mod up;
+mod variables;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Subcommand;
-use keyward_authority::Authority;
-use keyward_client::Retry;
+use keyward_client::{Client, Retry};
 use keyward_env::{Env, LocalBoxFuture, RealEnv};
-use keyward_model::{AccountId, Region};
-use keyward_node::{Config, Overrides, shutdown_signal};
 use keyward_proto::v1;
 use keyward_terminal::output::{self, print_done, print_line};
 use keyward_terminal::{ConnectArgs, Failure};
-use tokio::signal::unix::{SignalKind, signal};
 
-use allow::{AllowArgs, Allowed};
-use directory::Claim;
 use fleet::Fleet;
-use publish::{PublishArgs, Published};
 use region::io_failure;
-use s3::S3Servers;
-use ui::ConsoleArgs;
 
 pub use fault::{FaultCommand, check as check_fault};
 pub use proxy::{LinkCondition, forward_link};
@@ -81,56 +85,9 @@ pub enum DevCommand {
                                       three linked Regions of three nodes each
   keyward dev up --listen 127.0.0.1:4599 --fixed-credentials
                                       for SDKs with the access key test and the secret test
+  keyward dev up --seed seed.toml     with the same keys in every new directory
   eval \"$(keyward dev env)\"           in another terminal: connects the other commands")]
-    Up {
-        /// Number of nodes [default: 1, or as in an existing directory]
-        #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
-        nodes: Option<u16>,
-        /// Directory for the configuration and the data of all nodes
-        #[arg(long, default_value = "keyward-dev", value_name = "DIR")]
-        data: PathBuf,
-        /// Node N listens on this port + N [default: 7100, or as in an existing directory]
-        #[arg(long, value_parser = clap::value_parser!(u16).range(1024..=65000))]
-        port_base: Option<u16>,
-        /// Name of the Region
-        #[arg(long, env = "KEYWARD_DEV_REGION", default_value = "eu-west-1")]
-        region: Region,
-        /// Names of several Regions, which are linked with each other
-        #[arg(
-            long,
-            value_delimiter = ',',
-            value_name = "REGION,REGION",
-            conflicts_with = "region"
-        )]
-        regions: Vec<Region>,
-        /// Delay changes from other Regions roughly as AWS KMS does: 120 s for a new replica, 60 s
-        /// for a moved primary, 5 s for all other changes
-        #[arg(long, requires = "regions")]
-        aws_like_delays: bool,
-        /// Link the Regions narrowly: for the account of --account, and for these keys [default: wide
-        /// links]
-        #[arg(long, requires = "regions", value_parser = ["replicated", "all"])]
-        trust_keys: Option<String>,
-        /// How long nodes can use unsealed keys after their roots became unavailable, in seconds
-        /// [default: 3600]
-        #[arg(long, requires = "regions", value_parser = clap::value_parser!(u64).range(1..=86_400))]
-        root_grace: Option<u64>,
-        /// Account id of the principals that are created
-        #[arg(long, env = "KEYWARD_DEV_ACCOUNT", default_value = "111122223333")]
-        account: AccountId,
-        /// The options for issuers and custom key stores
-        #[command(flatten)]
-        allow: Box<AllowArgs>,
-        /// The options for S3
-        #[command(flatten)]
-        s3: s3::S3Args,
-        /// The options for clients that cannot use `dev env`
-        #[command(flatten)]
-        publish: PublishArgs,
-        /// The options for the web console
-        #[command(flatten)]
-        ui: ConsoleArgs,
-    },
+    Up(Box<up::UpArgs>),
     /// Exit with status 0 if the Regions of `dev up` serve calls: a health check for containers
     #[command(after_help = "Example:\n  keyward dev up &\n  keyward dev ready --wait 60")]
     Ready {
@@ -150,8 +107,11 @@ pub enum DevCommand {
         /// Region to connect to, if there are several [default: the first]
         #[arg(long)]
         region: Option<String>,
+        /// Use the credentials of this principal of the seed [default: the user `dev`]
+        #[arg(long, value_name = "NAME")]
+        principal: Option<String>,
     },
-    /// Inject faults into Regions of `dev up --regions`: cut links, kill nodes, fill disks
+    /// Inject faults into the Regions of `dev up`: cut links, kill nodes, fill disks
     #[command(
         after_help = "The S3 server of `dev up --s3` stops with its Region: after kill, down, lose, restart or pause of all nodes.
 It keeps its objects. Other faults only affect the nodes."
@@ -163,6 +123,13 @@ It keeps its objects. Other faults only affect the nodes."
         /// The fault
         #[command(subcommand)]
         command: fault::FaultCommand,
+    },
+    /// Return to the state after the first start, and lose all later keys. Ports and credentials stay
+    #[command(after_help = "Example:\n  keyward dev up --seed seed.toml &\n  keyward dev reset")]
+    Reset {
+        /// Directory of a `dev up` that had --seed or --control at its first start
+        #[arg(long, default_value = "keyward-dev", value_name = "DIR")]
+        data: PathBuf,
     },
     /// Move the Region's clock ahead, to test waiting periods and rotations
     #[command(subcommand)]
@@ -205,7 +172,7 @@ pub enum ClockCommand {
         /// Period, such as 90s, 30m, 12h or 8d
         #[arg(value_parser = parse_period)]
         by: i64,
-        /// Directory of `dev up`, with a single Region [default: the Region of the connection
+        /// Directory of `dev up`, for all its Regions [default: the Region of the connection
         /// options]
         #[arg(long, value_name = "DIR")]
         data: Option<PathBuf>,
@@ -233,86 +200,13 @@ pub fn run(command: DevCommand, connect: &ConnectArgs) -> LocalBoxFuture<'_, Res
 async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Failure> {
     match command {
         DevCommand::Clock(ClockCommand::Advance { by, data }) => {
-            let operator = match data {
-                Some(data) => DevRegion::open(&data)?.client("operator", &[], READY_TIMEOUT)?,
-                None => connect.operator()?,
+            let operators = match data {
+                Some(data) => operators(&data)?,
+                None => vec![connect.operator()?],
             };
-            let request = v1::AdvanceClockRequest { milliseconds: by };
-            let moved =
-                operator
-                    .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                        c.advance_clock(r).await
-                    })
-                    .await?;
-            let hours = moved.offset_milliseconds / 3_600_000;
-            print_done(
-                connect.output,
-                &format!("the Region's clock is {hours} h ahead of real time"),
-            );
-            Ok(())
+            advance_clocks(&operators, by).await.map(|done| print_done(connect.output, &done))
         }
-        DevCommand::Up {
-            nodes,
-            data,
-            port_base,
-            region: _,
-            regions,
-            account,
-            aws_like_delays,
-            trust_keys,
-            root_grace,
-            allow,
-            s3,
-            publish,
-            ui,
-        } if !regions.is_empty() || regions::DevRegions::is_in(&data) => {
-            directory::reject_production(&data)?;
-            if publish.is_used() {
-                let message = "--listen and --fixed-credentials are for a single Region";
-                return Err(Failure::usage(message).next("choose another directory with --data"));
-            }
-            let (nodes, port_base) = node_count_and_ports(&data, nodes, port_base)?;
-            let dev_regions = if regions.is_empty() {
-                regions::DevRegions { nodes, port_base, ..regions::DevRegions::open(&data)? }
-            } else {
-                regions::DevRegions {
-                    aws_like_delays,
-                    trust_keys,
-                    root_grace_seconds: root_grace,
-                    ..regions::configure(&regions, account, nodes, port_base)?
-                }
-            };
-            let s3 = S3Servers::new(&s3, &data)?;
-            regions::up(dev_regions, &data, s3, ui, &allow.settings()?).await
-        }
-        DevCommand::Up {
-            nodes,
-            data,
-            port_base,
-            region,
-            regions: _,
-            account,
-            aws_like_delays: _,
-            trust_keys: _,
-            root_grace: _,
-            allow,
-            s3,
-            publish,
-            ui,
-        } => {
-            directory::reject_production(&data)?;
-            let (nodes, port_base) = node_count_and_ports(&data, nodes, port_base)?;
-            let config = DevRegionConfig {
-                region,
-                account,
-                nodes,
-                port_base,
-                aws_like_delays: false,
-                root_grace_seconds: None,
-                ready: false,
-            };
-            up(config, &data, S3Servers::new(&s3, &data)?, &publish, ui, &allow.settings()?).await
-        }
+        DevCommand::Up(args) => Box::pin(up::run(*args)).await,
         DevCommand::Ready { data, wait } => {
             let end = RealEnv.boot_now() + Duration::from_secs(wait.into());
             while let Err(failure) = check_ready(&data).await {
@@ -324,19 +218,18 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
             print_done(connect.output, "ready");
             Ok(())
         }
-        DevCommand::Fault { data, command } => fault::run(&data, command, connect.output).await,
-        DevCommand::Env { data, region } => {
-            directory::wait_for_start(&data).await;
-            let dev_region = if regions::DevRegions::is_in(&data) {
-                let dev_regions = regions::DevRegions::open(&data)?;
-                let region = region.as_ref().unwrap_or(&dev_regions.regions[0]);
-                dev_regions.region(&data, region)?
-            } else {
-                DevRegion::open(&data)?
-            };
-            let s3 = s3::environment(&data, &dev_region.config)?;
-            print_line(dev_region.exports(s3)?.trim_end());
+        DevCommand::Fault { data, command: FaultCommand::List } => {
+            print_line(&format!("{:#}", fault::list(&data)?));
             Ok(())
+        }
+        DevCommand::Fault { data, command } => {
+            fault::run(&data, command).await.map(|done| print_done(connect.output, &done))
+        }
+        DevCommand::Reset { data } => {
+            fault::reset(&data).await.map(|done| print_done(connect.output, &done))
+        }
+        DevCommand::Env { data, region, principal } => {
+            variables::print(&data, region, principal, connect.output).await
         }
         DevCommand::Node(args) => node::run(args).await,
         DevCommand::S3Server(args) => Err(s3::exec(&args)),
@@ -347,193 +240,29 @@ async fn dispatch(command: DevCommand, connect: &ConnectArgs) -> Result<(), Fail
 
 /// Fails unless a `dev up` runs in the directory, and all its Regions serve.
 async fn check_ready(data: &Path) -> Result<(), Failure> {
-    if !directory::is_running(data) {
-        return Err(Failure::new(format!("no `keyward dev up` runs in {}", data.display()))
-            .next(format!("keyward dev up --data {}", data.display())));
-    }
+    directory::require_running(data)?;
     if directory::is_starting(data) {
         return Err(directory::incomplete(data));
     }
-    if !DevRegions::is_in(data) {
-        return DevRegion::open(data)?.wait_serving(Duration::ZERO).await;
-    }
-    let regions = DevRegions::open(data)?;
-    for name in &regions.regions {
-        regions.region(data, name)?.wait_serving(Duration::ZERO).await?;
+    for region in DevRegions::open(data)?.all(data)? {
+        region.wait_serving(Duration::ZERO).await?;
     }
     Ok(())
 }
 
-/// Returns the number of nodes and the first port: those of an existing Region in the directory, or
-/// the requested ones. Fails if an option contradicts the existing Region.
-fn node_count_and_ports(
-    directory: &Path,
-    nodes: Option<u16>,
-    port_base: Option<u16>,
-) -> Result<(u16, u16), Failure> {
-    let (kept_nodes, kept_ports, is_complete) = if regions::DevRegions::is_in(directory) {
-        let dev_regions = regions::DevRegions::open(directory)?;
-        (dev_regions.nodes, dev_regions.port_base, dev_regions.ready)
-    } else if directory.join("dev.json").exists() {
-        let config = DevRegion::read(directory)?.config;
-        (config.nodes, config.port_base, config.ready)
-    } else {
-        return Ok((nodes.unwrap_or(1), port_base.unwrap_or(7100)));
-    };
-    if !is_complete {
-        return Ok((nodes.unwrap_or(kept_nodes), port_base.unwrap_or(kept_ports)));
+/// Returns a client of the operator for each Region in a directory.
+fn operators(data: &Path) -> Result<Vec<Client>, Failure> {
+    let regions = DevRegions::open(data)?.all(data)?;
+    regions.iter().map(|region| region.client("operator", &[], READY_TIMEOUT)).collect()
+}
+
+async fn advance_clocks(operators: &[Client], milliseconds: i64) -> Result<String, Failure> {
+    let mut hours = 0;
+    for operator in operators {
+        let request = v1::AdvanceClockRequest { milliseconds };
+        let moved = operator
+            .operator(Retry::IfUnsent, request, |mut c, r| async move { c.advance_clock(r).await });
+        hours = moved.await?.offset_milliseconds / 3_600_000;
     }
-    for (flag, requested, kept) in
-        [("--nodes", nodes, kept_nodes), ("--port-base", port_base, kept_ports)]
-    {
-        if requested.is_some_and(|requested| requested != kept) {
-            return Err(Failure::usage(format!(
-                "{} holds a development Region that was created with {flag} {kept}",
-                directory.display()
-            ))
-            .next(format!("omit {flag}, or choose another directory with --data")));
-        }
-    }
-    Ok((kept_nodes, kept_ports))
-}
-
-async fn up(
-    config: DevRegionConfig,
-    directory: &Path,
-    mut s3: S3Servers,
-    publish: &PublishArgs,
-    ui: ConsoleArgs,
-    allowed: &Allowed,
-) -> Result<(), Failure> {
-    let began = RealEnv.boot_now();
-    // As process 1 of a container, this process would miss a signal that it does not handle yet.
-    let shutdown = shutdown_signal();
-    config.check_ports()?;
-    s3.check_port(&config)?;
-    let published = publish.bind(&config).await?;
-    let claim = Claim::take(directory).await?;
-    let existing = directory.join("dev.json").exists().then(|| DevRegion::read(directory));
-    let (mut dev_region, authority) = match existing.transpose()? {
-        Some(dev_region) if dev_region.config.ready => (dev_region, None),
-        interrupted => {
-            interrupted.iter().try_for_each(DevRegion::discard)?;
-            let (dev_region, authority) = DevRegion::create(directory, config)?;
-            (dev_region, Some(authority))
-        }
-    };
-    dev_region.allow(allowed)?;
-    let start = Start { began, claim, authority, published, ui };
-    if dev_region.config.nodes == 1 {
-        up_one(&mut dev_region, start, &mut s3, shutdown).await
-    } else {
-        up_many(&mut dev_region, start, &mut s3, shutdown).await
-    }
-}
-
-/// A start of a single Region.
-struct Start {
-    began: Duration,
-    claim: Claim,
-    /// The authority of a Region that has yet to be created.
-    authority: Option<Authority>,
-    published: Published,
-    ui: ConsoleArgs,
-}
-
-/// Creates the Region if it is new, waits until all nodes serve, and prints how to use it.
-async fn bring_up(
-    dev_region: &mut DevRegion,
-    start: &mut Start,
-    s3: &mut S3Servers,
-) -> Result<(), Failure> {
-    if let Some(authority) = start.authority.take() {
-        dev_region.bootstrap(&authority).await?;
-    }
-    dev_region.wait_serving(RealEnv.boot_now() + READY_TIMEOUT).await?;
-    dev_region.wait_certificates().await?;
-    s3.start(std::slice::from_ref(dev_region)).await?;
-    let consoles = start.ui.start(std::slice::from_ref(dev_region)).await?;
-    start.published.open(dev_region);
-    start.claim.set_started();
-    let (took, node) = (RealEnv.boot_now() - start.began, dev_region.first_member());
-    print_status(&format!(
-        "Region {} is up: {} node(s), ready in {:.1} s\n  gRPC    {}\n  AWS     {}{}\n  health  \
-         http://{}/readyz\n\n{consoles}In another terminal:\n  eval \"$(keyward dev env --data {})\"\n  \
-         keyward key create --alias alias/demo\n  aws kms list-aliases\n\nCtrl-C stops it; the \
-         data is kept.",
-        dev_region.config.region,
-        dev_region.endpoints().len(),
-        took.as_secs_f64(),
-        dev_region.endpoints().join(" "),
-        dev_region.aws_endpoint(node),
-        s3.url(&dev_region.config).map(|url| format!("\n  S3      {url}")).unwrap_or_default(),
-        dev_region.observe_endpoint(node),
-        dev_region.directory.display(),
-    ));
-    Ok(())
-}
-
-async fn up_one(
-    dev_region: &mut DevRegion,
-    mut start: Start,
-    s3: &mut S3Servers,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), Failure> {
-    let overrides =
-        Overrides { log: Some("warn,openraft=error".to_owned()), ..Overrides::default() };
-    let config =
-        Config::load_file(&dev_region.config_path(1), &overrides).map_err(Failure::from_error)?;
-    keyward_node::start_log(&config.observe);
-    let stop = Arc::new(tokio::sync::Notify::new());
-    let stopped = Arc::clone(&stop);
-    // SIGHUP reloads a service. This node ends with its terminal instead.
-    let mut hangup = signal(SignalKind::hangup()).map_err(|e| Failure::new(e.to_string()))?;
-    let development = dev_region.development(start.published.fixed_credentials)?;
-    let stopping = Box::pin(async move {
-        tokio::select! {
-            () = shutdown => {}
-            _ = hangup.recv() => {}
-            () = stopped.notified() => {}
-        }
-    });
-    let mut node = keyward_node::run_for_development(config, development, stopping);
-    let supervisor = async {
-        bring_up(dev_region, &mut start, s3).await?;
-        Err::<(), _>(s3.supervise().await)
-    };
-    let result = tokio::select! {
-        // The node could not start, or was stopped.
-        ended = &mut node => ended,
-        failed = supervisor => {
-            stop.notify_one();
-            failed.and(node.await)
-        }
-    };
-    s3.stop().await;
-    result
-}
-
-async fn up_many(
-    dev_region: &mut DevRegion,
-    mut start: Start,
-    s3: &mut S3Servers,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), Failure> {
-    let mut fleet = Fleet::new(dev_region)?;
-    fleet.fixed_credentials = start.published.fixed_credentials;
-    let result = tokio::select! {
-        () = shutdown => Ok(()),
-        result = async {
-            fleet.start_all().await?;
-            bring_up(dev_region, &mut start, s3).await?;
-            tokio::select! {
-                failure = fleet.supervise() => Err(failure),
-                failure = s3.supervise() => Err(failure),
-            }
-        } => result,
-    };
-    print_status("stopping");
-    s3.stop().await;
-    fleet.stop_all().await;
-    result
+    Ok(format!("the Region's clock is {hours} h ahead of real time"))
 }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use clap::Args;
 use keyward_env::{Env, RealEnv, skew_wall_clock};
 use keyward_model::NodeId;
-use keyward_node::{Config, Development, Overrides};
+use keyward_node::{CallWatcher, Config, Development, Emulation, Overrides};
 use keyward_raft::{BasicNode, BoxFuture, Transport, TransportError};
 use keyward_terminal::output::errln;
 use keyward_terminal::{Exit, Failure};
@@ -42,11 +43,62 @@ pub struct NodeArgs {
     /// File with the ids of the nodes that are cut off from the rest of the Region
     #[arg(long, value_name = "FILE")]
     isolated_nodes: PathBuf,
-    /// Accept the fixed access key
-    #[arg(long)]
-    fixed_credentials: bool,
+    #[command(flatten)]
+    emulation: EmulationArgs,
     #[command(flatten)]
     overrides: Overrides,
+}
+
+/// The options that `keyward dev up` passes on to its nodes.
+#[derive(Args, Clone, Copy, Default)]
+pub(crate) struct EmulationArgs {
+    /// Accept the access key `test` with the secret `test`, for the user `dev`. It is not stored, so
+    /// it works only in this run
+    #[arg(long)]
+    fixed_credentials: bool,
+    /// Accept any unknown access key for the user `dev`, and any Region name, as emulators do
+    #[arg(long, env = "KEYWARD_DEV_ANY_CREDENTIALS")]
+    any_credentials: bool,
+    /// Describe each call in a file of its Region. Only `drill app` uses this
+    #[arg(long, hide = true)]
+    watch_calls: bool,
+}
+
+impl EmulationArgs {
+    pub fn has_public_credentials(self) -> bool {
+        self.fixed_credentials || self.any_credentials
+    }
+
+    pub fn flags(self) -> impl Iterator<Item = &'static str> {
+        [
+            self.fixed_credentials.then_some("--fixed-credentials"),
+            self.any_credentials.then_some("--any-credentials"),
+            self.watch_calls.then_some("--watch-calls"),
+        ]
+        .into_iter()
+        .flatten()
+    }
+
+    pub fn development(self, region: &DevRegion) -> Result<Development, Failure> {
+        let watcher = self.watch_calls.then(|| watcher(&region.calls_file())).transpose()?;
+        let emulation = Emulation { accepts_any_credentials: self.any_credentials, watcher };
+        Ok(Development { emulation, ..region.development(self.has_public_credentials())? })
+    }
+}
+
+/// Appends lines of JSON to a file that all nodes share. A line is there before the call's response.
+fn watcher(path: &Path) -> Result<CallWatcher, Failure> {
+    let file = fs::File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .map_err(io_failure("write", path))?;
+    Ok(Box::new(move |call| {
+        let line = serde_json::to_string(call).unwrap_or_default() + "\n";
+        if let Err(error) = (&file).write_all(line.as_bytes()) {
+            errln!("cannot note a call: {error}");
+        }
+    }))
 }
 
 /// Runs a node until shutdown, or until the parent process ends.
@@ -61,7 +113,7 @@ pub(super) async fn run(args: NodeArgs) -> Result<(), Failure> {
     let wrap = |node, transport| isolating_transport(node, transport, args.isolated_nodes);
     let development = Development {
         wrap_transport: Some(Box::new(wrap)),
-        ..region.development(args.fixed_credentials)?
+        ..args.emulation.development(&region)?
     };
     let ended = keyward_node::run_for_development(config, development, Box::pin(stop)).await;
     if ended.as_ref().is_err_and(|failure| failure.exit() == Exit::Rejected) {

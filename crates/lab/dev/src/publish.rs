@@ -1,46 +1,50 @@
-//! `keyward dev up --listen` and `--fixed-credentials`: a development Region for other machines,
+//! `keyward dev up --listen`: development Regions for other machines,
 //! or in a container. The supervisor forwards the port, so the nodes stay on loopback and their
 //! configurations do not change.
 
+use std::io::Cursor;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
 use keyward_env::{Env, RealEnv};
 use keyward_node::FIXED_ACCESS_KEY;
 use keyward_terminal::Failure;
 use keyward_terminal::output::errln;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{AWS_OFFSET, DevRegion, DevRegionConfig, POLL_INTERVAL, print_status};
+use super::{AWS_OFFSET, DevRegion, DevRegionConfig, POLL_INTERVAL, control, print_status};
+
+/// The limits for the head of a connection's first request.
+const HEAD_BYTES_MAX: usize = 64 * 1024;
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The options of `keyward dev up` for clients that cannot use `keyward dev env`.
 #[derive(Args)]
 pub struct PublishArgs {
     /// Also serve AWS's protocols at this address, without TLS; it need not be a loopback address
-    #[arg(long, value_name = "ADDRESS:PORT", conflicts_with = "regions")]
+    #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
-    /// Accept the access key `test` with the secret `test`, for the user `dev`. It is not stored, so
-    /// it works only in this run
-    #[arg(long, conflicts_with = "regions")]
-    fixed_credentials: bool,
+    /// Let whoever reaches --listen inject faults, move the clock and reset the Regions, over HTTP
+    #[arg(long, env = "KEYWARD_DEV_CONTROL", requires = "listen")]
+    pub(super) control: bool,
 }
 
 /// The published port, if there is one. Connections wait in its backlog until the Region serves.
 pub(super) struct Published {
     listener: Option<TcpListener>,
-    pub fixed_credentials: bool,
+    control: bool,
 }
 
 impl PublishArgs {
-    pub(super) fn is_used(&self) -> bool {
-        self.listen.is_some() || self.fixed_credentials
-    }
-
-    pub(super) async fn bind(&self, config: &DevRegionConfig) -> Result<Published, Failure> {
-        let mut published = Published { listener: None, fixed_credentials: self.fixed_credentials };
+    pub(super) async fn bind(&self, configs: &[DevRegionConfig]) -> Result<Published, Failure> {
+        let mut published = Published { listener: None, control: self.control };
         let Some(address) = self.listen else { return Ok(published) };
         let fix = "choose another address or port with --listen";
-        if config.ports().any(|port| port == address.port()) {
+        if configs.iter().flat_map(DevRegionConfig::ports).any(|port| port == address.port()) {
             let message = format!("--listen is {address}, but a node uses that port");
             return Err(Failure::usage(message).next(fix));
         }
@@ -54,17 +58,22 @@ impl PublishArgs {
 
 impl Published {
     /// Begins to forward connections, and prints the credentials and the warning.
-    pub fn open(&mut self, region: &DevRegion) {
+    pub fn open(&mut self, directory: &Path, regions: &[DevRegion], is_public: bool) {
+        let region = &regions[0];
         let address = self.listener.as_ref().and_then(|listener| listener.local_addr().ok());
         if let Some(listener) = self.listener.take() {
-            RealEnv.spawn(forward(listener, region.config.clone()));
+            let control = self.control.then(|| directory.to_owned());
+            RealEnv.spawn(Arc::new(Router { regions: regions.to_vec(), control }).accept(listener));
         }
         let mut risks = String::new();
         if let Some(address) = address.filter(|address| !address.ip().is_loopback()) {
             risks += &format!("!!! {address} has no TLS: the network can read keys and data.\n");
         }
-        if self.fixed_credentials {
+        if is_public {
             risks += "!!! The credentials are public: whoever reaches the port can use all keys.\n";
+        }
+        if self.control {
+            risks += "!!! Whoever reaches the port can inject faults, and erase all new keys.\n";
         }
         if !risks.is_empty() {
             let line = "!".repeat(78);
@@ -79,7 +88,7 @@ impl Published {
             }
             format!("http://{address}")
         });
-        if self.fixed_credentials {
+        if is_public {
             let (id, secret) = FIXED_ACCESS_KEY;
             print_status(&format!(
                 "For AWS SDKs and the aws CLI:\n  export AWS_ACCESS_KEY_ID={id}\n  export \
@@ -94,24 +103,64 @@ impl Published {
     }
 }
 
-/// Forwards each connection to the first node that accepts it.
-async fn forward(listener: TcpListener, config: DevRegionConfig) {
-    let ports = config.port_base + AWS_OFFSET + 1..=config.port_base + AWS_OFFSET + config.nodes;
-    loop {
-        let Ok((mut client, _)) = listener.accept().await else {
-            RealEnv.sleep(POLL_INTERVAL).await;
-            continue;
-        };
-        let ports = ports.clone();
-        RealEnv.spawn(async move {
-            for port in ports {
-                if let Ok(mut node) = TcpStream::connect(("127.0.0.1", port)).await {
-                    drop((client.set_nodelay(true), node.set_nodelay(true)));
+/// Chooses who serves a connection, by its first request.
+struct Router {
+    regions: Vec<DevRegion>,
+    /// The directory of `dev up`, if the control API is on.
+    control: Option<PathBuf>,
+}
+
+impl Router {
+    async fn accept(self: Arc<Self>, listener: TcpListener) {
+        loop {
+            match listener.accept().await {
+                Ok((client, _)) => {
+                    let this = Arc::clone(&self);
                     // An error ends the connection, which is all that either side needs to know.
-                    drop(tokio::io::copy_bidirectional(&mut client, &mut node).await);
-                    return;
+                    RealEnv.spawn(async move { drop(this.serve(client).await) });
                 }
+                Err(_) => RealEnv.sleep(POLL_INTERVAL).await,
             }
-        });
+        }
     }
+
+    /// Forwards a connection to the first node that accepts it, in the Region for which it signs.
+    async fn serve(&self, mut client: TcpStream) -> std::io::Result<()> {
+        let Some(head) = RealEnv.timeout(HEAD_TIMEOUT, read_head(&mut client)).await.transpose()?
+        else {
+            return Ok(());
+        };
+        let text = String::from_utf8_lossy(&head);
+        if text.split(' ').nth(1).is_some_and(|path| path.starts_with(control::PREFIX)) {
+            let (read, write) = client.into_split();
+            let whole = tokio::io::join(Cursor::new(head).chain(read), write);
+            return control::serve(whole, self.control.clone()).await;
+        }
+        // SDKs sign the requests to IAM for us-east-1, whichever Region they use.
+        let is_named = |it: &&DevRegion| {
+            ["kms", "sts"].iter().any(|service| {
+                text.contains(&format!("/{}/{service}/aws4_request", it.config.region))
+            })
+        };
+        let config = &self.regions.iter().find(is_named).unwrap_or(&self.regions[0]).config;
+        for port in (1..=config.nodes).map(|node| config.port_base + AWS_OFFSET + node) {
+            if let Ok(mut node) = TcpStream::connect(("127.0.0.1", port)).await {
+                client.set_nodelay(true).and(node.set_nodelay(true))?;
+                node.write_all(&head).await?;
+                return tokio::io::copy_bidirectional(&mut client, &mut node).await.map(drop);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads at least to the first empty line, unless the client speaks something else than HTTP.
+async fn read_head(client: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+    let mut head = Vec::with_capacity(4096);
+    while client.read_buf(&mut head).await? > 0
+        && head[0].is_ascii_uppercase()
+        && head.len() < HEAD_BYTES_MAX
+        && !head.windows(4).any(|it| it == b"\r\n\r\n")
+    {}
+    Ok(head)
 }

@@ -326,6 +326,11 @@ impl DevRegion {
         self.node_directory(node).join("clock-skew-ms")
     }
 
+    /// Returns the file in which the nodes describe each call, with `--watch-calls`.
+    pub fn calls_file(&self) -> PathBuf {
+        self.directory.join("calls.jsonl")
+    }
+
     /// Returns the file with the isolated nodes.
     pub(super) fn isolated_file(&self) -> PathBuf {
         self.directory.join("isolated-nodes")
@@ -479,18 +484,6 @@ impl DevRegion {
         ]
     }
 
-    /// Returns the commands that set the environment variables, and those of `s3`, in a shell.
-    pub(super) fn exports(&self, s3: Vec<(&'static str, String)>) -> Result<String, Failure> {
-        let aws = self.aws_environment()?;
-        // SDKs would send the session token of earlier credentials with this access key.
-        let unset =
-            (!aws.is_empty()).then(|| "unset AWS_SESSION_TOKEN AWS_SECURITY_TOKEN\n".to_owned());
-        let pairs = self.environment().into_iter().chain(aws).chain(s3);
-        let quoted = |text: String| format!("'{}'", text.replace('\'', r"'\''"));
-        let exports = pairs.map(|(name, value)| format!("export {name}={}\n", quoted(value)));
-        Ok(exports.chain(unset).collect())
-    }
-
     /// Waits until a node responds to other nodes. Its port is open earlier.
     pub(super) async fn wait_started(&self, node: u16) -> Result<(), Failure> {
         let end = RealEnv.boot_now() + READY_TIMEOUT;
@@ -520,6 +513,24 @@ impl DevRegion {
                         "node {node} did not become ready in time: {}",
                         response.lines().last().unwrap_or_default()
                     )));
+                }
+                RealEnv.sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until every node may use multi-Region keys.
+    pub async fn wait_admitted(&self, end: Duration) -> Result<(), Failure> {
+        let is_admitted = |page: String| {
+            page.lines().any(|line| {
+                line.starts_with("keyward_multi_region_admitted") && line.ends_with(" 1")
+            })
+        };
+        for node in (1..=self.config.nodes).filter(|node| !self.is_excluded(*node)) {
+            while !http_get(&self.observe_endpoint(node), "/metrics").await.is_ok_and(is_admitted) {
+                if RealEnv.boot_now() >= end {
+                    return Err(self.not_ready("the Regions did not reach each other in time"));
                 }
                 RealEnv.sleep(POLL_INTERVAL).await;
             }

@@ -19,13 +19,13 @@ pub(super) use server::{ExecArgs, exec};
 /// The name of the S3 server's binary.
 const PROGRAM: &str = "keyward-s3";
 /// The directory of all S3 servers, in the directory of `dev up`.
-const DIRECTORY: &str = "s3";
+pub(crate) const DIRECTORY: &str = "s3";
 
 /// The options of `keyward dev up` for S3.
 #[derive(Args)]
 pub struct S3Args {
     /// Also start an S3 server in each Region, now and at every later start
-    #[arg(long)]
+    #[arg(long, env = "KEYWARD_DEV_S3")]
     s3: bool,
     /// How long an S3 server caches a requester's Bucket Key [default: 300, or as in an existing
     /// directory]
@@ -102,6 +102,7 @@ impl S3Servers {
     /// Stops all servers gracefully.
     pub async fn stop(&mut self) {
         join_all(self.servers.iter_mut().map(Server::stop)).await;
+        self.servers.clear();
     }
 }
 
