@@ -404,6 +404,7 @@ name = "program"
 region = "us-east-1"
 key = "orders"
 command = ["sh", "-c", '''
+"$KEYWARD" key random >/dev/null
 while sleep 0.2; do
     echo '{"operation":"store","took_us":1,"ended":"answered"}'
     echo '{"operation":"store","took_us":1,"ended":"no answer"}'
@@ -414,6 +415,7 @@ name = "silent"
 region = "us-east-1"
 key = "orders"
 command = ["sh", "-c", '''
+"$KEYWARD" key random >/dev/null
 while sleep 0.2; do echo '{"operation":"store","took_us":1,"ended":"no answer"}'; done''']
 
 [[step]]
@@ -492,6 +494,7 @@ fn an_old_drill_runs_and_gets_the_old_report() {
     let (file, report) = (dir.path().join("old.toml"), dir.path().join("report"));
     let drill = |arguments: &[&str]| {
         let mut command = Command::new(KEYWARD);
+        command.env("KEYWARD", KEYWARD);
         let output = command.args(["--output", "json", "drill"]).args(arguments).output();
         let output = output.expect("keyward runs");
         assert!(output.status.success(), "{}", printed(&output));

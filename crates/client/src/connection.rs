@@ -276,6 +276,7 @@ impl Client {
             let invalid = || ConfigError::Endpoint(endpoint.clone());
             host_and_port(endpoint).ok_or_else(invalid)?;
             let prepared = Endpoint::from_shared(format!("https://{endpoint}"))
+                .and_then(crate::user_agent::named)
                 .map_err(|_| invalid())?
                 .connect_timeout(CONNECT_TIMEOUT)
                 .tcp_nodelay(true)

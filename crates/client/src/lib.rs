@@ -28,6 +28,7 @@ mod failover;
 mod fuzz;
 mod old_names;
 mod session;
+mod user_agent;
 
 pub use connection::{CallError, Client, ClientConfig, ConfigError, Retry, host_and_port};
 pub use data_keys::{CacheLimits, Context, DataKey, DataKeyCache};
@@ -36,3 +37,4 @@ pub use failover::{FailoverConfig, RegionalClient, region_independent_key_id};
 #[doc(hidden)]
 pub use old_names::{Repeat, in_any_region};
 pub use session::{NO_SESSION, SessionCaller, SessionConfig, SessionConfigError};
+pub use user_agent::set_user_agent;

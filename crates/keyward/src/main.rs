@@ -95,6 +95,7 @@ fn start(cli: Cli) -> ExitCode {
 
 async fn run(cli: Cli) -> Result<(), Failure> {
     keyward_node::end_with_parent()?;
+    keyward_drill::mark_calls();
     let format = cli.format();
     match cli.command {
         Command::Server { file, overrides } => {

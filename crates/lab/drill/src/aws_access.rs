@@ -52,6 +52,29 @@ impl Deployment {
 
     /// Prepares the loads in an existing deployment. `dir` is the directory of the drill's file.
     pub async fn attach_aws_loads(&mut self, drill: &Drill, dir: &Path) -> Result<(), Failure> {
+        for load in drill.load.iter().filter(|load| load.program.is_some()) {
+            let (Some(region), Some(file)) =
+                (drill.attached_region(load), drill.aws_credentials_file(load))
+            else {
+                continue;
+            };
+            let Some(url) = region.aws_endpoints.first() else { continue };
+            let (name, path) =
+                (region.name.get_ref(), |file: &String| dir.join(file).display().to_string());
+            let ca = region.aws_ca.as_ref().map(|file| path(file.get_ref()));
+            let ca = ca
+                .or(self.region(name)?.environment(None).remove("KEYWARD_CA"))
+                .unwrap_or_default();
+            let variables = [
+                ("AWS_ENDPOINT_URL_KMS", url.get_ref().clone()),
+                ("AWS_ENDPOINT_URL_STS", url.get_ref().clone()),
+                ("AWS_SHARED_CREDENTIALS_FILE", path(file.get_ref())),
+                ("AWS_REGION", name.clone()),
+                ("AWS_DEFAULT_REGION", name.clone()),
+                ("AWS_CA_BUNDLE", ca),
+            ];
+            self.aws_variables.insert(load.name.get_ref().clone(), variables.into());
+        }
         for load in drill.aws_loads() {
             let checked = "the check of the drill requires it";
             let region = drill.attached_region(load).expect(checked);

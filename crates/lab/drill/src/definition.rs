@@ -129,6 +129,8 @@ pub struct CustomCommand {
     pub name: SpannedString,
     /// The command line for the shell.
     pub run: SpannedString,
+    /// The name of the command that ends this one's fault. The drill runs it at its end, unless a step has.
+    pub undo: Option<SpannedString>,
 }
 
 /// An external key store, with a proxy of its own.
@@ -207,6 +209,11 @@ pub struct LoadDefinition {
     /// A program with its arguments. It prints a line of JSON for each of its operations.
     #[serde(alias = "command")]
     pub program: Option<Spanned<Vec<String>>>,
+    /// Runs the program again and again instead. Each run is an operation, judged by its exit status.
+    #[serde(default)]
+    pub repeat: bool,
+    /// The program is a service instead. Each GET of this URL is an operation, judged by its status.
+    pub probe: Option<SpannedString>,
     /// The protocol of the calls. The default is gRPC.
     pub protocol: Option<Spanned<LoadProtocol>>,
     /// The version of HTTP in AWS's protocol. The default is 1.1.

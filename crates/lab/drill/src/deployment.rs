@@ -19,6 +19,7 @@ use super::key_store::KeyStores;
 use super::provision::DevProcess;
 use super::region_access::{CredentialFiles, RegionAccess};
 use super::upgrade::Upgrade;
+use super::witness::{MARK_VARIABLE, OWN_MARK};
 
 /// The timeout of one command.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,6 +56,8 @@ pub struct Deployment {
     pub dev: Option<DevProcess>,
     /// The upgrade, if the drill has steps for one.
     pub upgrade: Option<Upgrade>,
+    /// What the steps have left in force.
+    pub undo: super::undo::Undo,
 }
 
 /// The result of a command.
@@ -66,7 +69,7 @@ pub struct CommandResult {
     pub exit_status: Option<i32>,
     /// The output of a successful command, or the error output.
     pub output: String,
-    /// The output of a successful command, unchanged.
+    /// The standard output, unchanged.
     pub stdout: Vec<u8>,
 }
 
@@ -108,6 +111,7 @@ impl Deployment {
             aws_variables: BTreeMap::new(),
             dev: None,
             upgrade: None,
+            undo: Default::default(),
         };
         deployment.resolve_keys(drill).await?;
         deployment.attach_aws_loads(drill, &dir).await?;
@@ -284,6 +288,7 @@ impl Deployment {
                 command.env_remove(name);
             }
         }
+        command.env(MARK_VARIABLE, OWN_MARK);
         let output =
             command.envs(region.environment(None)).stdin(Stdio::null()).kill_on_drop(true).output();
         let timed_out = || std::io::Error::from(std::io::ErrorKind::TimedOut);
@@ -322,6 +327,7 @@ fn command_result(command: String, output: std::io::Result<Output>) -> CommandRe
         },
         Ok(output) => CommandResult {
             exit_status: output.status.code(),
+            stdout: output.stdout,
             ..failed_command(command, text(&output.stderr))
         },
         Err(error) => failed_command(command, error.to_string()),

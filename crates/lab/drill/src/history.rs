@@ -166,6 +166,8 @@ pub struct DrillHistory {
     pub steps: Vec<StepRecord>,
     pub samples: Vec<RegionSample>,
     pub checks: Vec<HealthSample>,
+    /// Whether a Region has recorded a call of each program, by the index of its source.
+    pub seen_programs: BTreeMap<usize, bool>,
     /// How long the loads made calls.
     pub duration: Duration,
 }

@@ -7,10 +7,13 @@
 //!   `history.rs`.
 //! * `aws_access.rs` prepares the loads that call in AWS's protocol.
 //! * `limits.rs` checks the drill's promises, and `invariants/` what must hold in every drill.
+//! * `program.rs` and `application.rs` run programs, and `witness.rs` looks for their calls.
+//! * `undo.rs` ends the faults in an existing deployment.
 //! * `key_store.rs` runs the proxies of external key stores.
 //! * `upgrade/` changes the binaries of nodes, for a rolling upgrade.
 //! * `report.rs` writes the report, and `sign.rs` signs it.
 
+mod application;
 mod aws_access;
 mod change_generator;
 mod check;
@@ -42,8 +45,10 @@ mod runner;
 mod shipped;
 mod sign;
 mod step_command;
+mod undo;
 mod upgrade;
 mod verdict;
+mod witness;
 
 use std::path::{Path, PathBuf};
 
@@ -61,6 +66,7 @@ use self::report::{DrillReport, ReportHeader};
 use self::sign::ReportSigner;
 use self::upgrade::{Binaries, BinaryArgs, Upgrade};
 use self::verdict::Verdict;
+pub use self::witness::mark_calls;
 
 /// The commands of `keyward drill`.
 #[derive(Subcommand)]
@@ -128,6 +134,7 @@ pub fn drill(
 }
 
 async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> {
+    keyward_client::set_user_agent(witness::OWN_MARK);
     match command {
         DrillCommand::List => shipped::list(format),
         DrillCommand::Show { name } => {
@@ -245,9 +252,13 @@ async fn run(
     };
     let names = resource_names(&deployment);
     let upgrade = deployment.upgrade.as_ref().map(Upgrade::report);
-    if let Some(dev) = deployment.dev {
-        dev.stop().await;
-    }
+    let undone = match deployment.dev {
+        Some(dev) => {
+            dev.stop().await;
+            Ok(())
+        }
+        None => deployment.undo.finish(&deployment).await,
+    };
     let (history, signer) = result?;
     let drill = &drill.with_duration(history.duration);
     let mut verdicts = verdict::check_all(drill, &history, &names);
@@ -275,7 +286,7 @@ async fn run(
     }
     print_verdicts(format, &report.verdicts);
     print(format!("\nReport: {}", report_dir.join(report::PAGE).display()));
-    Ok(report.broken())
+    undone.map(|()| report.broken())
 }
 
 /// Runs a drill. Loads the signing key first, so that a drill does not run without one.

@@ -89,6 +89,26 @@ pub fn longest_outage(
     }
 }
 
+/// Returns by how much the longest pause between the reported operations of programs exceeds the usual one.
+pub fn unexplained_silence(
+    history: &DrillHistory,
+    calls: &[&CallRecord],
+    until: Duration,
+) -> Duration {
+    if calls.iter().any(|call| history.sources[call.source].kind != SourceKind::Program) {
+        return Duration::ZERO;
+    }
+    let next_begins =
+        calls.iter().skip(1).map(|call| Duration::from_micros(call.scheduled_us)).chain([until]);
+    let pauses = calls
+        .iter()
+        .zip(next_begins)
+        .map(|(call, next)| next.saturating_sub(Duration::from_micros(call.ended_us())));
+    let mut pauses: Vec<_> = pauses.collect();
+    pauses.sort_unstable();
+    pauses.pop().unwrap_or_default() - pauses.get(pauses.len() / 2).copied().unwrap_or_default()
+}
+
 /// Returns the longest time in which no call ends with a success, and its beginning.
 fn longest_silence(calls: &[&CallRecord], from: Duration, until: Duration) -> (Duration, Duration) {
     let successes = calls.iter().filter(|call| call.succeeded());

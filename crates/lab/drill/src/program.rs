@@ -1,4 +1,5 @@
-//! A load that is a separate program. It prints a line of JSON for each of its operations:
+//! A load that is a separate program. Unless it is an [`Application`],
+//! it prints a line of JSON for each of its operations:
 //! `{"operation":"store","took_us":1234,"ended":"succeeded"}`. `took_us` is the latency. `ended` is
 //! `succeeded` for success, an AWS error name, or a short text of the program. Lines that do not
 //! begin with a brace are ignored.
@@ -11,24 +12,20 @@ use keyward_env::{Env, RealEnv};
 use keyward_terminal::Failure;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 
+use super::application::{Application, KEY_ID_VARIABLE, Launch, Outcome, PAUSE};
 use super::definition::LoadDefinition;
 use super::deployment::Deployment;
-use super::history::CallRecord;
+use super::history::{CallRecord, NO_RESPONSE, SUCCEEDED};
 use super::load_end::LoadEnd;
 use super::load_generator::{CallRecords, micros_since};
+use super::witness::{MARK_VARIABLE, mark_of};
 
 /// The example application, which `keyward` contains.
 pub const EXAMPLE: &str = "vault-of-files";
-/// The environment variable with the id of the load's key.
-const KEY_ID_VARIABLE: &str = "KEYWARD_KEY_ID";
-/// Keeps an AWS SDK from finding other endpoints or credentials.
-const NO_OTHER_SOURCES: [(&str, &str); 3] = [
-    ("AWS_CONFIG_FILE", "/dev/null"),
-    ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
-    ("AWS_EC2_METADATA_DISABLED", "true"),
-];
+/// After this time, a run of a command or a probe has failed.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a program may take to end after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most recorded operations of one program.
@@ -48,14 +45,19 @@ struct OperationLine {
 pub struct LoadProgram {
     /// The index of the load among the history's sources.
     source: usize,
-    process: Child,
+    running: Running,
+}
+
+enum Running {
+    Reporting(Child),
+    Silent(Box<Application>),
 }
 
 impl LoadProgram {
     /// Starts the program with the endpoints and credentials of its Region. A program in the
     /// directory of `keyward` takes precedence over the `PATH`. If the example application is in
     /// neither, the copy in `keyward` runs.
-    pub fn start(
+    pub async fn start(
         source: usize,
         definition: &LoadDefinition,
         command: &[String],
@@ -77,43 +79,81 @@ impl LoadProgram {
         };
         let principal = definition.principal.as_ref().map(|name| name.get_ref().as_str());
         let credentials = deployment.credentials(principal);
-        let mut command = Command::new(&program);
-        if let Some(variables) = deployment.aws_variables.get(load) {
-            let inherited = std::env::vars_os().map(|(name, _)| name);
-            for name in inherited.filter(|name| name.as_encoded_bytes().starts_with(b"AWS_")) {
-                command.env_remove(name);
-            }
-            command.envs(NO_OTHER_SOURCES).envs(variables);
+        let mut variables =
+            deployment.region(definition.region.get_ref())?.environment(credentials);
+        variables.extend(deployment.aws_variables.get(load).cloned().unwrap_or_default());
+        variables.insert(KEY_ID_VARIABLE, deployment.key_id(definition.key.get_ref()).to_owned());
+        variables.insert(MARK_VARIABLE, mark_of(source));
+        let variables = variables.into_iter().map(|(name, value)| (name.to_owned(), value));
+        let launch = Launch {
+            program,
+            arguments: subcommand
+                .iter()
+                .map(|word| (*word).to_owned())
+                .chain(arguments.iter().cloned())
+                .collect(),
+            directory: deployment.work_dir.clone(),
+            variables: variables
+                .chain(deployment.dev.iter().flat_map(|dev| dev.regional_variables()))
+                .collect(),
+            log: None,
+        };
+        if definition.probe.is_none() && !definition.repeat {
+            let process = launch.command().stdout(Stdio::piped()).spawn();
+            let process = process.map_err(|error| {
+Failure::new(format!("cannot start {name}, the program of load {load}: {error}")).next("copy the program to the directory of keyward or to the PATH, or give its full path")
+})?;
+            return Ok(Self { source, running: Running::Reporting(process) });
         }
-        let process = command
-            .args(subcommand)
-            .args(arguments)
-            .envs(deployment.region(definition.region.get_ref())?.environment(credentials))
-            .env(KEY_ID_VARIABLE, deployment.key_id(definition.key.get_ref()))
-            .current_dir(&deployment.work_dir)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn();
-        let process = process.map_err(|error| {
-            Failure::new(format!("cannot start {name}, the program of load {load}: {error}")).next(
-                "copy the program to the directory of keyward or to the PATH, or give its full path",
-            )
-        })?;
-        Ok(Self { source, process })
+        let probe = definition.probe.as_ref().and_then(|url| url.get_ref().parse().ok());
+        let mut application = Box::new(Application::new(launch, probe));
+        application.start().await?;
+        Ok(Self { source, running: Running::Silent(application) })
     }
 
-    /// Records the operations that the program prints, until the end of the drill. Then stops the
-    /// program.
-    pub async fn run(mut self, began: Duration, end: LoadEnd, records: CallRecords) {
-        let Some(stdout) = self.process.stdout.take() else { return };
+    /// Records the program's operations until the end of the drill. Then stops the program.
+    pub async fn run(self, began: Duration, end: LoadEnd, records: CallRecords) {
+        let application = match self.running {
+            Running::Reporting(process) => {
+                return Self::read(self.source, process, began, end, records).await;
+            }
+            Running::Silent(application) => application,
+        };
+        while RealEnv.boot_now() < began + end.get() {
+            let began_us = micros_since(began);
+            let outcome = match application.operate(OPERATION_TIMEOUT).await {
+                Ok(Outcome::Succeeded) => SUCCEEDED.to_owned(),
+                Ok(Outcome::TimedOut) => NO_RESPONSE.to_owned(),
+                Ok(Outcome::Failed(why)) => why,
+                Err(_) => "cannot start".to_owned(),
+            };
+            let now = micros_since(began);
+            records.lock().push(record(
+                self.source,
+                "(operation)".to_owned(),
+                now,
+                now - began_us,
+                outcome,
+            ));
+            RealEnv.sleep(PAUSE).await;
+        }
+    }
+
+    async fn read(
+        source: usize,
+        mut process: Child,
+        began: Duration,
+        end: LoadEnd,
+        records: CallRecords,
+    ) {
+        let Some(stdout) = process.stdout.take() else { return };
         let mut lines = BufReader::new(stdout).lines();
         let read_lines = async {
             let mut count = 0;
             while let Ok(Some(line)) = lines.next_line().await {
                 if line.starts_with('{') && count < OPERATIONS_MAX {
                     count += 1;
-                    records.lock().push(parse_line(self.source, &line, micros_since(began)));
+                    records.lock().push(parse_line(source, &line, micros_since(began)));
                 }
             }
         };
@@ -122,20 +162,20 @@ impl LoadProgram {
             () = end.wait(began) => false,
         };
         if has_ended {
-            let outcome = match self.process.wait().await {
+            let outcome = match process.wait().await {
                 Ok(status) => format!("the program ended: {status}"),
                 Err(error) => format!("the program ended: {error}"),
             };
             let ended = micros_since(began);
-            records.lock().push(record(self.source, "(program)".to_owned(), ended, 0, outcome));
+            records.lock().push(record(source, "(program)".to_owned(), ended, 0, outcome));
             return;
         }
-        let pid = self.process.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()));
+        let pid = process.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()));
         if let Some(pid) = pid {
             // An error means that the program has already ended.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         }
-        drop(RealEnv.timeout(STOP_TIMEOUT, self.process.wait()).await);
+        drop(RealEnv.timeout(STOP_TIMEOUT, process.wait()).await);
     }
 }
 

@@ -15,11 +15,13 @@ use keyward_terminal::Failure;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
+use super::application::Launch;
 use super::definition::{Action, Drill, FileDefinition, KeyDefinition, duration_of};
 use super::deployment::{COMMAND_TIMEOUT, Deployment, DrillPrincipal};
 use super::key_store::{KeyStores, retry};
 use super::region_access::{CredentialFiles, RegionAccess};
 use super::upgrade::{Binaries, Upgrade};
+use super::witness::{MARK_VARIABLE, OWN_MARK};
 
 /// How long a new key or principal may take to reach all its Regions.
 pub const REPLICATION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,6 +34,10 @@ pub struct DevProcess {
     process: Child,
 }
 
+fn failure(error: &dyn std::fmt::Display) -> Failure {
+    Failure::new(format!("cannot start Regions: {error}"))
+}
+
 impl DevProcess {
     /// Starts the Regions, and waits until they are ready.
     async fn start(
@@ -41,8 +47,6 @@ impl DevProcess {
         port_base: u16,
         key_stores: &KeyStores,
     ) -> Result<Self, Failure> {
-        let failure =
-            |error: &dyn std::fmt::Display| Failure::new(format!("cannot start Regions: {error}"));
         let topology =
             drill.topology.as_ref().ok_or_else(|| failure(&"the drill has no topology"))?;
         let mut command = Command::new(program);
@@ -56,7 +60,25 @@ impl DevProcess {
             let seconds = duration_of(grace).as_secs().max(1);
             command.args(["--root-grace", &seconds.to_string()]);
         }
+        let dev = Self::spawn(command, dir, COMMAND_TIMEOUT).await?;
+        if drill.regions().len() > 1 {
+            dev.wait_until_admitted(drill).await;
+        }
+        Ok(dev)
+    }
+
+    /// Runs a `keyward dev up --regions` with this directory, and waits until it is ready.
+    pub async fn spawn(
+        mut command: Command,
+        dir: &Path,
+        patience: Duration,
+    ) -> Result<Self, Failure> {
+        // These are meant for another `dev up`.
+        for name in ["REGION", "SEED", "CONTROL", "S3"] {
+            command.env_remove(format!("KEYWARD_DEV_{name}"));
+        }
         let mut process = command
+            .env(MARK_VARIABLE, OWN_MARK)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true)
@@ -74,7 +96,7 @@ impl DevProcess {
             }
             false
         };
-        if RealEnv.timeout(COMMAND_TIMEOUT, ready).await != Some(true) {
+        if RealEnv.timeout(patience, ready).await != Some(true) {
             drop(process.kill().await);
             let stderr =
                 process.wait_with_output().await.map(|output| output.stderr).unwrap_or_default();
@@ -83,11 +105,7 @@ impl DevProcess {
         // The rest of the output is discarded, so that the process never blocks on a full pipe.
         RealEnv.spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
         let regions = DevRegions::open(dir)?;
-        let dev = Self { dir: dir.to_path_buf(), regions, process };
-        if drill.regions().len() > 1 {
-            dev.wait_until_admitted(drill).await;
-        }
-        Ok(dev)
+        Ok(Self { dir: dir.to_path_buf(), regions, process })
     }
 
     /// Waits until every node may use multi-Region keys, which can take a moment longer than the
@@ -124,6 +142,21 @@ impl DevProcess {
         let region = self.regions.region(&self.dir, region)?;
         let urls = (1..=self.regions.nodes).map(|node| region.aws_endpoint(node)).collect();
         Ok((urls, region.aws_environment()?.into_iter().collect()))
+    }
+
+    /// Returns the variables that lead to each Region.
+    pub fn regional_variables(&self) -> Vec<(String, String)> {
+        let mut variables =
+            vec![("KEYWARD_DRILL_REGIONS".to_owned(), self.regions.regions.join(","))];
+        for region in self.regions.all(&self.dir).unwrap_or_default() {
+            let grpc =
+                region.environment().into_iter().filter(|(name, _)| !name.contains("OPERATOR"));
+            let all = grpc.chain([("AWS_ENDPOINT_URL_KMS", region.aws_endpoint(1))]);
+            variables.extend(all.map(|(name, value)| {
+                (Launch::regional(name, region.config.region.as_str()), value)
+            }));
+        }
+        variables
     }
 
     /// Returns a metric, summed over the nodes of a Region that respond.
@@ -188,6 +221,7 @@ impl Deployment {
             aws_variables: BTreeMap::new(),
             dev: Some(dev),
             upgrade: None,
+            undo: Default::default(),
         };
         for store in &drill.key_store {
             let client = deployment.client(store.region.get_ref(), None, &[])?;

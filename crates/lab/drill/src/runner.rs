@@ -40,7 +40,7 @@ struct Generators {
 }
 
 impl Generators {
-    fn new(
+    async fn new(
         drill: &Drill,
         deployment: &Deployment,
         samples: &CiphertextSamples,
@@ -60,7 +60,8 @@ impl Generators {
         // Programs come last, because they begin their calls as soon as they start.
         for (source, load) in drill.load.iter().enumerate() {
             if let Some(program) = &load.program {
-                let program = LoadProgram::start(source, load, program.get_ref(), deployment)?;
+                let program =
+                    LoadProgram::start(source, load, program.get_ref(), deployment).await?;
                 generators.programs.push(program);
             }
         }
@@ -80,13 +81,18 @@ impl Generators {
 }
 
 /// Executes a step at its time. Retries it for `within`, until it does what the drill expects.
-async fn run_step(deployment: &Deployment, step: &DrillStep, began: Duration) -> StepRecord {
+async fn run_step(
+    drill: &Drill,
+    deployment: &Deployment,
+    step: &DrillStep,
+    began: Duration,
+) -> StepRecord {
     RealEnv.sleep((began + step.at).saturating_sub(RealEnv.boot_now())).await;
     let began_us = micros_since(began);
     let end = RealEnv.boot_now() + step.within;
     let mut exit_statuses = Vec::new();
     let (result, check) = loop {
-        let result = deployment.run_action(&step.region, &step.action).await;
+        let result = deployment.undo.run_step(drill, deployment, step).await;
         exit_statuses.push(result.exit_status);
         let check = check_expectations(&result, step, deployment);
         if check.is_ok() || RealEnv.boot_now() >= end {
@@ -228,7 +234,7 @@ pub async fn run(
         drill.key.iter().map(|key| (key.name.get_ref().clone(), Arc::default())).collect();
     let (records, samples) = (CallRecords::default(), RegionSamples::default());
     final_checks::create_initial_ciphertexts(deployment, &sources, &ciphertexts, &records).await?;
-    let generators = Generators::new(drill, deployment, &ciphertexts)?;
+    let generators = Generators::new(drill, deployment, &ciphertexts).await?;
     let mut scheduled = generators.scheduled_calls(duration, drill);
     let end = LoadEnd::new(duration);
     let began = RealEnv.boot_now();
@@ -247,7 +253,7 @@ pub async fn run(
     let step_records = Mutex::new(Vec::new());
     let steps = async {
         for (number, step) in (1..).zip(drill.steps()) {
-            let record = run_step(deployment, &step, began).await;
+            let record = run_step(drill, deployment, &step, began).await;
             step_records.lock().push(record);
             if let Some(upgrade) = &deployment.upgrade {
                 upgrade.record(&step.region, number).await;
@@ -265,18 +271,21 @@ pub async fn run(
         steps: &step_records,
     };
     let programs = futures_util::future::join_all(programs);
-    futures_util::future::join3(steps, progress.run(began, &end, print), programs).await;
+    let seen = super::witness::watch(drill, deployment, began, &end);
+    let (seen_programs, ..) = tokio::join!(seen, steps, progress.run(began, &end, print), programs);
     let duration = end.get();
     scheduled.retain(|(_, at_us)| *at_us < micros(duration));
     wait_for_calls(&scheduled, &records).await;
     let unfinished = unfinished_calls(&scheduled, &records, began);
+    deployment.undo.end_faults(deployment).await;
     final_checks::run(deployment, &sources, &ciphertexts, began, &records).await?;
     let mut calls = std::mem::take(&mut *records.lock());
     calls.extend(unfinished);
     let samples = std::mem::take(&mut *samples.lock());
     let steps = step_records.into_inner();
     let checks = std::mem::take(&mut *checks.lock());
-    let mut history = DrillHistory { calls, steps, samples, checks, sources, duration };
+    let mut history =
+        DrillHistory { calls, steps, samples, checks, seen_programs, sources, duration };
     history.sort();
     Ok(history)
 }

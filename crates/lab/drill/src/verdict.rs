@@ -39,6 +39,7 @@ impl Verdict {
 pub fn check_all(drill: &Drill, history: &DrillHistory, names: &ResourceNames) -> Vec<Verdict> {
     let mut verdicts = vec![check_steps(history)];
     verdicts.extend(invariants::check_all(history, names));
+    verdicts.extend(super::witness::verdict(history));
     verdicts.extend(drill.promise.iter().map(|promise| check_promise(drill, promise, history)));
     verdicts
 }
@@ -104,7 +105,7 @@ fn check_limit(promise: &PromiseDefinition, scope: &PromiseScope<'_>) -> LimitRe
             duration_of(limit),
         )
     } else if let Some(limit) = &promise.p99_max {
-        limits::p99(calls, duration_of(limit))
+        check_p99(scope, duration_of(limit))
     } else if let Some(limit) = &promise.last_success_max {
         check_last_success(promise, scope, duration_of(limit))
     } else if let Some(min) = promise.goodput_min {
@@ -118,6 +119,19 @@ fn check_limit(promise: &PromiseDefinition, scope: &PromiseScope<'_>) -> LimitRe
         false => (held, promised, measured),
         // Without calls there is no evidence that the promise holds.
         true => (false, promised, "there were no calls in this period".to_owned()),
+    }
+}
+
+/// A program that hangs reports no latency, so its silence counts as that of the calls it did not make.
+fn check_p99(scope: &PromiseScope<'_>, limit: Duration) -> LimitResult {
+    let (held, promised, measured) = limits::p99(&scope.calls, limit);
+    match limits::unexplained_silence(scope.history, &scope.calls, scope.until) {
+        silence if held && silence > limit.max(scope.until.saturating_sub(scope.from) / 100) => (
+            false,
+            promised,
+            format!("the program reported nothing for {} s longer than usual", seconds(silence)),
+        ),
+        _ => (held, promised, measured),
     }
 }
 

@@ -12,10 +12,16 @@ use tokio::signal::unix::{SignalKind, signal};
 pub fn on_stop_signal(stop: impl FnOnce(Exit) + Send + 'static) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::from_error)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Failure::from_error)?;
+    // A terminal that closes stops a command too. Under `nohup`, there is none.
+    let has_terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
+    let mut hangup =
+        signal(if has_terminal { SignalKind::hangup() } else { SignalKind::terminate() })
+            .map_err(Failure::from_error)?;
     RealEnv.spawn(async move {
         stop(tokio::select! {
             _ = interrupt.recv() => Exit::Interrupted,
             _ = terminate.recv() => Exit::Terminated,
+            _ = hangup.recv() => Exit::Terminated,
         });
         if interrupt.recv().await.is_some() {
             std::process::exit(Exit::Interrupted as i32);

@@ -13,6 +13,14 @@ impl DrillChecker<'_> {
         }
         self.check_unique("command", attach.command.iter().map(|command| &command.name));
         for command in &attach.command {
+            if let Some(undo) = &command.undo {
+                let names: Vec<_> =
+                    attach.command.iter().map(|it| it.name.get_ref().clone()).collect();
+                self.check_name("command", undo, &names);
+                if !attach.allow.contains(undo) {
+                    self.not_allowed(undo, undo.get_ref());
+                }
+            }
             if command.run.get_ref().trim().is_empty() {
                 let message = format!("command {} is empty", command.name.get_ref());
                 self.error(&command.run, message, None);

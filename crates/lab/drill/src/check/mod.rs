@@ -278,6 +278,16 @@ impl DrillChecker<'_> {
             self.error(retries, message, None);
         }
         self.check_mix(&load.mix);
+        if let Some(url) = &load.probe
+            && let Err(why) = url.get_ref().parse::<crate::application::Probe>()
+        {
+            self.error(url, why, None);
+        }
+        if usize::from(load.repeat) + usize::from(load.probe.is_some())
+            > usize::from(load.program.is_some())
+        {
+            self.error(&load.name, "repeat and probe need a program, and exclude each other", None);
+        }
         match (&load.rate, &load.program) {
             (Some(rate), None) => self.check_rate(rate, RATE_MAX),
             (None, Some(program)) if program.get_ref().is_empty() => {
