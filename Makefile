@@ -5,7 +5,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-release setup-tests setup-long demo demo-regions demo-s3 build package test-residue test-package
+.PHONY: help setup setup-release setup-tests setup-long demo demo-regions demo-chaos demo-s3 build package test-residue test-package
 .PHONY: test test-long test-timing long-binaries reference book
 .PHONY: test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
@@ -52,6 +52,12 @@ demo: setup ## Start a Region of three nodes, and show the main features
 demo-regions: setup ## Start three Regions, lose one, and bring it back
 	$(BUILD) --bin keyward
 	target/debug/keyward dev demo-regions
+
+DRILL_APP = target/debug/keyward drill app --seed examples/chaos/seed.toml --probe http://127.0.0.1:7499/
+demo-chaos: setup $(BOTO3_VENV)/ready ## Show how a careless and a careful application behave when their key service fails
+	$(BUILD) --bin keyward
+	$(DRILL_APP) --report target/careless -- $(BOTO3_VENV)/bin/python -B examples/chaos/careless.py 7499 || test -f target/careless/report.html
+	$(DRILL_APP) --report target/careful -- $(BOTO3_VENV)/bin/python -B examples/chaos/careful.py 7499
 
 demo-s3: setup $(BOTO3_VENV)/ready ## Encrypt objects in S3, and show who can read them and how often S3 calls KMS
 	$(BUILD) --bin keyward --bin keyward-s3

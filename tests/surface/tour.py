@@ -24,6 +24,7 @@ NOT_RUN = {
     "keyward backup rule enable": "it needs a job that does not end, and prints the same as `lift`",
     "keyward completions": "it prints a script",
     "keyward manual": "it prints no fields",
+    "keyward drill app": "it takes minutes; test_drill_app.py reads its fields",
     "keyward drill vault-of-files": "it is hidden, and only a drill calls it",
     "keyward dev": "it prints text, and is only for development",
     "keyward bench": "serde_types.py has its report and its comparison",

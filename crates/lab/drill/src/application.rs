@@ -147,7 +147,7 @@ impl Probe {
 }
 
 /// How an operation has ended.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Succeeded,
     Failed(String),

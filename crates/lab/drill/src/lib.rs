@@ -1,6 +1,7 @@
 //! `keyward drill`: rehearses a disaster on real processes, and reports the effect on every call.
 //!
 //! # Files
+//! * `app.rs` and `app/` are `drill app`, which needs no file.
 //! * `definition.rs` is the TOML file of a drill, and `check/` finds its errors before it runs.
 //!   `shipped.rs` has the drills that the binary contains.
 //! * `provision.rs` starts the Regions. `runner.rs` runs the loads and steps, and records them in
@@ -13,6 +14,7 @@
 //! * `upgrade/` changes the binaries of nodes, for a rolling upgrade.
 //! * `report.rs` writes the report, and `sign.rs` signs it.
 
+mod app;
 mod application;
 mod aws_access;
 mod change_generator;
@@ -110,6 +112,13 @@ history.csv, which contains every call.")]
         #[command(flatten)]
         binaries: BinaryArgs,
     },
+    /// Show how your own application behaves when its key service has a bad day
+    #[command(after_help = "Examples:
+  keyward drill app -- python job.py
+  keyward drill app --seed seed.toml --probe http://127.0.0.1:8080/orders -- node server.js
+
+Exit status: 0 if every check passed, 1 if there is a weakness, 4 if there is none but something was not observed.")]
+    App(Box<app::AppArgs>),
     /// Run the application of the drill `vault-of-files`. Only that drill calls this
     #[command(hide = true)]
     VaultOfFiles {
@@ -136,6 +145,7 @@ pub fn drill(
 async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> {
     keyward_client::set_user_agent(witness::OWN_MARK);
     match command {
+        DrillCommand::App(args) => Box::pin(app::run(format, *args)).await,
         DrillCommand::List => shipped::list(format),
         DrillCommand::Show { name } => {
             match (format, shipped::text(&name)?) {

@@ -340,7 +340,7 @@ fn no_change_of_a_file_causes_a_panic() {
 }
 
 /// The files of the programs that read something else than a person's text, and what they read.
-const OTHER_READERS: [(&str, &str); 19] = [
+const OTHER_READERS: &[(&str, &str)] = &[
     ("server/host/src/break_glass.rs", "its own pending file"),
     ("tools/commands/src/audit/verify_export.rs", "compressed exports"),
     ("server/host/src/backup/", "snapshots"),
@@ -350,6 +350,7 @@ const OTHER_READERS: [(&str, &str); 19] = [
     ("tools/commands/src/pending.rs", "its own pending file"),
     ("tools/commands/src/secrets.rs", "an answer at a terminal"),
     ("tools/commands/src/upgrade.rs", "an answer at a terminal"),
+    ("lab/drill/src/app/stage.rs", "the calls that its nodes describe"),
     ("lab/drill/src/runner.rs", "files to compare"),
     ("lab/drill/src/upgrade/", "binaries and logs"),
     ("server/hsm/src/root/file.rs", "a binary key"),

@@ -43,7 +43,7 @@ pub use call::{Attempts, Call, DESCRIPTION, KeyInfo, Reply};
 pub use connection::{ClientConnection, Protocol};
 pub use keys::{Key, Keys};
 pub use mix::{Mix, Operation, Sizes};
-pub use page::html_page;
+pub use page::{html_page, table as html_table, text_table as html_text_table};
 pub use quota_check::{QuotaCheck, QuotaVerdict, check_quotas};
 pub use report::{
     ClientUsage, ErrorCount, Heading, IntervalReport, Latency, NodeUsage, OperationReport, Report,

@@ -106,12 +106,13 @@ fn class(cell: &str) -> &'static str {
     if is_number { "" } else { " class=\"text\"" }
 }
 
-pub(crate) fn table(html: &mut String, columns: &[&str], rows: &[Vec<String>]) {
+/// Adds a table whose numbers are aligned right.
+pub fn table(html: &mut String, columns: &[&str], rows: &[Vec<String>]) {
     aligned_table(html, columns, rows, class);
 }
 
 /// Adds a table whose cells are all aligned left.
-pub(crate) fn text_table(html: &mut String, columns: &[&str], rows: &[Vec<String>]) {
+pub fn text_table(html: &mut String, columns: &[&str], rows: &[Vec<String>]) {
     aligned_table(html, columns, rows, |_| " class=\"text\"");
 }
 

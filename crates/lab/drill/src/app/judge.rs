@@ -1,0 +1,396 @@
+//! What the observations mean. A check passes only if the nodes have seen what it is about.
+
+use std::collections::BTreeSet;
+
+use keyward_node::WatchedCall;
+
+use super::trial::{Operation, STREAK, Trial, calls, keys, streak};
+use crate::application::Outcome;
+
+/// More attempts of one call multiply the load on a service that has too much.
+const ATTEMPTS_MAX: usize = 11;
+/// A shorter pause between attempts is only the time that a client needs to send one.
+const BACKOFF_MS_MIN: i64 = 25;
+const NO_CALL: &str = "it made no call during the fault; if it caches keys, raise --patience";
+const HIDDEN: &str = "it reported success although none of its calls succeeded: it has a fallback, or hides the error";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Grade {
+    Passed,
+    Weakness,
+    NotObserved,
+}
+
+impl Grade {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Passed => "passed",
+            Self::Weakness => "weakness",
+            Self::NotObserved => "not observed",
+        }
+    }
+}
+
+pub struct Judgment {
+    pub grade: Grade,
+    pub seen: String,
+    pub advice: Option<&'static str>,
+}
+
+impl Judgment {
+    pub fn not_observed(seen: impl Into<String>) -> Self {
+        Self { grade: Grade::NotObserved, seen: seen.into(), advice: None }
+    }
+
+    /// It is a weakness if there is advice.
+    fn new(seen: String, advice: Option<&'static str>) -> Self {
+        Self { grade: if advice.is_some() { Grade::Weakness } else { Grade::Passed }, seen, advice }
+    }
+}
+
+fn seconds(ms: i64) -> String {
+    format!("{:.1} s", ms as f64 / 1000.0)
+}
+
+fn longest(operations: &[Operation]) -> String {
+    seconds(operations.iter().map(Operation::took_ms).max().unwrap_or(0))
+}
+
+fn failures(operations: &[Operation]) -> Option<String> {
+    let failed: Vec<_> = operations.iter().filter(|it| !it.succeeded()).collect();
+    let why = match &failed.first()?.outcome {
+        Outcome::Failed(why) => why,
+        _ => "no end within --patience",
+    };
+    Some(format!("{} of {} operations failed ({why})", failed.len(), operations.len()))
+}
+
+fn hides_errors(operations: &[Operation]) -> bool {
+    operations
+        .iter()
+        .any(|it| it.succeeded() && it.is_hit() && !it.calls.iter().any(|call| call.succeeded))
+}
+
+pub fn no_fault(operations: &[Operation], at_start: &[WatchedCall], region: &str) -> Judgment {
+    if !calls(operations).chain(at_start).any(|call| call.region == region) {
+        let advice = "Let it take its endpoint from AWS_ENDPOINT_URL_KMS, name its Region first in --regions, and read application.log.";
+        return Judgment::new(format!("{region} saw no call of it"), Some(advice));
+    }
+    let is_served = calls(operations).chain(at_start).any(|call| call.succeeded);
+    if let Some(seen) =
+        failures(operations).or((!is_served).then(|| "all its calls failed".to_owned()))
+    {
+        return Judgment::new(
+            seen,
+            Some("Read application.log, and give it its keys with --seed."),
+        );
+    }
+    let count = operations.len() as f64;
+    let names: BTreeSet<_> =
+        calls(operations).chain(at_start).map(|call| call.operation.as_str()).collect();
+    let price = calls(operations).fold(0.0, |sum, call| sum + call.price) / count * 1e6;
+    let (each, names) =
+        (calls(operations).count() as f64 / count, Vec::from_iter(names).join(", "));
+    Judgment::new(
+        format!(
+            "{each:.1} calls for an operation ({names}); a million operations cost ${price:.2} at AWS"
+        ),
+        None,
+    )
+}
+
+/// Returns the attempts of one call. Equal requests are attempts only as far as the application makes
+/// fewer of them without a fault.
+fn attempts<'a>(operation: &'a Operation, usual: &[Operation]) -> Vec<&'a WatchedCall> {
+    let of_sdk =
+        operation.largest_group(|call| call.invocation.as_ref().filter(|_| call.is_injected));
+    let mut equal = operation
+        .largest_group(|call| call.is_injected.then_some((&call.operation, call.fingerprint)));
+    let is_alike =
+        |call: &WatchedCall| equal.first().is_some_and(|it| it.operation == call.operation);
+    let usually = usual
+        .iter()
+        .map(|it| it.largest_group(|call| is_alike(call).then_some(call.fingerprint)).len())
+        .max();
+    equal.truncate(equal.len().div_ceil(usually.unwrap_or(1).max(1)));
+    if equal.len() > of_sdk.len() { equal } else { of_sdk }
+}
+
+pub fn retries(operations: &[Operation], usual: &[Operation], needs_backoff: bool) -> Judgment {
+    let chains: Vec<_> = operations.iter().map(|it| attempts(it, usual)).collect();
+    let pause =
+        |pair: &[&WatchedCall]| pair[1].began_ms - pair[0].ended_ms.unwrap_or(pair[0].began_ms);
+    let mut pauses: Vec<_> = chains.iter().flat_map(|chain| chain.windows(2).map(pause)).collect();
+    pauses.sort_unstable();
+    let (most, pause) = (
+        chains.iter().map(Vec::len).max().unwrap_or(0),
+        pauses.get(pauses.len() / 2).copied().unwrap_or(0),
+    );
+    let has_moved = operations.iter().filter(|it| it.is_hit()).all(Operation::succeeded)
+        && !hides_errors(operations);
+    let advice = match most {
+        0 => return Judgment::not_observed(NO_CALL),
+        1 if has_moved => {
+            return Judgment::new(
+                "it moves to the other Region after one attempt".to_owned(),
+                None,
+            );
+        }
+        1 => {
+            return Judgment::new(
+                "it does not retry".to_owned(),
+                Some("Let the SDK retry this error, for example in its standard mode."),
+            );
+        }
+        _ if most > ATTEMPTS_MAX => {
+            Some("Limit a call to a few attempts with growing pauses, and retry in only one layer.")
+        }
+        _ if needs_backoff && pause < BACKOFF_MS_MIN => {
+            Some("Wait between attempts, for a random time that grows.")
+        }
+        _ if operations.iter().any(|it| it.outcome == Outcome::TimedOut) => {
+            Some("Limit the total time of all attempts.")
+        }
+        _ if hides_errors(operations) => return Judgment::not_observed(HIDDEN),
+        _ => None,
+    };
+    Judgment::new(
+        format!(
+            "a call becomes {most} attempts, typically {pause} ms apart; an operation takes up to {}",
+            longest(operations)
+        ),
+        advice,
+    )
+}
+
+/// Judges a fault that should fail no operation.
+fn survives(operations: &[Operation], advice: &'static str) -> Judgment {
+    match failures(operations) {
+        Some(seen) => Judgment::new(seen, Some(advice)),
+        None if calls(operations).next().is_none() => Judgment::not_observed(NO_CALL),
+        None if !calls(operations).any(|call| call.succeeded) => Judgment::not_observed(HIDDEN),
+        None => Judgment::new(
+            format!("no operation failed, and the longest took {}", longest(operations)),
+            None,
+        ),
+    }
+}
+
+pub fn slow(operations: &[Operation]) -> Judgment {
+    survives(operations, "Allow a call at least a second, and make fewer calls in a row.")
+}
+
+pub fn lost_node(operations: &[Operation]) -> Judgment {
+    survives(operations, "Retry a call whose connection breaks, on a new connection.")
+}
+
+pub fn rotation(operations: &[Operation], rotated: usize) -> Judgment {
+    match rotated {
+        0 => Judgment::not_observed("none of its keys can be rotated"),
+        _ => survives(operations, "Do not depend on the id of a key's material."),
+    }
+}
+
+pub fn hang(operations: &[Operation]) -> Judgment {
+    let Some(hit) = operations.iter().find(|it| it.is_hit()) else {
+        return Judgment::not_observed(NO_CALL);
+    };
+    if hit.outcome == Outcome::TimedOut {
+        let advice =
+            "Set a read timeout of a few seconds, so that all attempts together end in time.";
+        return Judgment::new(
+            format!("it still waited after {}", seconds(hit.took_ms())),
+            Some(advice),
+        );
+    }
+    if hides_errors(operations) {
+        return Judgment::not_observed(HIDDEN);
+    }
+    let verb = if hit.succeeded() { "succeeds" } else { "fails" };
+    Judgment::new(
+        format!("it stops waiting, and the operation {verb} after {}", seconds(hit.took_ms())),
+        None,
+    )
+}
+
+pub fn replicas(used: usize, missing: &[&str], region: &str) -> Judgment {
+    match (used, missing) {
+        (0, _) => Judgment::not_observed("it used no key"),
+        (_, []) => Judgment::new(format!("each key that it used has a replica in {region}"), None),
+        _ => Judgment::new(
+            format!("no replica in {region}: {}", missing.join(", ")),
+            Some("Use multi-Region keys, and replicate them."),
+        ),
+    }
+}
+
+/// Judges operations while the first Region serves nothing. They usually need these keys.
+pub fn moves(operations: &[Operation], needed: &BTreeSet<String>, region: &str) -> Judgment {
+    let (advice, served) =
+        ("Make every call in the other Region when the first one fails.", streak(operations));
+    let has_moved = |it: &Operation| {
+        it.succeeded() && it.calls.iter().any(|call| call.succeeded && call.region == region)
+    };
+    match (operations.iter().position(has_moved), failures(operations)) {
+        (None, Some(seen)) => {
+            Judgment::new(format!("it does not get to work in {region}: {seen}"), Some(advice))
+        }
+        (Some(at), Some(seen)) if operations.len() - at > served.len() => {
+            Judgment::new(format!("it moves only in part: {seen}"), Some(advice))
+        }
+        (Some(at), _) if served.len() >= STREAK && keys(served).is_superset(needed) => {
+            let after = seconds(operations[at].ended_ms - operations[0].began_ms);
+            Judgment::new(
+                format!(
+                    "it works in {region} after {after}; {} operations failed",
+                    operations.len() - served.len()
+                ),
+                None,
+            )
+        }
+        _ => Judgment::not_observed(format!(
+            "it reported success, but {region} did not serve all its keys: it caches them, or hides errors"
+        )),
+    }
+}
+
+pub fn lagging(operations: &[Operation], needed: &BTreeSet<String>, region: &str) -> Judgment {
+    if !calls(operations).any(|call| call.region == region) {
+        return Judgment::not_observed(format!("it never called {region}"));
+    }
+    let judgment = moves(operations, needed, region);
+    Judgment {
+        advice: judgment
+            .advice
+            .and(Some("Use only keys, aliases and grants that the other Region already has.")),
+        ..judgment
+    }
+}
+
+pub fn disabled(trial: &Trial, key: &str) -> Judgment {
+    let is_refused = |it: &&Operation| {
+        !it.succeeded()
+            && it.calls.iter().any(|call| !call.succeeded && call.keys.iter().any(|id| id == key))
+    };
+    match (trial.during.iter().find(is_refused), failures(&trial.during)) {
+        (Some(first), _) => Judgment::new(
+            format!("it stops using {key} after {}", seconds(first.began_ms - trial.began_ms)),
+            None,
+        ),
+        (None, Some(seen)) => {
+            Judgment::not_observed(format!("{seen}, but without a call on {key}"))
+        }
+        (None, None) => Judgment::new(
+            format!(
+                "it still worked {} after {key} was disabled",
+                seconds(trial.ended_ms - trial.began_ms)
+            ),
+            Some("Let cached data keys expire, and fail when KMS refuses a call."),
+        ),
+    }
+}
+
+pub fn recovery(trials: &[Trial]) -> Option<Judgment> {
+    let healed = || trials.iter().filter(|it| !it.after.is_empty());
+    let stuck: Vec<_> = healed()
+        .filter(|it| streak(&it.after).len() < STREAK)
+        .map(|it| it.title.as_str())
+        .collect();
+    if !stuck.is_empty() {
+        return Some(Judgment::new(
+            format!("it did not recover after {}", stuck.join(", ")),
+            Some("Keep no failed connection or error, and try KMS again soon."),
+        ));
+    }
+    let (ms, title) =
+        healed().map(|it| (streak(&it.after)[0].ended_ms - it.ended_ms, &it.title)).max()?;
+    Some(
+        match healed()
+            .flat_map(|it| &it.during)
+            .any(|it| it.is_hit() || !it.succeeded() || !it.calls.is_empty())
+        {
+            true => Judgment::new(
+                format!(
+                    "it works again within {}; the longest wait was after {title}",
+                    seconds(ms)
+                ),
+                None,
+            ),
+            false => Judgment::not_observed("no fault has reached it"),
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(began_ms: i64, invocation: &str) -> WatchedCall {
+        WatchedCall {
+            began_ms,
+            ended_ms: Some(began_ms),
+            is_injected: true,
+            invocation: Some(invocation.into()),
+            ..WatchedCall::default()
+        }
+    }
+
+    fn served(key: &str) -> WatchedCall {
+        WatchedCall {
+            ended_ms: Some(0),
+            succeeded: true,
+            region: "b".into(),
+            keys: vec![key.into()],
+            ..WatchedCall::default()
+        }
+    }
+
+    fn operation(succeeds: bool, calls: &[WatchedCall]) -> Operation {
+        let outcome = if succeeds { Outcome::Succeeded } else { Outcome::Failed(String::new()) };
+        Operation { began_ms: 0, ended_ms: 0, outcome, calls: calls.to_vec() }
+    }
+
+    #[test]
+    fn only_real_retries_with_pauses_pass() {
+        let (once, twice) =
+            ([operation(true, &[served("k")])], [operation(true, &[served("k"), served("k")])]);
+        let grade = |succeeds, second, usual| {
+            retries(&[operation(succeeds, &[refused(0, "a"), second])], usual, true).grade
+        };
+        assert_eq!(grade(false, refused(200, "a"), &twice), Grade::Passed);
+        assert_eq!(grade(false, refused(200, "b"), &once), Grade::Passed);
+        assert_eq!(grade(false, refused(200, "b"), &twice), Grade::Weakness);
+        assert_eq!(grade(false, refused(3, "a"), &once), Grade::Weakness);
+        assert_eq!(grade(true, refused(200, "a"), &once), Grade::NotObserved);
+    }
+
+    #[test]
+    fn a_move_needs_every_key_and_no_relapse() {
+        let grade = |outcomes: &[bool], needed: &[&str]| {
+            let all: Vec<_> = outcomes.iter().map(|it| operation(*it, &[served("k")])).collect();
+            moves(&all, &needed.iter().map(|it| (*it).to_owned()).collect(), "b").grade
+        };
+        assert_eq!(grade(&[false, true, true, true], &["k"]), Grade::Passed);
+        assert_eq!(grade(&[true, false, true, true, true], &["k"]), Grade::Weakness);
+        assert_eq!(grade(&[true, true, true], &["k", "cached"]), Grade::NotObserved);
+    }
+
+    #[test]
+    fn nothing_passes_without_a_call() {
+        let silent = vec![operation(true, &[]); 5];
+        let trials = [Trial { during: silent.clone(), after: silent.clone(), ..Trial::default() }];
+        let all = [
+            no_fault(&silent, &[], "a"),
+            retries(&silent, &silent, true),
+            slow(&silent),
+            hang(&silent),
+            lost_node(&silent),
+            rotation(&silent, 1),
+            moves(&silent, &BTreeSet::new(), "b"),
+            lagging(&silent, &BTreeSet::new(), "b"),
+            disabled(&trials[0], "k"),
+            recovery(&trials).unwrap(),
+        ];
+        assert!(all.iter().all(|it| it.grade != Grade::Passed));
+    }
+}

@@ -1,0 +1,269 @@
+//! The standard set of faults. Each scenario begins with a fresh service that works.
+
+use std::collections::BTreeSet;
+
+use clap::ValueEnum;
+use keyward_env::{Env, RealEnv};
+use keyward_terminal::Failure;
+use keyward_terminal::output::errln;
+
+use super::AppArgs;
+use super::judge::{self, Grade, Judgment};
+use super::stage::Stage;
+use super::trial::{Operation, STREAK, Trial, calls, keys, streak};
+use crate::application::Outcome;
+
+/// The operations without a fault.
+const USUAL_OPERATIONS: usize = 10;
+/// The most keys that are disabled, one after the other.
+const KEYS_MAX: usize = 5;
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Scenario {
+    NoFault,
+    Throttling,
+    Slow,
+    Errors,
+    Hang,
+    LostNode,
+    LaggingReplica,
+    LostRegion,
+    DisabledKey,
+    Rotation,
+}
+
+impl Scenario {
+    fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+}
+
+#[derive(Default)]
+pub struct Results {
+    /// Each check, by its name.
+    pub checks: Vec<(String, Judgment)>,
+    pub trials: Vec<Trial>,
+}
+
+impl Results {
+    pub fn count(&self, grade: Grade) -> usize {
+        self.checks.iter().filter(|(_, it)| it.grade == grade).count()
+    }
+
+    fn add(&mut self, name: &str, judgment: Judgment) {
+        errln!("{name}: {}", judgment.grade.name());
+        self.checks.push((name.to_owned(), judgment));
+    }
+}
+
+struct Run<'a> {
+    stage: &'a mut Stage,
+    args: &'a AppArgs,
+    results: Results,
+    usual: Vec<Operation>,
+    /// All keys that the application has used, also at its start.
+    keys: BTreeSet<String>,
+}
+
+pub async fn run(stage: &mut Stage, args: &AppArgs) -> Result<Results, Failure> {
+    let (log, began_ms) = (args.report.join(super::report::LOG), RealEnv.wall_now_ms());
+    stage.application.start().await.map_err(|failure| {
+        match log.metadata().is_ok_and(|it| it.len() > 0) {
+            true => failure.next(format!("read {}", log.display())),
+            false => failure,
+        }
+    })?;
+    let at_start = stage.calls_since(began_ms)?;
+    let usual =
+        stage.operate(STREAK, |all| all.len() >= USUAL_OPERATIONS || has_failed(all)).await?;
+    let judgment = judge::no_fault(&usual, &at_start, &args.regions.0);
+    let works = judgment.grade == Grade::Passed;
+    let keys =
+        keys(&usual).into_iter().chain(at_start.into_iter().flat_map(|call| call.keys)).collect();
+    let mut run = Run { stage, args, results: Results::default(), usual, keys };
+    run.results.add(&Scenario::NoFault.name(), judgment);
+    run.results.trials.push(Trial {
+        title: Scenario::NoFault.name(),
+        before: run.usual.clone(),
+        ..Trial::default()
+    });
+    let chosen = Scenario::value_variants()[1..]
+        .iter()
+        .filter(|it| args.only.is_empty() || args.only.contains(it));
+    for scenario in chosen {
+        match works {
+            true => Box::pin(run.scenario(*scenario)).await?,
+            false => run.results.add(
+                &scenario.name(),
+                Judgment::not_observed("it does not work with the drill's Regions"),
+            ),
+        }
+    }
+    if let Some(judgment) = judge::recovery(&run.results.trials) {
+        run.results.add("recovery", judgment);
+    }
+    Ok(run.results)
+}
+
+fn has_failed(operations: &[Operation]) -> bool {
+    operations.iter().any(|it| !it.succeeded())
+}
+
+/// Returns whether the last operations have all failed, or one has used up the patience.
+fn keeps_failing(operations: &[Operation]) -> bool {
+    operations.iter().rev().take_while(|it| !it.succeeded()).count() >= STREAK
+        || operations.last().is_some_and(|it| it.outcome == Outcome::TimedOut)
+}
+
+impl Run<'_> {
+    async fn scenario(&mut self, scenario: Scenario) -> Result<(), Failure> {
+        let ((first, second), name) = (&self.args.regions, scenario.name());
+        let rule = |effect: &str| format!("fault add {effect} --for=24h");
+        let hits = |count: usize| {
+            move |all: &[Operation]| all.iter().filter(|it| it.is_hit()).count() >= count
+        };
+        let (usual, needed) = (self.usual.clone(), keys(&self.usual));
+        let has_moved = |all: &[Operation]| {
+            judge::moves(all, &needed, second).grade == Grade::Passed
+                && streak(all).len() >= usual.len()
+        };
+        let has_called = |all: &[Operation]| {
+            has_failed(all) || all.len() >= usual.len() && calls(all).next().is_some()
+        };
+        match scenario {
+            Scenario::NoFault => Ok(()),
+            Scenario::Throttling => {
+                self.trial(name, &[rule("--error=ThrottlingException")], hits(STREAK), |it| {
+                    judge::retries(it, &usual, true)
+                })
+                .await
+            }
+            Scenario::Errors => {
+                self.trial(name, &[rule("--error=KMSInternalException")], hits(1), |it| {
+                    judge::retries(it, &usual, false)
+                })
+                .await
+            }
+            Scenario::Slow => {
+                self.trial(name, &[rule("--delay=500ms")], hits(1), judge::slow).await
+            }
+            Scenario::Hang => self.trial(name, &[rule("--hang")], hits(1), judge::hang).await,
+            // The published port sends all calls to the first node that runs.
+            Scenario::LostNode => {
+                self.trial(
+                    name,
+                    &[format!("dev fault down {first}/1")],
+                    has_called,
+                    judge::lost_node,
+                )
+                .await
+            }
+            Scenario::LaggingReplica => {
+                let faults = [format!("dev fault cut {first} {second}"), rule("--reset")];
+                self.trial(name, &faults, has_moved, |it| judge::lagging(it, &needed, second)).await
+            }
+            Scenario::LostRegion => {
+                let mut missing = Vec::new();
+                for key in &self.keys {
+                    if !self.stage.attempt(1, &format!("key describe {key}")).await? {
+                        missing.push(key.as_str());
+                    }
+                }
+                self.results.add("replicas", judge::replicas(self.keys.len(), &missing, second));
+                self.trial(name, &[format!("dev fault down {first}")], has_moved, |it| {
+                    judge::moves(it, &needed, second)
+                })
+                .await
+            }
+            Scenario::DisabledKey => self.disable_keys(&name).await,
+            Scenario::Rotation => {
+                let Some(trial) = self.begin(&name).await? else { return Ok(()) };
+                let mut rotated = 0;
+                for key in &self.keys {
+                    rotated +=
+                        usize::from(self.stage.attempt(0, &format!("key rotate {key}")).await?);
+                }
+                let trial = self.observe(trial, has_called).await?;
+                self.results.add(&name, judge::rotation(&trial.during, rotated));
+                self.results.trials.push(trial);
+                Ok(())
+            }
+        }
+    }
+
+    async fn disable_keys(&mut self, name: &str) -> Result<(), Failure> {
+        if !(1..=KEYS_MAX).contains(&self.keys.len()) {
+            let seen =
+                format!("it used {} keys, and the drill disables 1 to {KEYS_MAX}", self.keys.len());
+            self.results.add(name, Judgment::not_observed(seen));
+        }
+        for key in self.keys.clone().iter().take(KEYS_MAX) {
+            let Some(trial) = self.begin(name).await? else { continue };
+            if !self.in_both(&format!("key disable {key}")).await? {
+                self.results.add(
+                    name,
+                    Judgment::not_observed(format!("the user dev cannot disable {key}")),
+                );
+                continue;
+            }
+            let trial = self.observe(trial, keeps_failing).await?;
+            self.results.add(name, judge::disabled(&trial, key));
+            self.in_both(&format!("key enable {key}")).await?;
+            self.recover(trial).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a Region has accepted the command.
+    async fn in_both(&self, line: &str) -> Result<bool, Failure> {
+        Ok(self.stage.attempt(0, line).await? | self.stage.attempt(1, line).await?)
+    }
+
+    async fn trial(
+        &mut self,
+        name: String,
+        faults: &[String],
+        is_enough: impl Fn(&[Operation]) -> bool,
+        judge: impl Fn(&[Operation]) -> Judgment,
+    ) -> Result<(), Failure> {
+        let Some(trial) = self.begin(&name).await? else { return Ok(()) };
+        for fault in faults {
+            self.stage.keyward(fault).await?;
+        }
+        let trial = self.observe(trial, is_enough).await?;
+        self.results.add(&name, judge(&trial.during));
+        self.stage.keyward("dev fault heal --wait").await?;
+        self.stage.keyward("fault clear").await?;
+        self.recover(trial).await
+    }
+
+    /// Returns `None` if the application fails before the fault.
+    async fn begin(&mut self, name: &str) -> Result<Option<Trial>, Failure> {
+        self.stage.application.start().await?;
+        let before = self.stage.operate(1, |all| !streak(all).is_empty()).await?;
+        if streak(&before).is_empty() {
+            self.results.add(name, Judgment::not_observed("it already failed before the fault"));
+            return Ok(None);
+        }
+        Ok(Some(Trial { title: name.to_owned(), before, ..Trial::default() }))
+    }
+
+    async fn observe(
+        &mut self,
+        trial: Trial,
+        is_enough: impl Fn(&[Operation]) -> bool,
+    ) -> Result<Trial, Failure> {
+        let began_ms = RealEnv.wall_now_ms();
+        let is_stuck =
+            |all: &[Operation]| all.last().is_some_and(|it| it.outcome == Outcome::TimedOut);
+        let during = self.stage.operate(STREAK, |all| is_stuck(all) || is_enough(all)).await?;
+        Ok(Trial { began_ms, ended_ms: RealEnv.wall_now_ms(), during, ..trial })
+    }
+
+    async fn recover(&mut self, trial: Trial) -> Result<(), Failure> {
+        let ended_ms = RealEnv.wall_now_ms();
+        let after = self.stage.operate(STREAK, |all| streak(all).len() >= STREAK).await?;
+        self.results.trials.push(Trial { ended_ms, after, ..trial });
+        Ok(())
+    }
+}
