@@ -1,11 +1,12 @@
 """A program as the load of a drill (docs/reference/drill-format.md)."""
 
 import csv
+import json
 import os
 import subprocess
 import sys
 
-from support import reserve_ports
+from support import REGION, reserve_ports, wait_until
 
 PROGRAM = """
 import json, os, time, boto3
@@ -35,3 +36,49 @@ def test_an_sdk_reaches_the_drills_region_and_its_silence_is_an_outage(binary, t
     assert result.returncode == 0, result.stdout + result.stderr
     rows = csv.DictReader((report / "history.csv").read_text().splitlines())
     assert [(row["operation"], row["ended"]) for row in rows if row["load"] == "app"] == [("'=1+1", "succeeded")]
+
+
+def test_a_command_that_calls_no_region_fails_the_drill(binary, tmp_path):
+    load = '{{ name = "{}", region = "us-east-1", key = "files", repeat = true, program = {} }}'
+    loads = [load.format("app", '["keyward", "key", "random"]'), load.format("idle", '["true"]')]
+    (drill := tmp_path / "drill.toml").write_text(
+        DRILL.split("load =")[0].replace("30s", "10s")
+        + f"load = [{', '.join(loads)}]\n"
+        + 'promise = [{ name = "runs", load = "app", goodput_min = 0.1 }]'
+    )
+    with reserve_ports() as ports:
+        options = [f"--report={tmp_path}", f"--port-base={ports.getsockname()[1]}", "--output=json"]
+        result = subprocess.run([binary, "drill", "run", drill, *options], capture_output=True, text=True, check=False)
+    assert result.returncode == 1, result.stderr
+    broken = [one["Measured"] for one in json.loads(result.stdout)["Verdicts"] if one["Verdict"] != "held"]
+    assert broken == ["1 violations: no record has a call of idle"]
+
+
+def test_a_stopped_drill_undoes_its_faults(regions, key, boto_kms, tmp_path):
+    plug = tmp_path / "pulled"
+    (drill := tmp_path / "drill.toml").write_text(f"""
+        name = "stopped"
+        duration = "5m"
+        key = [{{ name = "k", id = "{key}", regions = ["{REGION}"] }}]
+        load = [{{ name = "app", region = "{REGION}", key = "k", rate = 1 }}]
+        step = [
+            {{ at = "0s", run = "key disable {{k}}" }},
+            {{ at = "0s", run = "fault add --reset --key-id {{k}}" }},
+            {{ at = "0s", command = "other" }},
+            {{ at = "0s", command = "pull" }},
+        ]
+        [attach]
+        region = [{{ name = "{REGION}", env_prefix = "" }}]
+        allow = ["key disable", "key enable", "fault add", "other", "pull", "push"]
+        command = [
+            {{ name = "other", run = "true" }},
+            {{ name = "pull", run = "touch {plug}", undo = "push" }},
+            {{ name = "push", run = "rm {plug}" }},
+        ]
+    """)
+    command = [regions.binary, "drill", "run", drill, f"--report={tmp_path}"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
+        wait_until(lambda: plug.exists() or process.poll() is not None)
+        process.terminate()
+        assert f"not undone in {REGION}: the command other" in process.stderr.read()
+    assert not plug.exists() and boto_kms.describe_key(KeyId=key)["KeyMetadata"]["Enabled"]

@@ -1,0 +1,61 @@
+"""`keyward drill app` with the example applications (docs/test/applications.md)."""
+
+import json
+import os
+import subprocess
+import sys
+from xml.etree import ElementTree
+
+import pytest
+from support import JAVASCRIPT, ROOT, reserve_ports
+
+EXAMPLES = ROOT / "examples/chaos"
+
+
+@pytest.fixture
+def drill(binary, tmp_path):
+    """Returns the exit status, and the checks by their result. PORT in an argument is a free port."""
+
+    def drill(*arguments):
+        with reserve_ports() as ports:
+            base = ports.getsockname()[1]
+            command = [binary, "drill", "app", f"--port-base={base}", f"--report={tmp_path}", "--output=json"]
+            command += [str(argument).replace("PORT", str(base + 99)) for argument in arguments]
+            env = os.environ | {"NODE_PATH": str(JAVASCRIPT / "node_modules"), "AWS_PROFILE": "absent"}
+            result = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+        print(result.stdout, result.stderr)
+        results = {"passed": [], "weakness": [], "not observed": []}
+        for check in json.loads(result.stdout)["Checks"]:
+            results[check["Result"]].append(check["Check"])
+            assert check["Observed"] and bool(check["Advice"]) == (check["Result"] == "weakness")
+        failures = ElementTree.parse(tmp_path / "junit.xml").findall(".//testcase[failure]")
+        assert [case.get("name") for case in failures] == results["weakness"]
+        return result.returncode, results
+
+    return drill
+
+
+def service(name):
+    options = [f"--seed={EXAMPLES / 'seed.toml'}", "--probe=http://127.0.0.1:PORT/"]
+    return [*options, "--", sys.executable, "-B", EXAMPLES / name, "PORT"]
+
+
+def test_each_planted_weakness_is_found(drill):
+    status, results = drill("--only=throttling,errors,hang,lost-region,disabled-key", *service("careless.py"))
+    assert results["weakness"] == ["throttling", "errors", "hang", "replicas", "lost-region", "disabled-key"]
+    assert status == 1
+
+
+def test_the_careful_application_has_none(drill):
+    status, results = drill("--patience=60s", *service("careful.py"))
+    assert (status, len(results["passed"])) == (0, 12)
+
+
+def test_the_javascript_sdk_retries_and_has_no_timeout(drill):
+    _, results = drill("--only=errors,hang", "--", "node", EXAMPLES / "job.cjs")
+    assert "errors" in results["passed"] and results["weakness"] == ["hang"]
+
+
+def test_nothing_passes_for_a_command_that_makes_no_call(drill):
+    status, results = drill("--", "true")
+    assert (status, results["passed"], results["weakness"]) == (1, [], ["no-fault"])
