@@ -62,7 +62,11 @@ impl DevProcess {
         }
         let dev = Self::spawn(command, dir, COMMAND_TIMEOUT).await?;
         if drill.regions().len() > 1 {
-            dev.wait_until_admitted(drill).await;
+            let end = RealEnv.boot_now() + REPLICATION_TIMEOUT;
+            for region in dev.regions.all(dir)? {
+                // If a node still may not use multi-Region keys, the first call to it says why.
+                drop(region.wait_admitted(end).await);
+            }
         }
         Ok(dev)
     }
@@ -106,19 +110,6 @@ impl DevProcess {
         RealEnv.spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
         let regions = DevRegions::open(dir)?;
         Ok(Self { dir: dir.to_path_buf(), regions, process })
-    }
-
-    /// Waits until every node may use multi-Region keys, which can take a moment longer than the
-    /// start. If one still may not, the first call to it says why.
-    async fn wait_until_admitted(&self, drill: &Drill) {
-        let (end, all) = (RealEnv.boot_now() + REPLICATION_TIMEOUT, f64::from(self.regions.nodes));
-        for region in drill.regions() {
-            while RealEnv.boot_now() < end
-                && self.metric(&region, "keyward_multi_region_admitted").await.unwrap_or(0.0) < all
-            {
-                RealEnv.sleep(POLL_INTERVAL * 5).await;
-            }
-        }
     }
 
     /// Returns the ARN of the principal that runs the steps.
