@@ -1,5 +1,5 @@
 //! Ends what the steps have left in force, also if the drill is stopped. In an existing deployment, it
-//! only returns to a state that it has seen, and only with allowed commands.
+//! enables only what it has seen enabled, and only if `allow` permits that.
 
 use std::collections::BTreeSet;
 
