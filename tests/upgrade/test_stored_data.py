@@ -28,6 +28,7 @@ VERSIONS = {
     "b3a7e88": 9,
     "bce37ef": 10,
     "0ffb1e5": 11,
+    "03f3f68": 12,
 }
 NEWEST_VERSION = 13
 LATER_SCHEMA = 100
