@@ -64,7 +64,7 @@ pub struct FaultRule {
 }
 
 impl FaultRule {
-    /// Returns whether the rule applies now. Time that goes back does not prolong it.
+    /// Returns whether the rule applies now.
     #[must_use]
     pub fn is_active(&self, now: Timestamp) -> bool {
         (self.added.0.saturating_sub(CLOCK_OFFSET_MAX_MS)..self.expires.0).contains(&now.0)
@@ -135,5 +135,33 @@ impl Tx<'_> {
     pub(crate) fn put_fault_rules(&mut self, rules: FaultRules) {
         self.batch.put(Table::Meta, META_FAULT_RULES, codec::encode(&rules));
         self.state.fault_rules = Arc::new(rules);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Batch, State, TimeCommand};
+
+    #[test]
+    fn a_rule_does_not_begin_again_after_time_has_returned() {
+        let (added, expires) = (Timestamp(7_200_000), Timestamp(7_500_000));
+        let rule = FaultRule {
+            id: "a".into(),
+            effect: FaultEffect::Hang,
+            principal: None,
+            key: None,
+            operations: Vec::new(),
+            per_million: 1,
+            count: None,
+            seed: 0,
+            added,
+            expires,
+        };
+        let mut tx = Tx { state: &mut State::default(), batch: &mut Batch::default(), now: added };
+        tx.add_fault_rule(&Arc::new(rule)).unwrap();
+        assert_eq!([added, expires].map(|at| tx.state.fault_rules.active(at).count()), [1, 0]);
+        tx.run_time_command(TimeCommand::Return).unwrap();
+        assert_eq!(tx.state.fault_rules.active(added).count(), 0);
     }
 }

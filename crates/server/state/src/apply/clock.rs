@@ -48,7 +48,7 @@ impl Tx<'_> {
         }
     }
 
-    pub(super) fn run_time_command(&mut self, command: TimeCommand) -> Outcome {
+    pub(crate) fn run_time_command(&mut self, command: TimeCommand) -> Outcome {
         match command {
             TimeCommand::Gap(ms) | TimeCommand::Lead(ms) => {
                 let mut clock = Clock::clone(&self.state.clock);
@@ -64,6 +64,8 @@ impl Tx<'_> {
             TimeCommand::Return => {
                 self.end_requests();
                 self.correct_timers();
+                // A rule that has expired, or was added ahead of time, must not begin again.
+                self.clear_fault_rules(None)?;
             }
         }
         DONE
