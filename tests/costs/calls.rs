@@ -188,12 +188,15 @@ async fn call_like_an_sdk(pki: &Path, endpoint: &str, key: &str, blob: &[u8]) {
 
     let mut sender = http2::connect(&tls, endpoint).await;
     let request = access_key.request(endpoint, "Encrypt", &sdk::encrypt_body(key));
-    count("Encrypt with SigV4 over h2", async || {
-        let result = http2::exchange(&sender, &request).await;
-        if result.is_err() {
-            sender = http2::connect(&tls, endpoint).await;
-        }
-        result
-    })
-    .await;
+    // The tables of a new connection grow during its first calls, so few of those are typical.
+    for _ in 0..3 {
+        count("Encrypt with SigV4 over h2", async || {
+            let result = http2::exchange(&sender, &request).await;
+            if result.is_err() {
+                sender = http2::connect(&tls, endpoint).await;
+            }
+            result
+        })
+        .await;
+    }
 }
