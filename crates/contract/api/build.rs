@@ -595,8 +595,15 @@ impl Generator {
     /// Generates the match arm that wipes the secret members of a message. Empty if there are none.
     fn wipe(&self, operation: &Operation, message: &MessageDescriptor) -> String {
         let secrets = message.fields().filter(|field| self.is_secret(operation, message, field));
-        let wipe: String =
-            secrets.map(|field| format!("r.{}.zeroize();", field.name().to_snake_case())).collect();
+        let wipe = secrets.map(|field| {
+            let name = field.name().to_snake_case();
+            // `zeroize` wipes the elements of a vector one by one, and its spare capacity at once.
+            match field.kind() == Kind::Bytes && !field.supports_presence() && !field.is_list() {
+                true => format!("r.{name}.clear(); r.{name}.zeroize();"),
+                false => format!("r.{name}.zeroize();"),
+            }
+        });
+        let wipe: String = wipe.collect();
         match wipe.is_empty() {
             true => wipe,
             false => format!("Self::{}(r) => {{ {wipe} }}\n", operation.name),
