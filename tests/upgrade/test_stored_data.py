@@ -111,6 +111,7 @@ def assert_waits_for_finalizing(old, commit):
         9: ["region", "dismiss-conflicts", "0"],
         10: ["backup", "status"],
         11: ["cluster", "retire", "1"],
+        12: ["fault", "add", "--hang"],
     }
     stderr = old.eu.run(*command[VERSIONS[commit]]).stderr
     assert error_code(stderr) == "UnsupportedOperationException"

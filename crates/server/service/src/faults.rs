@@ -121,13 +121,13 @@ impl<E: Env> Faults<E> {
         call: OperatorCall,
         mut new: NewFaultRule,
     ) -> Result<Arc<FaultRule>, KmsError> {
+        call.state.version().require(RegionVersion::FAULT_RULES, "a fault rule")?;
         if !self.is_allowed.load(Ordering::Relaxed) {
             return Err(KmsError::unsupported(
                 "this node allows no fault rules. In a Region for tests, set node.allow_fault_rules \
                  on every node, and restart them",
             ));
         }
-        call.state.version().require(RegionVersion::FAULT_RULES, "a fault rule")?;
         if let Some(name) = new.operations.iter().find(|name| Operation::named(name).is_none()) {
             let message = format!("KMS has no operation '{name:.64}': use a name such as Decrypt");
             return Err(KmsError::validation(message));
