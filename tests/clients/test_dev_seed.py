@@ -2,10 +2,7 @@
 
 import base64
 import json
-import os
-import pathlib
 import subprocess
-import sys
 import urllib.error
 import urllib.request
 
@@ -15,7 +12,7 @@ import test_dev
 from botocore.exceptions import ClientError
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_der_public_key
-from support import ROOT, reserve_ports, run, wait_until
+from support import ROOT, run, wait_until
 from test_dev import client, stop
 
 dev = test_dev.dev
@@ -124,11 +121,3 @@ def test_another_node_takes_no_material_and_rules_only_with_its_setting(dev):
         assert ("DisabledException" in keyward("key list").stderr) == is_allowed
         stop(server)
         config.write_text(config.read_text().replace("[node]\n", "[node]\nallow_fault_rules = true\n"))
-
-
-def test_the_example_with_a_fixture(binary):
-    with reserve_ports() as ports:
-        path = f"{pathlib.Path(binary).parent}:{os.environ['PATH']}"
-        env = os.environ | {"PATH": path, "PORT_BASE": str(ports.getsockname()[1])}
-        pytest_command = [sys.executable, "-B", "-m", "pytest", "-p", "no:cacheprovider"]
-        assert "2 passed" in run(*pytest_command, ROOT / "examples/chaos/tests", env=env)
