@@ -65,7 +65,12 @@ def test_a_ciphertext_opens_wherever_its_key_has_the_same_id_and_material(dev):
 def test_a_reset_returns_to_the_seed_each_time(dev):
     _, kms = publish(dev, seed(dev, SEED), "--control", "--s3")
     variables = dev.variables()
+    s3 = boto3.Session("test", "test", region_name="eu-west-1").client(
+        "s3", endpoint_url=f"https://127.0.0.1:{dev.base + 10}", verify=str(dev.data / "s3/ca.pem")
+    )
     for fault in ["pause", "destroy"]:
+        assert s3.list_buckets()["Buckets"] == []
+        s3.create_bucket(Bucket="files", CreateBucketConfiguration={"LocationConstraint": "eu-west-1"})
         kms.create_key()
         assert post(dev, "reset", {"Origin": "http://127.0.0.1:1"}) == 403
         assert post(dev, "rules/add", hang=True, typo=1) == post(dev, "nothing") == 400

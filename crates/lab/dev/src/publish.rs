@@ -21,6 +21,8 @@ use super::{AWS_OFFSET, DevRegion, DevRegionConfig, POLL_INTERVAL, control, prin
 /// The limits for the head of a connection's first request.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The options of `keyward dev up` for clients that cannot use `keyward dev env`.
 #[derive(Args)]
@@ -58,12 +60,20 @@ impl PublishArgs {
 
 impl Published {
     /// Begins to forward connections, and prints the credentials and the warning.
-    pub fn open(&mut self, directory: &Path, regions: &[DevRegion], is_public: bool) {
+    pub fn open(
+        &mut self,
+        directory: &Path,
+        regions: &[DevRegion],
+        s3_port: Option<u16>,
+        is_public: bool,
+    ) {
         let region = &regions[0];
         let address = self.listener.as_ref().and_then(|listener| listener.local_addr().ok());
         if let Some(listener) = self.listener.take() {
             let control = self.control.then(|| directory.to_owned());
-            RealEnv.spawn(Arc::new(Router { regions: regions.to_vec(), control }).accept(listener));
+            RealEnv.spawn(
+                Arc::new(Router { regions: regions.to_vec(), s3_port, control }).accept(listener),
+            );
         }
         let mut risks = String::new();
         if let Some(address) = address.filter(|address| !address.ip().is_loopback()) {
@@ -106,6 +116,8 @@ impl Published {
 /// Chooses who serves a connection, by its first request.
 struct Router {
     regions: Vec<DevRegion>,
+    /// The first Region's S3 server, which is the only one here to speak TLS.
+    s3_port: Option<u16>,
     /// The directory of `dev up`, if the control API is on.
     control: Option<PathBuf>,
 }
@@ -143,7 +155,11 @@ impl Router {
             })
         };
         let config = &self.regions.iter().find(is_named).unwrap_or(&self.regions[0]).config;
-        for port in (1..=config.nodes).map(|node| config.port_base + AWS_OFFSET + node) {
+        let ports = match (self.s3_port, head.first()) {
+            (Some(port), Some(&TLS_HANDSHAKE)) => vec![port],
+            _ => (1..=config.nodes).map(|node| config.port_base + AWS_OFFSET + node).collect(),
+        };
+        for port in ports {
             if let Ok(mut node) = TcpStream::connect(("127.0.0.1", port)).await {
                 client.set_nodelay(true).and(node.set_nodelay(true))?;
                 node.write_all(&head).await?;

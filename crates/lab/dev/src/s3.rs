@@ -75,6 +75,11 @@ impl S3Servers {
             .collect()
     }
 
+    /// Returns the port of a Region's server, if it has one.
+    pub fn port(&self, region: &DevRegionConfig) -> Option<u16> {
+        self.program.as_ref().map(|_| port(region))
+    }
+
     /// Returns the URL of a Region's server, if it has one.
     pub fn url(&self, region: &DevRegionConfig) -> Option<String> {
         self.program.as_ref().map(|_| url(region))

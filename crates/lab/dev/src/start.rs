@@ -93,6 +93,7 @@ impl Start {
         self.published.open(
             &self.directory,
             &self.regions,
+            s3.port(&self.regions[0].config),
             self.emulation.has_public_credentials(),
         );
         self.claim.set_started();
