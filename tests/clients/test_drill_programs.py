@@ -41,12 +41,14 @@ def test_an_sdk_reaches_the_drills_region_and_its_silence_is_an_outage(binary, t
 def test_a_command_that_calls_no_region_fails_the_drill(binary, tmp_path):
     load = '{{ name = "{}", region = "us-east-1", key = "files", repeat = true, program = {} }}'
     loads = [load.format("app", '["keyward", "key", "random"]'), load.format("idle", '["true"]')]
-    (drill := tmp_path / "drill.toml").write_text(
-        DRILL.split("load =")[0].replace("30s", "10s")
-        + f"load = [{', '.join(loads)}]\n"
-        + 'promise = [{ name = "runs", load = "app", goodput_min = 0.1 }]'
-    )
-    with reserve_ports() as ports:
+    with reserve_ports() as ports, reserve_ports() as own:
+        port = own.getsockname()[1] + 1
+        serve = json.dumps(["sh", "-c", f"keyward key random && exec {sys.executable} -m http.server -b 127.0.0.1 {port}"])
+        loads.append(load.format("web", serve).replace("repeat = true", f'probe = "http://127.0.0.1:{port}/"'))
+        promises = [f'{{ name = "{name} runs", load = "{name}", goodput_min = 0.1 }}' for name in ["app", "web"]]
+        (drill := tmp_path / "drill.toml").write_text(
+            DRILL.split("load =")[0].replace("30s", "20s") + f"load = [{', '.join(loads)}]\npromise = [{', '.join(promises)}]"
+        )
         options = [f"--report={tmp_path}", f"--port-base={ports.getsockname()[1]}", "--output=json"]
         result = subprocess.run([binary, "drill", "run", drill, *options], capture_output=True, text=True, check=False)
     assert result.returncode == 1, result.stderr

@@ -9,6 +9,7 @@ import boto3
 import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError, ConnectionClosedError, ReadTimeoutError
+from console_support import Console, as_operator
 from support import ACCOUNT, REGION, Regions, wait_until
 
 
@@ -61,6 +62,13 @@ def test_a_rule_selects_its_calls_on_every_node_and_is_shown(k, key, boto_kms):
     k(f"fault clear {rule}")
     assert not is_injected(once().describe_key, KeyId=key)
     assert "no fault rule" in k(f"fault clear {rule}", status=3)
+
+
+def test_a_rule_applies_to_streams_and_the_console_shows_it(k, regions, key):
+    rule = json.loads(k("fault add --error DisabledException --operation Encrypt"))["Id"]
+    assert "is disabled" in k(f"bench --streams --key-id {key}", status=3)
+    with Console(regions.binary, as_operator(regions.env[REGION])) as console:
+        wait_until(lambda: rule in console.client.get_whole("/").text)
 
 
 def test_a_count_and_a_share_are_the_same_each_time(k):

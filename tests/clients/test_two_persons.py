@@ -101,6 +101,17 @@ def test_an_approval_covers_the_public_key(first, rule):
     assert hashlib.sha256(openssl(first, f"pkey -in {name}.key -pubout -outform DER")).hexdigest() == shown
 
 
+def test_a_fault_rule_needs_a_second_operator(first, rule):
+    second, add = rule(), "fault add --hang --operation Sign"
+    approval = first.asks(add)
+    assert first("fault list")["FaultRules"] == []
+    second("approval approve", approval)
+    assert first.asks("fault add --hang") != approval
+    first(add)
+    assert len(first("fault list")["FaultRules"]) == 1
+    first("fault clear")
+
+
 def test_an_approver_sees_every_field(first, rule):
     second = rule()
     approval = first.asks("cluster invite --valid 1234")

@@ -154,3 +154,24 @@ async fn run(route: Route, directory: &Path) -> Result<Value, Failure> {
     };
     Ok(json!({"Done": done}))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_control_requests() {
+        let samples = [
+            r#"rules/add {"delay":"1s","share":"10%","for":"3m","operation":["Sign"]}"#,
+            r#"faults/skew {"target":"eu-west-1/1","by":"-90s"}"#,
+            r#"clock {"advance":"8d"}"#,
+        ];
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::SHORT, &samples, |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            let (path, body) = text.split_once(' ').unwrap_or((&text, ""));
+            let route = parse(path, body.as_bytes());
+            assert!(!matches!(route, Ok(Route::Reset)) || path.ends_with("reset"));
+            route.is_ok()
+        });
+    }
+}

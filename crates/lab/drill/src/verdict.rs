@@ -190,3 +190,84 @@ pub fn seconds(duration: Duration) -> String {
     let text = format!("{:.3}", duration.as_secs_f64());
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{RegionSample, SUCCEEDED, StepRecord, call_sources};
+
+    const DRILL: &str = r#"
+        name = "promises"
+        duration = "10s"
+        topology = { regions = ["us-east-1"], nodes = 1 }
+        key = [{ name = "k", regions = ["us-east-1"] }]
+        load = [{ name = "app", region = "us-east-1", key = "k", program = ["app"] }]
+        changes = [{ name = "edits", region = "us-east-1", key = "k", rate = 1 }]
+    "#;
+
+    /// The program succeeds four times, fails at 4 s, and is silent from then on. One change is lost.
+    fn history(drill: &Drill) -> DrillHistory {
+        let call = |source, second: u64, outcome: &str| CallRecord {
+            source,
+            operation: "GetKeyRotationStatus".into(),
+            scheduled_us: second * 1_000_000,
+            sent_us: second * 1_000_000,
+            latency_us: 10_000,
+            ciphertext_hash: 0,
+            value: second,
+            outcome: outcome.to_owned(),
+        };
+        let mut calls = [0, 0, 1, 2].map(|second| call(0, second, SUCCEEDED)).to_vec();
+        calls.extend([call(0, 4, "Oops"), call(1, 2, SUCCEEDED), call(3, 1, SUCCEEDED)]);
+        let region = "us-east-1".to_owned();
+        let steps = vec![StepRecord {
+            began_us: 0,
+            ended_us: 0,
+            name: Some("s".to_owned()),
+            region: region.clone(),
+            command: String::new(),
+            succeeded: true,
+            exit_statuses: Vec::new(),
+            error_name: None,
+            output: String::new(),
+        }];
+        let samples =
+            vec![RegionSample { at_us: 0, region, lag_ms: 2000, headroom_lost_ppm: [].into() }];
+        DrillHistory {
+            sources: call_sources(drill),
+            calls,
+            steps,
+            samples,
+            ..DrillHistory::default()
+        }
+    }
+
+    #[test]
+    fn each_kind_of_promise_holds_breaks_and_needs_evidence() {
+        let drill: Drill = toml::from_str(DRILL).unwrap();
+        let history = history(&drill);
+        let empty = DrillHistory { calls: Vec::new(), samples: Vec::new(), ..history.clone() };
+        let (load, region) = ("load = 'app'", "region = 'us-east-1'");
+        for (subject, limit, kept, broken) in [
+            (load, "errors_per_million", "200_000", "199_999"),
+            (load, "allowed_errors", "['Oops']", "[]"),
+            (load, "outage_max", "'8s'", "'7s'"),
+            (load, "until = '3s'\np99_max", "'10ms'", "'9ms'"),
+            (load, "p99_max", "'6s'", "'4s'"),
+            (load, "from = '3s'\nall_fail_with", "'Oops'", "'Other'"),
+            (load, "after = 's'\nlast_success_max", "'2s'", "'1s'"),
+            (load, "goodput_min", "0.4", "0.5"),
+            (load, "quota", "{ rate = 2, burst = 2 }", "{ rate = 1, burst = 1 }"),
+            (region, "rto_max", "'8s'", "'7s'"),
+            (region, "rpo_max", "1", "0"),
+            (region, "lag_max", "'2s'", "'1s'"),
+        ] {
+            let holds = |value: &str, history| {
+                let promise = toml::from_str(&format!("name = 'p'\n{subject}\n{limit} = {value}"));
+                check_promise(&drill, &promise.unwrap(), history).held
+            };
+            let found = [holds(kept, &history), holds(broken, &history), holds(kept, &empty)];
+            assert_eq!(found, [true, false, false], "{limit}");
+        }
+    }
+}
