@@ -44,6 +44,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-load", 9),
     ("keyward-s3", 9),
     ("vault-of-files", 9),
+    ("keyward-fit", 10),
     ("keyward-node", 10),
     ("keyward-object-store", 10),
     ("keyward-kubernetes", 10),

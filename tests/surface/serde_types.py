@@ -10,12 +10,14 @@ from rust_source import Item, read
 SETTINGS = [
     ("keyward.toml", "server/node/src/config.rs", "Config"),
     ("keyward-s3.toml", "tools/s3/src/config.rs", "Config"),
+    ("quotas.toml", "tools/fit/src/quotas.rs", "QuotaFile"),
     ("drill.toml", "lab/drill/src/definition.rs", "Drill"),
 ]
 # Which fields these reports show depends on what happens during a measurement.
 REPORTS = [
     ("keyward bench", "tools/load/src/report.rs", "Report", "BENCH"),
     ("keyward bench --compare", "tools/load/src/compare/mod.rs", "Comparison", None),
+    ("keyward quota fit", "tools/fit/src/report.rs", "FitReport", None),
     ("report.json", "lab/drill/src/report.rs", "DrillReport", "DRILL"),
 ]
 SCALARS = {"bool": "boolean", r"[uif](\d+|size)|NodeId": "number", r"\(.*": "array"}

@@ -38,12 +38,7 @@ impl Pool {
     /// the requested algorithm stands for the type of the key. If the two differ, the call fails.
     #[must_use]
     pub fn of(request: &Request) -> Self {
-        let of_algorithm = |name: Option<&str>| match name.and_then(|name| name.get(..2)) {
-            Some("RS") => Self::RsaCrypto,
-            Some("EC" | "ED") => Self::EccCrypto,
-            Some("ML") => Self::MlDsaCrypto,
-            _ => Self::SymmetricCrypto,
-        };
+        let of_algorithm = Self::of_algorithm;
         let of_pair = |spec| KeySpec::named(spec).map_or(Self::SymmetricCrypto, Self::DataKeyPair);
         match request {
             Request::Encrypt(r) => of_algorithm(r.encryption_algorithm.as_deref()),
@@ -61,6 +56,17 @@ impl Pool {
                 QuotaPool::Crypto => Self::SymmetricCrypto,
                 QuotaPool::Own => Self::Operation(request.operation()),
             },
+        }
+    }
+
+    /// Returns the pool of a cryptographic call that names this algorithm.
+    #[must_use]
+    pub fn of_algorithm(name: Option<&str>) -> Self {
+        match name.and_then(|name| name.get(..2)) {
+            Some("RS") => Self::RsaCrypto,
+            Some("EC" | "ED") => Self::EccCrypto,
+            Some("ML") => Self::MlDsaCrypto,
+            _ => Self::SymmetricCrypto,
         }
     }
 

@@ -182,7 +182,7 @@ impl Command {
             Self::Authority(command) => {
                 authorities::authority(&connect.operator()?, format, command).await
             }
-            Self::Quota(command) => quotas::quota(&connect.operator()?, format, command).await,
+            Self::Quota(command) => quotas::quota(connect, format, command).await,
             Self::Cluster(command) => cluster::cluster(connect, format, command).await,
             Self::Region(command) => regions::region(&connect.operator()?, format, command).await,
             Self::Root(command) => roots::root(connect, format, command).await,

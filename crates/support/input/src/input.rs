@@ -49,7 +49,8 @@ impl Input {
         Self::read(name.to_owned(), bytes, kind)
     }
 
-    fn read(name: String, mut source: impl Read, kind: Kind) -> Result<Self, InputError> {
+    /// Reads a stream to its end. Errors call it `name`.
+    pub fn read(name: String, mut source: impl Read, kind: Kind) -> Result<Self, InputError> {
         let (mut bytes, mut len) = (Bytes::default(), 0);
         while len <= kind.bytes_max {
             if len == bytes.len() {

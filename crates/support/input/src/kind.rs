@@ -48,6 +48,8 @@ kinds! {
     MESSAGE: "plaintext or message", 4 * KIB;
     /// Saved audit heads, or the report of a drill.
     REPORT: "report", 16 * MIB;
+    /// A log of calls in UTF-16. Others are streamed.
+    WIDE_LOG: "log in UTF-16", 256 * MIB;
     /// The calls that a drill has recorded.
     HISTORY: "drill history", 1024 * MIB;
 }

@@ -4,7 +4,7 @@
 //! * `options.rs` has the options, and `aws.rs` reads the settings of AWS's protocol.
 //! * `caller.rs` opens the connections. `keys.rs` chooses the keys, and `resources.rs` creates and
 //!   removes keys and principals.
-//! * `progress.rs`, `render.rs` and `save.rs` write the output. `compare.rs` compares two reports.
+//! * `progress.rs` and `render.rs` write the output. `compare.rs` compares two reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub use self::options::BenchCommand;
 use self::options::{BenchSettings, invalid};
 use self::progress::TaskProgress;
 use self::resources::BenchResources;
-use self::save::Destinations;
+use crate::save::Destinations;
 
 mod aws;
 mod caller;
@@ -34,7 +34,6 @@ mod options;
 mod progress;
 mod render;
 mod resources;
-mod save;
 
 pub async fn bench(
     connect: &ConnectArgs,

@@ -4,11 +4,12 @@ use clap::{Args, Subcommand};
 use keyward_client::{CallError, Client, Retry};
 use keyward_env::BoxFuture;
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, errln, print_done, print_fields, print_list};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::{Value, json};
 
 use crate::budgets::{BudgetCommand, budget};
+use crate::quota_fit::FitArgs;
 
 /// The largest response of GetQuotaUsage. On three nodes, each limit of a holder takes about 200 bytes.
 const USAGE_BYTES_MAX: usize = 16 << 20;
@@ -59,6 +60,8 @@ Minutes and days are those of the Region's clock (UTC).")]
     Usage,
     /// Show how much of each quota would be left without each node, and without this Region
     Plan,
+    /// Find out whether the calls in a log fit a set of quotas. Needs no Region
+    Fit(Box<FitArgs>),
     /// Apply the quotas that AWS publishes
     #[command(subcommand)]
     Profile(ProfileCommand),
@@ -172,7 +175,11 @@ impl QuotaNameArgs {
     }
 }
 
-pub async fn quota(client: &Client, format: Format, command: QuotaCommand) -> Result<(), Failure> {
+pub async fn quota(
+    connect: &ConnectArgs,
+    format: Format,
+    command: QuotaCommand,
+) -> Result<(), Failure> {
     match command {
         QuotaCommand::Set { name, limits, burst } => {
             let limits = with_burst(&limits, burst);
@@ -181,14 +188,15 @@ pub async fn quota(client: &Client, format: Format, command: QuotaCommand) -> Re
                     .next("add --limit CALLS/s, or omit --burst"));
             }
             let request = v1::SetQuotaRequest { name: Some(name.to_proto()), limits };
-            let set = client
+            let set = connect
+                .operator()?
                 .quota(Retry::IfUnsent, request, |mut c, r| async move { c.set_quota(r).await })
                 .await?;
             print_quota(format, &set.quota.unwrap_or_default());
         }
         QuotaCommand::Get { name } => {
             let name = name.to_proto();
-            let quotas = list_quotas(client).await?;
+            let quotas = list_quotas(&connect.operator()?).await?;
             let found = quotas.iter().find(|quota| quota.name.as_ref() == Some(&name));
             let found = found.ok_or_else(|| {
                 Failure::new(format!("there is no such quota: {}", text(Some(&name))))
@@ -197,23 +205,26 @@ pub async fn quota(client: &Client, format: Format, command: QuotaCommand) -> Re
             print_quota(format, found);
         }
         QuotaCommand::List => {
-            let rows: Vec<_> = list_quotas(client).await?.iter().map(row).collect();
+            let rows: Vec<_> = list_quotas(&connect.operator()?).await?.iter().map(row).collect();
             print_list(format, "Quotas", &["Scope", "Covers", "Limits", "Burst", "Profile"], &rows);
         }
         QuotaCommand::Delete { name } => {
             let request = v1::DeleteQuotaRequest { name: Some(name.to_proto()) };
-            client
+            connect
+                .operator()?
                 .quota(Retry::IfUnsent, request, |mut c, r| async move { c.delete_quota(r).await })
                 .await?;
             print_done(format, "deleted: calls no longer count against it");
         }
-        QuotaCommand::Budget(command) => budget(client, format, command).await?,
-        QuotaCommand::Usage => print_usage(client, format).await?,
-        QuotaCommand::Plan => print_plan(client, format).await?,
+        QuotaCommand::Budget(command) => budget(&connect.operator()?, format, command).await?,
+        QuotaCommand::Fit(args) => args.run(connect, format).await?,
+        QuotaCommand::Usage => print_usage(&connect.operator()?, format).await?,
+        QuotaCommand::Plan => print_plan(&connect.operator()?, format).await?,
         QuotaCommand::Profile(ProfileCommand::List) => {
             let request = v1::ListQuotaProfilesRequest {};
             let listed =
-                client
+                connect
+                    .operator()?
                     .quota(Retry::Safe, request, |mut c, r| async move {
                         c.list_quota_profiles(r).await
                     })
@@ -227,7 +238,8 @@ pub async fn quota(client: &Client, format: Format, command: QuotaCommand) -> Re
         }
         QuotaCommand::Profile(ProfileCommand::Apply { profile }) => {
             let request = v1::ApplyQuotaProfileRequest { profile: profile.clone() };
-            let applied = client
+            let applied = connect
+                .operator()?
                 .quota(Retry::IfUnsent, request, |mut c, r| async move {
                     c.apply_quota_profile(r).await
                 })
@@ -238,7 +250,7 @@ pub async fn quota(client: &Client, format: Format, command: QuotaCommand) -> Re
     Ok(())
 }
 
-async fn list_quotas(client: &Client) -> Result<Vec<v1::Quota>, Failure> {
+pub(crate) async fn list_quotas(client: &Client) -> Result<Vec<v1::Quota>, Failure> {
     let request = v1::ListQuotasRequest {};
     let listed = client
         .quota(Retry::Safe, request, |mut c, r| async move { c.list_quotas(r).await })

@@ -184,6 +184,14 @@ pub fn parse_duration_up_to(text: &str, max: Duration) -> Result<Duration, PlanE
     }
 }
 
+/// Parses a share such as `0.5%`.
+pub fn parse_percent(text: &str) -> Result<f64, PlanError> {
+    let percent = text.trim().strip_suffix('%').and_then(|number| number.trim().parse().ok());
+    percent
+        .filter(|it| (0.0..=100.0).contains(it))
+        .ok_or_else(|| PlanError::new(format!("'{text}' is not a share: use 0% to 100%")))
+}
+
 /// The start times of [`Schedule::arrivals`].
 #[derive(Debug)]
 pub struct Arrivals {

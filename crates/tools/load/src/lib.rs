@@ -38,7 +38,9 @@ mod stats;
 mod target;
 mod watch;
 
-pub use arrivals::{Arrivals, Schedule, Spacing, Stage, parse_duration, parse_duration_up_to};
+pub use arrivals::{
+    Arrivals, Schedule, Spacing, Stage, parse_duration, parse_duration_up_to, parse_percent,
+};
 pub use call::{Attempts, Call, DESCRIPTION, KeyInfo, Reply};
 pub use connection::{ClientConnection, Protocol};
 pub use keys::{Key, Keys};

@@ -10,7 +10,7 @@ use keyward_terminal::output::{Format, outln, print_fields, print_list};
 use serde_json::Value;
 
 use super::options::{BenchCommand, OPERATOR_OPTIONS, WEB_IDENTITY_OPTIONS, reject_options};
-use super::save::Destinations;
+use crate::save::Destinations;
 
 pub fn compare(command: &BenchCommand, files: [&Path; 2], format: Format) -> Result<(), Failure> {
     let others = ["--ca", "--timeout", "--aws-credentials"];

@@ -1,0 +1,187 @@
+//! Splits JSON of any size into events: one after the other, in an array, or in `Records` or `Events`.
+
+use std::io::{self, Read};
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use crate::event::{Event, KMS, Text};
+use crate::log::Log;
+
+const EVENT_BYTES_MAX: usize = 4 << 20;
+const READ_BYTES: usize = 256 << 10;
+/// The members of an object around events. The first two have the events.
+const OUTER_MEMBERS: [&str; 4] = ["Records", "Events", "NextToken", "ResponseMetadata"];
+
+/// Why a value was not taken. serde's own message would quote the file.
+#[derive(PartialEq)]
+pub(crate) enum Stop {
+    Short,
+    Invalid(&'static str),
+}
+
+impl Stop {
+    pub fn why(&self) -> &'static str {
+        match self {
+            Self::Short => "the JSON is cut off",
+            Self::Invalid(why) => why,
+        }
+    }
+}
+
+/// Returns the first value, and its length.
+fn parse<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, usize), Stop> {
+    let mut values = serde_json::Deserializer::from_slice(bytes).into_iter();
+    match values.next().ok_or(Stop::Short)? {
+        Ok(value) => Ok((value, values.byte_offset())),
+        Err(error) if error.is_eof() => Err(Stop::Short),
+        Err(error) if error.is_data() => Err(Stop::Invalid("this is no CloudTrail event")),
+        Err(_) => Err(Stop::Invalid("the JSON is invalid")),
+    }
+}
+
+/// Adds the first event, and returns its length.
+pub(crate) fn add_event(log: &mut Log, bytes: &[u8]) -> Result<usize, Stop> {
+    #[derive(Deserialize)]
+    struct Other<'a> {
+        #[serde(borrow, rename = "eventSource")]
+        source: Text<'a>,
+    }
+    // Other services give the same members other types.
+    let (event, length) =
+        parse::<Event<'_>>(bytes).or_else(|stop| match parse::<Other<'_>>(bytes)? {
+            (Other { source }, length) if source.0 != KMS => {
+                Ok((Event { event_source: Some(source), ..Event::default() }, length))
+            }
+            _ => Err(stop),
+        })?;
+    match &event.wrapped {
+        Some(inner) => add_event(log, inner.0.as_bytes()).map(drop).map_err(|stop| stop.why()),
+        None => log.add(&event),
+    }
+    .map(|()| length)
+    .map_err(Stop::Invalid)
+}
+
+struct Stream<'a> {
+    input: &'a mut dyn Read,
+    buffer: Vec<u8>,
+    at: usize,
+    /// The number of bytes before the buffer.
+    passed: usize,
+}
+
+pub(crate) fn read(log: &mut Log, input: &mut dyn Read) -> io::Result<()> {
+    let mut stream = Stream { input, buffer: Vec::new(), at: 0, passed: 0 };
+    while let Some(first) = stream.peek()? {
+        match first {
+            b'[' => stream.array(log)?,
+            b'{' if stream.is_outer()? => stream.outer(log)?,
+            _ => stream.take(|bytes| add_event(log, bytes))?,
+        }
+    }
+    Ok(())
+}
+
+impl Stream<'_> {
+    fn error(&self, why: &str) -> io::Error {
+        io::Error::other(format!("after {} bytes: {why}", self.passed + self.at))
+    }
+
+    /// Returns false at the end.
+    fn read_more(&mut self) -> io::Result<bool> {
+        self.buffer.drain(..self.at);
+        self.passed += std::mem::take(&mut self.at);
+        if self.buffer.len() >= EVENT_BYTES_MAX {
+            return Err(self.error("an event has over 4 MiB"));
+        }
+        Ok((&mut self.input).take(READ_BYTES as u64).read_to_end(&mut self.buffer)? > 0)
+    }
+
+    /// Passes separators, and the zeros with which a node's newest segment ends.
+    fn peek(&mut self) -> io::Result<Option<u8>> {
+        loop {
+            match self.buffer.get(self.at).copied() {
+                Some(b' ' | b'\t' | b'\r' | b'\n' | b',' | b':' | 0) => self.at += 1,
+                None if self.read_more()? => {}
+                next => return Ok(next),
+            }
+        }
+    }
+
+    /// Passes as many bytes as `use_value` has used.
+    fn take(&mut self, mut use_value: impl FnMut(&[u8]) -> Result<usize, Stop>) -> io::Result<()> {
+        loop {
+            let rest = &self.buffer[self.at..];
+            // serde calls a number invalid that ends with its sign, point or exponent.
+            let whole =
+                rest.iter().rposition(|byte| !b"+-.eE".contains(byte)).map_or(0, |at| at + 1);
+            match use_value(&rest[..whole]) {
+                Ok(length) => {
+                    self.at += length;
+                    return Ok(());
+                }
+                Err(Stop::Short) if self.read_more()? => {}
+                Err(stop) => return Err(self.error(stop.why())),
+            }
+        }
+    }
+
+    fn is_outer(&mut self) -> io::Result<bool> {
+        let mut is_outer = false;
+        self.take(|bytes| {
+            is_outer = OUTER_MEMBERS.contains(&&*parse::<Text<'_>>(&bytes[1..])?.0.0);
+            Ok(0)
+        })?;
+        Ok(is_outer)
+    }
+
+    fn outer(&mut self, log: &mut Log) -> io::Result<()> {
+        self.at += 1;
+        while self.peek()? != Some(b'}') {
+            let mut has_events = false;
+            self.take(|bytes| {
+                let (name, length) = parse::<Text<'_>>(bytes)?;
+                has_events = OUTER_MEMBERS[..2].contains(&&*name.0);
+                Ok(length)
+            })?;
+            match (has_events, self.peek()?) {
+                (true, Some(b'[')) => self.array(log)?,
+                (true, _) => return Err(self.error("the events are no array")),
+                (false, _) => self.take(|bytes| Ok(parse::<IgnoredAny>(bytes)?.1))?,
+            }
+        }
+        self.at += 1;
+        Ok(())
+    }
+
+    fn array(&mut self, log: &mut Log) -> io::Result<()> {
+        self.at += 1;
+        while self.peek()? != Some(b']') {
+            self.take(|bytes| add_event(log, bytes))?;
+        }
+        self.at += 1;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_can_end_at_any_byte() {
+        let text = r#"{"NextToken":null,"Records":[{"a":[-1.5e+3,true],"eventSource":"é\u00e9"}]}"#;
+        for cut in 0..text.len() {
+            let (mut log, (head, mut rest)) = (Log::default(), text.as_bytes().split_at(cut + 1));
+            let mut stream = Stream { input: &mut rest, buffer: head.into(), at: 0, passed: 0 };
+            assert!(stream.is_outer().unwrap());
+            stream.outer(&mut log).unwrap();
+            assert_eq!(log.skipped["events of other services"], 1);
+            assert!(
+                cut == 0 || read(&mut log, &mut &head[..cut]).is_err(),
+                "a file of {cut} bytes"
+            );
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Whether the calls in a log fit a set of quotas. It needs no Region.
+//!
+//! # Files
+//! * `files.rs` finds and opens the logs. `json.rs` and `table.rs` split them into events (`event.rs`).
+//! * `log.rs` keeps the calls, in 20 bytes each. `what_if.rs` changes them.
+//! * `quotas.rs` says which limits apply, and `limiter.rs` runs the calls through them.
+//! * `report.rs` has the results, and `page.rs` draws them.
+
+mod event;
+mod files;
+#[cfg(test)]
+#[path = "../../../../tests/support/fuzz.rs"]
+mod fuzz;
+mod json;
+mod limiter;
+mod log;
+mod page;
+mod quotas;
+mod report;
+mod table;
+mod what_if;
+
+pub use files::LogFiles;
+pub use log::{Log, Selection, Source};
+pub use quotas::Quotas;
+pub use report::{FitReport, Section, Verdict};
+pub use what_if::{Arrival, Traffic, WhatIf};
+
+/// Why nothing can be judged, and what to do.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct FitError(String);

@@ -1,0 +1,90 @@
+//! The quotas that a log is compared with.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use keyward_input::{Input, InputError, Kind};
+use keyward_quota::{Covers, Limit, Profile, Quota, QuotaName, Scope, Window};
+use serde::Deserialize;
+use toml::Spanned;
+
+use crate::FitError;
+
+/// Limits by the kind of scope, its holder, and what they cover. The holder is a text, because logs
+/// name callers that Keyward could not have.
+pub(crate) type Limits = BTreeMap<(&'static str, Option<String>, Covers), Vec<Limit>>;
+
+/// The quotas of every Region in a log.
+#[derive(Default)]
+pub struct Quotas {
+    /// Whether each Region begins with what AWS publishes for it.
+    pub has_aws_defaults: bool,
+    added: Vec<Quota>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct QuotaFile {
+    quota: Vec<Spanned<Entry>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Entry {
+    scope: String,
+    holder: Option<String>,
+    covers: Option<String>,
+    per_second: Option<u64>,
+    burst: Option<u64>,
+    per_minute: Option<u64>,
+    per_day: Option<u64>,
+}
+
+impl Entry {
+    fn quota(&self) -> Result<Quota, String> {
+        if self.burst.is_some() && self.per_second.is_none() {
+            return Err("burst needs per_second".to_owned());
+        }
+        let scope = Scope::parse(&self.scope, self.holder.as_deref())?;
+        let covers = self.covers.as_deref().map_or(Ok(Covers::All), str::parse)?;
+        let limits = [
+            (Window::Second, self.per_second, self.burst),
+            (Window::Minute, self.per_minute, None),
+            (Window::Day, self.per_day, None),
+        ];
+        let limits = limits
+            .into_iter()
+            .filter_map(|(window, limit, burst)| Some(Limit::new(window, limit?, burst)));
+        Quota::new(QuotaName { scope, covers }, limits.collect()).map_err(|error| error.to_string())
+    }
+}
+
+impl Quotas {
+    /// Adds quotas. They replace earlier ones of the same name.
+    pub fn add(&mut self, quotas: impl IntoIterator<Item = Quota>) {
+        self.added.extend(quotas);
+    }
+
+    /// Adds the quotas of a file.
+    pub fn add_file(&mut self, path: &Path) -> Result<(), InputError> {
+        let text = Input::file(path, Kind::CONFIGURATION)?.text()?;
+        let file: QuotaFile = toml::from_str(&text)
+            .map_err(|error| text.toml_error(error.span(), error.message()))?;
+        for entry in file.quota {
+            self.added.push(
+                entry.get_ref().quota().map_err(|why| text.error_at(entry.span().start, why))?,
+            );
+        }
+        Ok(())
+    }
+
+    pub(crate) fn in_region(&self, region: &str) -> Result<Limits, FitError> {
+        let profile = self.has_aws_defaults.then(|| Profile::named(&format!("aws-{region}"))).transpose().map_err(|_| {
+            FitError(format!("AWS's quotas for the Region '{region:.64}' are not known: name others, as with --quotas aws-us-west-1"))
+        })?;
+        let all = profile.iter().flat_map(Profile::quotas).chain(self.added.iter().cloned());
+        Ok(all
+            .map(|it| ((it.name.scope.kind(), it.name.scope.holder(), it.name.covers), it.limits))
+            .collect())
+    }
+}
