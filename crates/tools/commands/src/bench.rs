@@ -4,6 +4,7 @@
 //! * `options.rs` has the options, and `aws.rs` reads the settings of AWS's protocol.
 //! * `caller.rs` opens the connections. `keys.rs` chooses the keys, and `resources.rs` creates and
 //!   removes keys and principals.
+//! * `replay.rs` and `workload.rs` outline several loads, which `script.rs` prepares.
 //! * `progress.rs` and `render.rs` write the output. `compare.rs` compares two reports.
 
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_load::aws::HttpVersion;
 use keyward_load::{
     Goal, Heading, Measurement, Mix, Operation, Pace, Plan, Probe, Protocol, Report, Schedule,
-    Search, StopSignal, Target, observe, percentile, prepare, run,
+    Script, Search, StopSignal, Target, Workload, observe, percentile, prepare, run,
 };
 use keyward_terminal::output::{Format, errln, outln};
 use keyward_terminal::{ConnectArgs, Exit, Failure};
@@ -33,7 +34,10 @@ mod keys;
 mod options;
 mod progress;
 mod render;
+mod replay;
 mod resources;
+mod script;
+mod workload;
 
 pub async fn bench(
     connect: &ConnectArgs,
@@ -83,7 +87,10 @@ pub async fn bench(
     match (report.succeeded, report.errors.first()) {
         (0, Some(most)) => Err(Failure::new(format!("no call succeeded: {}", most.reason))),
         (0, None) => Err(Failure::new("no call succeeded")),
-        _ => Ok(()),
+        _ => match report.thresholds.iter().find(|it| !it.met) {
+            Some(it) => Err(Failure::new(format!("{} is not met: {}", it.required, it.measured))),
+            None => Ok(()),
+        },
     }
 }
 
@@ -129,33 +136,117 @@ async fn find_operator(
 
 async fn measure(
     command: &BenchCommand,
-    settings: BenchSettings,
+    mut settings: BenchSettings,
     caller: &Caller,
     operator: Option<&Arc<Client>>,
-    warnings: Vec<String>,
+    mut warnings: Vec<String>,
     stop: &StopSignal,
     resources: &mut BenchResources<'_>,
 ) -> Result<Report, Failure> {
+    let outline = settings.outline.take();
+    let targets = match &outline {
+        Some(outline) => {
+            outline
+                .prepare(
+                    caller,
+                    creator(operator, "a replay or a workload")?,
+                    command.connections(),
+                    resources,
+                    stop,
+                )
+                .await?
+        }
+        None => vec![prepare_target(command, &settings, caller, operator, stop, resources).await?],
+    };
+    let date = rfc3339();
+    let outlined = outline.as_ref().map(script::Outline::describe);
+    let load_result = match outline {
+        Some(outline) => {
+            warnings.extend(outline.warnings);
+            run_load(
+                &settings,
+                &Arc::new(Script::new(targets.clone(), outline.calls)),
+                operator,
+                stop,
+            )
+            .await
+        }
+        None => run_load(&settings, &targets[0], operator, stop).await,
+    };
+    resources.keys.extend(targets.iter().flat_map(|target| target.created()));
+    let (plan, measured, search) = load_result?;
+    let heading = Heading {
+        title: command.title.clone(),
+        date,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        command: render::command_line(),
+        protocol: command.protocol(),
+        parameters: [
+            outlined.unwrap_or_else(|| render::describe_load(command, &plan)),
+            render::describe_settings(command, &plan, caller),
+            render::describe_algorithms(
+                &targets.iter().flat_map(|it| it.keys().all()).cloned().collect(),
+            ),
+        ]
+        .concat(),
+        warnings,
+        cores: render::cores(),
+        machine: render::machine(caller.is_local()),
+    };
+    let mut report = Report::new(heading, &plan, &measured);
+    report.thresholds = settings.thresholds.iter().map(|it| it.check(&report, &measured)).collect();
+    if command.protocol().http() == HttpVersion::Http1 {
+        render::add_wait_for_connections(
+            &mut report,
+            command.connections().max(command.principals.unwrap_or(1)),
+        );
+    }
+    if let Some((search, goal)) = search.zip(settings.goal) {
+        render::add_search(&mut report, search, &goal);
+    }
+    Ok(report)
+}
+
+/// Returns the operator who creates principals.
+fn creator<'a>(operator: Option<&'a Arc<Client>>, what: &str) -> Result<&'a Client, Failure> {
+    operator.map(Arc::as_ref).ok_or_else(|| {
+        Failure::usage(format!("{what} needs an operator, who creates the principals"))
+            .next("pass --operator-cert and --operator-key")
+    })
+}
+
+/// Prepares the load that the options describe.
+async fn prepare_target(
+    command: &BenchCommand,
+    settings: &BenchSettings,
+    caller: &Caller,
+    operator: Option<&Arc<Client>>,
+    stop: &StopSignal,
+    resources: &mut BenchResources<'_>,
+) -> Result<Arc<Target>, Failure> {
     let keys = match &command.key_id[..] {
         [] => {
-            resources.create_keys(&keys::kinds(command, &settings.mix), command.keys, stop).await?
+            resources
+                .create_keys(
+                    &keys::kinds(&settings.mix, command.signing_key_spec, command.mac_key_spec),
+                    command.keys,
+                    stop,
+                )
+                .await?
         }
         ids => keys::existing(caller, &resources.own, ids, &settings.mix).await?,
     };
     let callers = match command.principals {
         None => vec![caller.clone()],
         Some(count) => {
-            let operator = operator.ok_or_else(|| {
-                Failure::usage("--principals needs an operator, who creates them")
-                    .next("pass --operator-cert and --operator-key")
-            })?;
+            let operator = creator(operator, "--principals")?;
             let account = keys::describe(caller, &resources.own, &keys.all()[0].id).await?.account;
             let changes = settings.mix.operations().any(Operation::changes);
             resources.create_principals(operator, &account, changes, count, stop).await?
         }
     };
     let connections = open_connections(&callers, command.connections(), command.streams)?;
-    let algorithms = render::describe_algorithms(&keys);
+    let connections = connections.iter().map(|it| it.with_context(&settings.context)).collect();
     let mut progress = None;
     let target =
         prepare(connections, keys, settings.mix.clone(), settings.sizes.clone(), |so_far| {
@@ -166,29 +257,7 @@ async fn measure(
     let target = target.await.map_err(|error| caller.failure(error))?;
     drop(progress);
     try_each_operation(caller, &target, &settings.mix).await?;
-    let date = rfc3339();
-    let load_result = run_load(&settings, &target, operator, stop).await;
-    resources.keys.extend(target.created());
-    let (plan, measured, search) = load_result?;
-    let heading = Heading {
-        title: command.title.clone(),
-        date,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        command: render::command_line(),
-        protocol: command.protocol(),
-        parameters: [render::describe_settings(command, &plan, caller), algorithms].concat(),
-        warnings,
-        cores: render::cores(),
-        machine: render::machine(caller.is_local()),
-    };
-    let mut report = Report::new(heading, &plan, &measured);
-    if command.protocol().http() == HttpVersion::Http1 {
-        render::add_wait_for_connections(&mut report, command.connections().max(callers.len()));
-    }
-    if let Some((search, goal)) = search.zip(settings.goal) {
-        render::add_search(&mut report, search, &goal);
-    }
-    Ok(report)
+    Ok(target)
 }
 
 /// Calls each operation once, so that a permanent rejection is reported before the load, and not a
@@ -214,7 +283,7 @@ async fn try_each_operation(
 /// report, and the search.
 async fn run_load(
     settings: &BenchSettings,
-    target: &Arc<Target>,
+    target: &Arc<impl Workload>,
     operator: Option<&Arc<Client>>,
     stop: &StopSignal,
 ) -> Result<(Plan, Measurement, Option<Search>), Failure> {
@@ -281,10 +350,12 @@ fn evaluate(rate: f64, plan: &Plan, measured: &Measurement, goal: &Goal) -> Prob
         goodput: rate * report.succeeded as f64 / report.scheduled.max(1) as f64,
         latency_ms: percentile(measured, goal.quantile),
         bad_per_mille: 1000.0 * bad as f64 / report.scheduled.max(1) as f64,
-        client_is_limit: report.client.is_bottleneck,
+        client_is_limit: report.client.is_bottleneck && !report.is_complete,
         passed: false,
     };
     probe.evaluate(goal);
+    // Latencies include the client's delays, so these matter only if the goal is missed.
+    probe.client_is_limit = report.client.is_bottleneck && !probe.passed;
     probe
 }
 

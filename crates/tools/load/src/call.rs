@@ -12,6 +12,9 @@ pub const DESCRIPTION: &str = "created by a load";
 /// The waiting period before a key is deleted, in days: the minimum.
 pub(crate) const DELETION_DAYS: i32 = 7;
 
+/// An encryption context.
+pub type Context = std::collections::BTreeMap<String, String>;
+
 /// A call with its parameters.
 #[derive(Clone, Copy, Debug)]
 #[expect(missing_docs, reason = "named as in AWS KMS")]

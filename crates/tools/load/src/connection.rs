@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use keyward_client::{CallError, Client, DataPlane};
 
 use crate::aws::{AwsClient, HttpVersion};
-use crate::call::{Attempts, Call, Reply};
+use crate::call::{Attempts, Call, Context, Reply};
 use crate::grpc::GrpcClient;
 
 /// The protocol of a load.
@@ -42,7 +42,7 @@ impl Protocol {
 /// A connection of a principal. In AWS's protocol, it is all connections of a client. Clones share
 /// it.
 #[derive(Clone)]
-pub struct ClientConnection(pub(crate) Transport);
+pub struct ClientConnection(pub(crate) Transport, pub(crate) Arc<Context>);
 
 #[derive(Clone)]
 pub(crate) enum Transport {
@@ -55,13 +55,19 @@ impl ClientConnection {
     #[must_use]
     pub fn new(client: Arc<Client>, use_stream: bool) -> Self {
         let stream = use_stream.then(|| DataPlane::new(Arc::clone(&client)));
-        Self(Transport::Grpc(Arc::new(GrpcClient { client, stream })))
+        Self(Transport::Grpc(Arc::new(GrpcClient { client, stream })), Arc::default())
     }
 
     /// Returns a connection in AWS's protocol.
     #[must_use]
     pub fn aws(client: AwsClient) -> Self {
-        Self(Transport::Aws(Arc::new(client)))
+        Self(Transport::Aws(Arc::new(client)), Arc::default())
+    }
+
+    /// Returns the same connection, with an encryption context for all calls that take one.
+    #[must_use]
+    pub fn with_context(&self, context: &Context) -> Self {
+        Self(self.0.clone(), Arc::new(context.clone()))
     }
 
     /// Makes a call.
@@ -71,8 +77,8 @@ impl ClientConnection {
         attempts: Attempts,
     ) -> BoxFuture<'a, Result<Reply, CallError>> {
         match &self.0 {
-            Transport::Grpc(client) => Box::pin(client.call(call, attempts)),
-            Transport::Aws(client) => Box::pin(client.call(call, attempts)),
+            Transport::Grpc(client) => Box::pin(client.call(call, &self.1, attempts)),
+            Transport::Aws(client) => Box::pin(client.call(call, &self.1, attempts)),
         }
     }
 }

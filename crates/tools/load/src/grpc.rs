@@ -9,8 +9,8 @@ use keyward_proto::v1::stream_request::Call as StreamCall;
 use keyward_proto::v1::stream_response::Outcome;
 
 use crate::call::{
-    Attempts, Call, DATA_KEY_SPEC, DELETION_DAYS, DESCRIPTION, KeyInfo, RANDOM_BYTES, Reply,
-    new_description, wrong_response,
+    Attempts, Call, Context, DATA_KEY_SPEC, DELETION_DAYS, DESCRIPTION, KeyInfo, RANDOM_BYTES,
+    Reply, new_description, wrong_response,
 };
 
 /// A client for unary calls, or with one stream.
@@ -20,7 +20,12 @@ pub(crate) struct GrpcClient {
 }
 
 impl GrpcClient {
-    pub async fn call(&self, call: Call<'_>, attempts: Attempts) -> Result<Reply, CallError> {
+    pub async fn call(
+        &self,
+        call: Call<'_>,
+        context: &Context,
+        attempts: Attempts,
+    ) -> Result<Reply, CallError> {
         let retry = if call.changes() { Retry::IfUnsent } else { Retry::Safe };
         // Makes a unary call. With the name of its operation, it prefers the stream.
         macro_rules! send {
@@ -53,6 +58,7 @@ impl GrpcClient {
         match call {
             Call::Encrypt { key, plaintext } => {
                 let request = v1::EncryptRequest {
+                    encryption_context: context.clone(),
                     key_id: key.into(),
                     plaintext: plaintext.into(),
                     ..Default::default()
@@ -60,12 +66,17 @@ impl GrpcClient {
                 reply.blob = send!(Encrypt, encrypt, request).ciphertext_blob;
             }
             Call::Decrypt { ciphertext } => {
-                let request =
-                    v1::DecryptRequest { ciphertext_blob: ciphertext.into(), ..Default::default() };
+                let request = v1::DecryptRequest {
+                    encryption_context: context.clone(),
+                    ciphertext_blob: ciphertext.into(),
+                    ..Default::default()
+                };
                 reply.plaintext = send!(Decrypt, decrypt, request).plaintext;
             }
             Call::ReEncrypt { ciphertext, destination } => {
                 let request = v1::ReEncryptRequest {
+                    source_encryption_context: context.clone(),
+                    destination_encryption_context: context.clone(),
                     ciphertext_blob: ciphertext.into(),
                     destination_key_id: destination.into(),
                     ..Default::default()
@@ -74,6 +85,7 @@ impl GrpcClient {
             }
             Call::GenerateDataKey { key } => {
                 let request = v1::GenerateDataKeyRequest {
+                    encryption_context: context.clone(),
                     key_id: key.into(),
                     key_spec: Some(DATA_KEY_SPEC.into()),
                     ..Default::default()
@@ -83,6 +95,7 @@ impl GrpcClient {
             }
             Call::GenerateDataKeyWithoutPlaintext { key } => {
                 let request = v1::GenerateDataKeyWithoutPlaintextRequest {
+                    encryption_context: context.clone(),
                     key_id: key.into(),
                     key_spec: Some(DATA_KEY_SPEC.into()),
                     ..Default::default()

@@ -13,6 +13,7 @@
 //! * `stats.rs` counts them. `report.rs` and `page.rs` write the results.
 //! * `target.rs` has the inputs of the calls, and checks their replies. `keys.rs` has their keys.
 //! * `call.rs` describes a call in any protocol. `connection.rs` passes it to `grpc.rs` or `aws/`.
+//! * `script.rs` combines several targets. `threshold.rs` judges the results.
 //! * `compare/` puts two saved reports side by side.
 
 #![expect(clippy::result_large_err, reason = "a box would cost each rejected call an allocation")]
@@ -33,15 +34,17 @@ pub mod plot;
 mod quota_check;
 mod report;
 mod run;
+mod script;
 mod search;
 mod stats;
 mod target;
+mod threshold;
 mod watch;
 
 pub use arrivals::{
     Arrivals, Schedule, Spacing, Stage, parse_duration, parse_duration_up_to, parse_percent,
 };
-pub use call::{Attempts, Call, DESCRIPTION, KeyInfo, Reply};
+pub use call::{Attempts, Call, Context, DESCRIPTION, KeyInfo, Reply};
 pub use connection::{ClientConnection, Protocol};
 pub use keys::{Key, Keys};
 pub use mix::{Mix, Operation, Sizes};
@@ -52,9 +55,11 @@ pub use report::{
     ServerUsage, percentile,
 };
 pub use run::{IN_FLIGHT_MAX, Measurement, Pace, Plan, StopSignal, Workload, run};
+pub use script::Script;
 pub use search::{Goal, Probe, Search};
 pub use stats::{Counts, IntervalStats, LatencyHistogram, OperationStats, StatsByOperation};
 pub use target::{Job, PrepareProgress, Target, prepare};
+pub use threshold::{Threshold, ThresholdCheck};
 pub use watch::{Observation, observe, watch};
 
 /// Why a plan is invalid, with a valid example.

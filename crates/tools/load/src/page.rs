@@ -42,6 +42,10 @@ pub fn page(report: &Report) -> String {
         "<p class=\"soft\">{date}, keyward {version}, protocol {} over HTTP/{}</p>",
         report.protocol, report.http_version
     );
+    for (is_good, verdict) in report.verdicts() {
+        let class = if is_good { "good" } else { "bad" };
+        let _ = write!(html, "<p class=\"{class}\"><b>{}</b></p>", escape_html(&verdict));
+    }
     for warning in &report.warnings {
         let _ = write!(html, "<div class=\"warn\">{}</div>", escape_html(warning));
     }
@@ -177,6 +181,7 @@ fn over_time(html: &mut String, report: &Report) {
     if report.rejected + report.failed > 0 {
         lines.push(line("other errors", |s| s.rejected + s.failed));
     }
+    lines.extend(quota_line(report));
     html.push_str("<h2>Goodput over time</h2>");
     let chart = |y_name, y, lines| Chart { x_name: "seconds", y_name, x: Scale::Linear, y, lines };
     html.push_str(&chart("calls a second", Scale::Linear, lines).svg());
@@ -192,6 +197,19 @@ fn over_time(html: &mut String, report: &Report) {
     ];
     html.push_str("<h2>Latency over time</h2>");
     html.push_str(&chart("milliseconds", Scale::Log, lines).svg());
+}
+
+/// Returns the rate that was asked most of, unless it is so high that it would flatten the chart.
+fn quota_line(report: &Report) -> Option<Line> {
+    let demand = |quota: &QuotaCheck| quota.requested as f64 / quota.allowed.max(1) as f64;
+    let rates =
+        report.quotas.iter().filter(|quota| quota.window == "second" && demand(quota) > 0.1);
+    let quota = rates.max_by(|one, other| demand(one).total_cmp(&demand(other)))?;
+    let points = [0.0, report.seconds].map(|at| (at, quota.limit as f64));
+    Some(Line {
+        dashed: true,
+        ..Line::new(format!("quota of {}, {}", quota.holder, quota.covers), points)
+    })
 }
 
 fn percentiles(html: &mut String, report: &Report) {

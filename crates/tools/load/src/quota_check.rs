@@ -187,6 +187,15 @@ pub fn check_quotas(observations: &[Observation], began: Duration) -> Vec<QuotaC
     checks
 }
 
+/// Returns whether every quota was kept, if that is known.
+pub(crate) fn limiter_held(checks: &[QuotaCheck]) -> Option<bool> {
+    let has = |verdict| checks.iter().any(|check| check.verdict == verdict);
+    match has(QuotaVerdict::Over) || has(QuotaVerdict::Under) {
+        true => Some(false),
+        false => (has(QuotaVerdict::Kept) && !has(QuotaVerdict::Unknown)).then_some(true),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,12 +7,13 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::connection::Protocol;
-use crate::quota_check::{QuotaCheck, check_quotas, is_too_brief};
+use crate::quota_check::{QuotaCheck, check_quotas, is_too_brief, limiter_held};
 use crate::run::{Measurement, Pace, Plan};
 use crate::search::Probe;
 use crate::stats::{
     Counts, IntervalStats, LatencyHistogram, OperationStats, StatsByOperation, new_histogram,
 };
+use crate::threshold::ThresholdCheck;
 use crate::watch::Observation;
 
 /// If the 99th percentile of the start delays is over this, the client can be the bottleneck.
@@ -195,6 +196,13 @@ pub struct Report {
     pub operations: Vec<OperationReport>,
     pub errors: Vec<ErrorCount>,
     pub quotas: Vec<QuotaCheck>,
+    /// Whether the load ran to its end, and the client started its calls.
+    pub is_complete: bool,
+    /// Whether every call succeeded. None if all did, but the load is not complete.
+    pub load_fits: Option<bool>,
+    /// Whether each quota admitted what it should. None if that was not observed.
+    pub limiter_held: Option<bool>,
+    pub thresholds: Vec<ThresholdCheck>,
     pub client: ClientUsage,
     pub server: Option<ServerUsage>,
     pub probes: Vec<Probe>,
@@ -255,6 +263,9 @@ impl Report {
             ),
         };
         let server = server_usage(&measured.observations, completed);
+        let quotas = check_quotas(&measured.observations, measured.began);
+        let is_complete =
+            !measured.stopped_early && measured.offered > 0 && !is_too_few(plan, measured.offered);
         let mut report = Self {
             title: heading.title,
             date: heading.date,
@@ -278,7 +289,12 @@ impl Report {
             percentiles: percentiles(&sum.succeeded),
             operations: operations(&measured.by_operation),
             errors: error_counts(&sum.counts),
-            quotas: check_quotas(&measured.observations, measured.began),
+            is_complete,
+            load_fits: Some(sum.counts.succeeded >= measured.scheduled)
+                .filter(|fits| !fits || is_complete),
+            limiter_held: limiter_held(&quotas),
+            quotas,
+            thresholds: Vec::new(),
             client,
             server,
             probes: Vec::new(),
@@ -287,6 +303,40 @@ impl Report {
         };
         report.warnings.extend(report.new_warnings(plan, measured));
         report
+    }
+
+    /// Returns the verdicts on the load, the limiter and each threshold: whether it is good, and its words.
+    #[must_use]
+    pub fn verdicts(&self) -> Vec<(bool, String)> {
+        let load = match self.load_fits {
+            Some(true) => "the load fits: every call succeeded".to_owned(),
+            Some(false) => format!(
+                "the load does NOT fit: of {} calls, {} were throttled, and {} more did not succeed",
+                self.scheduled,
+                self.throttled,
+                self.scheduled.saturating_sub(self.succeeded + self.throttled)
+            ),
+            None => "the load was not made in full, so it may not fit".to_owned(),
+        };
+        let limiter = self.limiter_held.map(|held| {
+            (held, format!("the limiter {}", if held { "held" } else { "did NOT hold" }))
+        });
+        let thresholds = self.thresholds.iter().map(|it| {
+            (
+                it.met,
+                format!(
+                    "{} is {}: {}",
+                    it.required,
+                    if it.met { "met" } else { "NOT met" },
+                    it.measured
+                ),
+            )
+        });
+        [(self.load_fits == Some(true), load)]
+            .into_iter()
+            .chain(limiter)
+            .chain(thresholds)
+            .collect()
     }
 
     /// Returns warnings about the measurement.
@@ -390,13 +440,17 @@ impl Report {
     }
 }
 
+/// The number of calls is random, so this allows a shortfall of four standard deviations.
+fn is_too_few(plan: &Plan, calls: u64) -> bool {
+    let Pace::Open { schedule, .. } = &plan.pace else { return false };
+    let expected = schedule.expected_calls();
+    (calls as f64) < STARTED_MIN * expected - 4.0 * expected.sqrt()
+}
+
 /// Returns whether the client was the bottleneck.
 fn client_is_limit(plan: &Plan, measured: &Measurement, delay_p99_ms: f64, cpu_usage: f64) -> bool {
-    let Pace::Open { schedule, .. } = &plan.pace else { return false };
-    // The number of calls is random. Allows a shortfall of four standard deviations.
-    let expected = schedule.expected_calls();
-    let too_few = !measured.stopped_early
-        && (measured.scheduled as f64) < STARTED_MIN * expected - 4.0 * expected.sqrt();
+    let Pace::Open { .. } = &plan.pace else { return false };
+    let too_few = !measured.stopped_early && is_too_few(plan, measured.scheduled);
     // Without a successful call, there is no latency that delays could distort.
     let latency_p99_ms = percentile(measured, 0.99).unwrap_or(f64::INFINITY);
     delays_matter(delay_p99_ms, latency_p99_ms, cpu_usage) || cpu_usage > CPU_USAGE_MAX || too_few

@@ -35,6 +35,11 @@ pub trait Workload: Send + Sync + 'static {
     /// Returns the number of connections.
     fn connections(&self) -> usize;
 
+    /// Returns when each call of an open loop starts, if the workload decides that, and not the plan.
+    fn start_times(&self) -> Option<&[Duration]> {
+        None
+    }
+
     /// Draws the parameters of the call with that number.
     fn draw(&self, number: u64, rng: &mut ChaCha8Rng) -> Job;
 
@@ -235,7 +240,11 @@ impl<W: Workload> Run<W> {
     ) {
         let _guard = runtime.enter();
         let mut rng = ChaCha8Rng::seed_from_u64(plan.seed ^ 1);
-        for (number, at) in plan.schedule.arrivals(plan.spacing, plan.seed).enumerate() {
+        let times: Box<dyn Iterator<Item = Duration>> = match self.target.start_times() {
+            Some(times) => Box::new(times.iter().copied()),
+            None => Box::new(plan.schedule.arrivals(plan.spacing, plan.seed)),
+        };
+        for (number, at) in times.enumerate() {
             let scheduled = began + at;
             loop {
                 let now = RealEnv.boot_now();

@@ -203,7 +203,9 @@ impl Target {
         }
         for operation in self.mix.operations().filter(|operation| !operation.changes()) {
             let mut bytes = 0;
-            let requests = self.jobs(operation).map(|job| Request::new(self.call_of(job)));
+            let requests = self
+                .jobs(operation)
+                .map(|job| Request::new(self.call_of(job), &self.connections[job.connection].1));
             let fits = |request: &Request| {
                 bytes += size_of::<Request>() + request.body.len();
                 bytes <= ENCODED_BYTES_MAX
@@ -211,6 +213,12 @@ impl Target {
             let requests = requests.take_while(fits).collect();
             self.encoded.insert(operation, requests);
         }
+    }
+
+    /// Returns the keys that the calls use.
+    #[must_use]
+    pub fn keys(&self) -> &Keys {
+        &self.keys
     }
 
     /// Returns the keys that the load has created so far.

@@ -38,7 +38,7 @@ impl Caller {
     }
 
     /// Returns the caller with at most `count` of its endpoints, beginning at `first`.
-    fn with_endpoints(&self, first: usize, count: usize) -> Self {
+    pub fn with_endpoints(&self, first: usize, count: usize) -> Self {
         fn select<T>(all: &mut Vec<T>, first: usize, count: usize) {
             let first = first % all.len();
             all.rotate_left(first);

@@ -4,15 +4,18 @@ use keyward_load::{Attempts, Call, ClientConnection, Key, KeyInfo, Keys, Mix, Re
 use keyward_model::{KeySpec, KeyUsage};
 use keyward_terminal::Failure;
 
-use super::BenchCommand;
 use super::caller::Caller;
 
 /// Returns the kinds of keys that the bench creates for a mix.
-pub fn kinds(command: &BenchCommand, mix: &Mix) -> Vec<(KeySpec, KeyUsage)> {
+pub fn kinds(
+    mix: &Mix,
+    signing: Option<KeySpec>,
+    mac: Option<KeySpec>,
+) -> Vec<(KeySpec, KeyUsage)> {
     let all = [
         (KeySpec::SymmetricDefault, KeyUsage::EncryptDecrypt),
-        (command.signing_key_spec.unwrap_or(KeySpec::P256), KeyUsage::SignVerify),
-        (command.mac_key_spec.unwrap_or(KeySpec::Hmac256), KeyUsage::GenerateVerifyMac),
+        (signing.unwrap_or(KeySpec::P256), KeyUsage::SignVerify),
+        (mac.unwrap_or(KeySpec::Hmac256), KeyUsage::GenerateVerifyMac),
     ];
     let needed: Vec<_> = all.into_iter().filter(|(_, usage)| mix.needs(*usage)).collect();
     if needed.is_empty() { vec![all[0]] } else { needed }

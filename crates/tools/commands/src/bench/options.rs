@@ -7,14 +7,17 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgAction, Args, ValueEnum};
 use keyward_load::aws::HttpVersion;
 use keyward_load::{
-    Goal, IN_FLIGHT_MAX, Mix, Operation, Pace, Plan, Protocol, Schedule, Sizes, Spacing,
-    parse_duration,
+    Context, Goal, IN_FLIGHT_MAX, Mix, Operation, Pace, Plan, Protocol, Schedule, Sizes, Spacing,
+    Threshold, parse_duration,
 };
 use keyward_model::{KeySpec, KeyUsage};
 use keyward_terminal::{Failure, has_option};
 
-const KEYS_MAX: usize = 10_000_000;
-const PRINCIPALS_MAX: usize = 1000;
+use super::script::Outline;
+use crate::logs::LogArgs;
+
+pub const KEYS_MAX: usize = 10_000_000;
+pub const PRINCIPALS_MAX: usize = 1000;
 const CONNECTIONS_MAX: usize = 10_000;
 const CONNECTIONS_DEFAULT: usize = 8;
 /// In HTTP/1.1, each call in flight needs a connection. This many fit the usual limit of 1024 open
@@ -25,7 +28,11 @@ const SEARCH_START_RATE: f64 = 500.0;
 
 const AWS_HEADING: &str = "With --protocol aws";
 /// The options that describe a load, and so have no meaning in a comparison.
-const LOAD_OPTIONS: [&str; 23] = [
+const LOAD_OPTIONS: [&str; 27] = [
+    "logs",
+    "workload",
+    "context",
+    "require",
     "protocol",
     "rate",
     "in_flight",
@@ -49,6 +56,20 @@ const LOAD_OPTIONS: [&str; 23] = [
     "region",
     "http",
     "observe",
+];
+/// The options that a log or a workload file replaces.
+const SHAPE_OPTIONS: [&str; 11] = [
+    "rate",
+    "in_flight",
+    "search",
+    "duration",
+    "warm_up",
+    "mix",
+    "key_id",
+    "signing_key_spec",
+    "mac_key_spec",
+    "principals",
+    "streams",
 ];
 /// The global options that only gRPC uses.
 pub const OPERATOR_OPTIONS: [&str; 5] =
@@ -79,6 +100,10 @@ fn specs_for(usage: KeyUsage) -> impl TypedValueParser<Value = KeySpec> {
         .map(|name| KeySpec::named(&name).expect("a possible value"))
 }
 
+fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("use NAME=VALUE")
+}
+
 /// The distribution of arrivals at a given rate.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum ArrivalsArg {
@@ -97,6 +122,8 @@ enum ArrivalsArg {
   keyward bench --search 'p99<5ms'                     the highest rate at which 99 % of the calls end within 5 ms
   keyward bench --mix encrypt=6,decrypt=3,generate-data-key=1 --size 32=9,4096=1 --keys 1000
   keyward bench --principals 20 --rate 20000 --save report.html --save report.json
+  keyward bench --replay AWSLogs/ --scale 2 --require 'throttled<1%'
+  keyward bench --workload shop.toml
   keyward bench --mix sign,verify,generate-mac,verify-mac --signing-key-spec RSA_2048
   keyward bench --protocol aws --endpoint-url https://kms.example.com --region eu-west-1 --ca ca.pem
   keyward bench --protocol aws --http 2 --observe --save aws.json
@@ -127,6 +154,20 @@ pub struct BenchCommand {
     /// --rate, with attempts of --duration [default: 5s]
     #[arg(long, value_name = "GOAL", conflicts_with = "in_flight")]
     pub(super) search: Option<String>,
+    /// Send the calls of these logs, with stand-ins for their keys and principals. Takes what `quota fit` takes
+    #[arg(long = "replay", num_args = 1.., value_name = "LOGS", conflicts_with_all = SHAPE_OPTIONS, conflicts_with_all = ["workload", "arrivals"])]
+    pub(super) logs: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(super) selection: LogArgs,
+    /// Run the loads of this TOML file side by side
+    #[arg(long, value_name = "FILE", conflicts_with_all = SHAPE_OPTIONS, conflicts_with_all = ["size", "keys", "context"])]
+    pub(super) workload: Option<PathBuf>,
+    /// Fail unless this holds: 'p99<5ms', 'throttled<1%' or 'errors<=0%'. Can be given several times
+    #[arg(long, value_name = "THRESHOLD", value_parser = Threshold::parse)]
+    require: Vec<Threshold>,
+    /// A pair of the encryption context. Can be given several times
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
+    context: Vec<(String, String)>,
     /// Duration of the measurement, such as 30s or 5m [default: 10s]
     #[arg(long, value_name = "TIME")]
     duration: Option<String>,
@@ -225,6 +266,10 @@ pub struct BenchSettings {
     pub(super) start_rate: f64,
     pub(super) mix: Mix,
     pub(super) sizes: Sizes,
+    pub(super) context: Context,
+    pub(super) thresholds: Vec<Threshold>,
+    /// The loads of a log or a workload file, which replace the mix.
+    pub(super) outline: Option<Outline>,
 }
 
 impl BenchCommand {
@@ -239,7 +284,10 @@ impl BenchCommand {
     /// Returns whether the URLs are known to lead to the Region of `--endpoint`. Otherwise its
     /// figures could be those of another server.
     pub(super) fn observes(&self) -> bool {
-        self.observe || self.principals.is_some()
+        self.observe
+            || self.principals.is_some()
+            || !self.logs.is_empty()
+            || self.workload.is_some()
     }
 
     pub(super) fn connections(&self) -> usize {
@@ -281,7 +329,7 @@ impl BenchCommand {
             (None, Some(_)) => open_loop(Schedule::steady(start_rate, duration)),
             (None, None) => Pace::Closed { in_flight: self.in_flight.unwrap_or(64), duration },
         };
-        let plan = Plan {
+        let mut plan = Plan {
             pace,
             warm_up: parse_duration(&self.warm_up).map_err(invalid)?,
             seed: self.seed,
@@ -289,7 +337,18 @@ impl BenchCommand {
         };
         plan.check().map_err(invalid)?;
         self.check_options(&mix)?;
-        Ok(BenchSettings { plan, goal, start_rate, mix, sizes })
+        let (context, mut thresholds) =
+            (self.context.iter().cloned().collect(), self.require.clone());
+        let outline = match &self.workload {
+            Some(file) => Some(super::workload::read(file, spacing, self.seed)?),
+            None if self.logs.is_empty() => None,
+            None => Some(super::replay::read(self, &sizes, &context)?),
+        };
+        if let Some(outline) = &outline {
+            (plan.pace, plan.warm_up) = (open_loop(outline.mean_schedule()?), Duration::ZERO);
+            thresholds.extend(outline.thresholds.clone());
+        }
+        Ok(BenchSettings { plan, goal, start_rate, mix, sizes, context, thresholds, outline })
     }
 
     /// Rejects options that do not fit together, before anything is done.
@@ -334,6 +393,11 @@ impl BenchCommand {
             ("--observe", self.observe, aws),
             ("--streams", self.streams, (!aws.0, "--protocol grpc")),
             ("--signing-key-spec", self.signing_key_spec.is_some(), signs),
+            (
+                "--context",
+                !self.context.is_empty(),
+                (mix.needs(KeyUsage::EncryptDecrypt), "encryption or decryption in --mix"),
+            ),
             ("--mac-key-spec", self.mac_key_spec.is_some(), macs),
         ] {
             if is_given && !applies {

@@ -35,12 +35,12 @@ pub fn command_line() -> String {
     ["keyward".to_owned()].into_iter().chain(arguments).collect::<Vec<_>>().join(" ")
 }
 
-/// Describes the options of the bench.
-pub fn describe_settings(
-    command: &BenchCommand,
-    plan: &Plan,
-    caller: &Caller,
-) -> Vec<(String, String)> {
+fn time(time: std::time::Duration) -> String {
+    format!("{} s", time.as_secs_f64())
+}
+
+/// Describes the options that shape the load.
+pub fn describe_load(command: &BenchCommand, plan: &Plan) -> Vec<(String, String)> {
     let pace = match &plan.pace {
         Pace::Open { schedule, spacing, .. } => {
             let rate = command.rate.clone().filter(|_| command.search.is_none());
@@ -57,6 +57,25 @@ pub fn describe_settings(
         _ => command.key_id.join(", "),
     };
     let principals = command.principals.map_or("one".to_owned(), |count| count.to_string());
+    [
+        ("Pace", pace),
+        ("Duration", time(plan.duration())),
+        ("Warm-up", time(plan.warm_up)),
+        ("Operations", command.mix.clone()),
+        ("Plaintext size in bytes", command.size.clone()),
+        ("Keys", keys),
+        ("Principals", principals),
+    ]
+    .map(|(name, value)| (name.to_owned(), value))
+    .into()
+}
+
+/// Describes how the calls are sent.
+pub fn describe_settings(
+    command: &BenchCommand,
+    plan: &Plan,
+    caller: &Caller,
+) -> Vec<(String, String)> {
     let count = command.connections();
     let connections = match command.protocol().http() {
         HttpVersion::Http1 => format!("as needed, up to {count}"),
@@ -65,15 +84,7 @@ pub fn describe_settings(
         }
         HttpVersion::Http2 => count.to_string(),
     };
-    let time = |time: std::time::Duration| format!("{} s", time.as_secs_f64());
     let mut settings = vec![
-        ("Pace", pace),
-        ("Duration", time(plan.duration())),
-        ("Warm-up", time(plan.warm_up)),
-        ("Operations", command.mix.clone()),
-        ("Plaintext size in bytes", command.size.clone()),
-        ("Keys", keys),
-        ("Principals", principals),
         ("Connections", connections),
         ("Endpoints", caller.endpoints().join(", ")),
         ("Seed", plan.seed.to_string()),
@@ -239,5 +250,8 @@ pub fn table(report: &Report) {
     }
     for warning in &report.warnings {
         outln!("Note          {warning}");
+    }
+    for (_, verdict) in report.verdicts() {
+        outln!("Verdict       {verdict}");
     }
 }

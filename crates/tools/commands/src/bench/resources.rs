@@ -47,7 +47,7 @@ async fn call_concurrently<'a>(
     first
 }
 
-fn fail_if_stopped(stop: &StopSignal) -> Result<(), Failure> {
+pub fn fail_if_stopped(stop: &StopSignal) -> Result<(), Failure> {
     match stop.is_stopped() {
         true => Err(Failure::new("stopped before the load began")),
         false => Ok(()),

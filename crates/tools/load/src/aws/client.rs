@@ -13,7 +13,7 @@ use super::request::Request;
 use super::response::NoResponse;
 use super::sign::Attempt;
 use super::{http1, http2};
-use crate::call::{Attempts, Call, Reply};
+use crate::call::{Attempts, Call, Context, Reply};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -58,9 +58,10 @@ impl AwsClient {
     pub(crate) async fn call(
         &self,
         call: Call<'_>,
+        context: &Context,
         attempts: Attempts,
     ) -> Result<Reply, CallError> {
-        let request = Request::new(call);
+        let request = Request::new(call, context);
         match attempts {
             Attempts::One => self.once(&request).await,
             Attempts::UntilTimeout => self.with_retries(&request).await,

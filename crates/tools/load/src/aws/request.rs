@@ -6,7 +6,9 @@ use bytes::Bytes;
 use http::HeaderValue;
 use serde_json::json;
 
-use crate::call::{Call, DATA_KEY_SPEC, DELETION_DAYS, DESCRIPTION, RANDOM_BYTES, new_description};
+use crate::call::{
+    Call, Context, DATA_KEY_SPEC, DELETION_DAYS, DESCRIPTION, RANDOM_BYTES, new_description,
+};
 
 /// The parts of a request that do not depend on the caller, the endpoint or the time.
 pub(crate) struct Request {
@@ -27,9 +29,9 @@ macro_rules! encode {
 }
 
 impl Request {
-    pub fn new(call: Call<'_>) -> Self {
+    pub fn new(call: Call<'_>, context: &Context) -> Self {
         let blob = |bytes: &[u8]| STANDARD.encode(bytes);
-        let (target, body) = match call {
+        let (target, mut body) = match call {
             Call::Encrypt { key, plaintext } => {
                 encode!(Encrypt { "KeyId": key, "Plaintext": blob(plaintext) })
             }
@@ -69,6 +71,20 @@ impl Request {
                 encode!(ScheduleKeyDeletion { "KeyId": key, "PendingWindowInDays": DELETION_DAYS })
             }
         };
+        match call {
+            _ if context.is_empty() => {}
+            Call::ReEncrypt { .. } => {
+                body["SourceEncryptionContext"] = json!(context);
+                body["DestinationEncryptionContext"] = json!(context);
+            }
+            Call::Encrypt { .. }
+            | Call::Decrypt { .. }
+            | Call::GenerateDataKey { .. }
+            | Call::GenerateDataKeyWithoutPlaintext { .. } => {
+                body["EncryptionContext"] = json!(context)
+            }
+            _ => {}
+        }
         let body = body.to_string().into_bytes().into_boxed_slice();
         Self {
             target: HeaderValue::from_static(target),

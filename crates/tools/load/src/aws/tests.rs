@@ -60,7 +60,7 @@ async fn respond(socket: TcpStream, response: &str) {
 
 #[test]
 fn both_versions_sign_like_the_general_signer_also_across_midnight() {
-    let request = Request::new(Call::Encrypt { key: "alias/\"a\"", plaintext: b"x" });
+    let request = Request::new(Call::Encrypt { key: "alias/\"a\"", plaintext: b"x" }, &[].into());
     let reference = keyward_sigv4::Signer {
         access_key_id: "AKIDEXAMPLE",
         secret: SECRET,
@@ -118,7 +118,8 @@ fn urls_and_credentials_are_checked_and_never_quoted() {
 
 #[test]
 fn responses_of_other_servers_are_understood() {
-    let (config, request) = (config(&["http://localhost"]), Request::new(Call::ListKeys));
+    let (config, request) =
+        (config(&["http://localhost"]), Request::new(Call::ListKeys, &[].into()));
     let read = |status, name: Option<&str>, body: &str| {
         response::read(
             &attempt(&config, &request),
@@ -146,8 +147,9 @@ async fn http1_opens_connections_as_needed_up_to_its_limit() {
     let (url, accepted) = serve(|socket| respond(socket, OK)).await;
     let connections = NonZeroUsize::new(4).unwrap();
     let client = AwsClient::new(AwsConfig { connections, ..config(&[&url]) }).unwrap();
+    let context = [].into();
     for (calls, expected) in [(1, 1), (1, 1), (20, 4)] {
-        let calls = (0..calls).map(|_| client.call(Call::ListKeys, Attempts::One));
+        let calls = (0..calls).map(|_| client.call(Call::ListKeys, &context, Attempts::One));
         assert!(join_all(calls).await.iter().all(Result::is_ok));
         assert_eq!(accepted.load(Ordering::SeqCst), expected);
     }
@@ -160,7 +162,7 @@ async fn a_connection_is_not_used_again_after_a_timeout() {
         let timeout = Duration::from_millis(50);
         let client = AwsClient::new(AwsConfig { http, timeout, ..config(&[&url]) }).unwrap();
         for _ in (0..200).take_while(|_| accepted.load(Ordering::SeqCst) < 2) {
-            let error = client.call(Call::ListKeys, Attempts::One).await.unwrap_err();
+            let error = client.call(Call::ListKeys, &[].into(), Attempts::One).await.unwrap_err();
             assert!(error.message.ends_with("the call timed out"), "{error}");
         }
         assert!(accepted.load(Ordering::SeqCst) >= 2, "{http:?}");
@@ -174,7 +176,7 @@ async fn a_retry_goes_to_the_next_endpoint_unless_a_change_may_have_taken_effect
     let call = async |call| {
         AwsClient::new(config(&[&broken, &healthy]))
             .unwrap()
-            .call(call, Attempts::UntilTimeout)
+            .call(call, &[].into(), Attempts::UntilTimeout)
             .await
     };
     assert!(call(Call::ListKeys).await.is_ok());
@@ -203,7 +205,10 @@ async fn http2_loses_no_call_to_refused_streams_or_to_connections_that_end() {
     .await;
     let client = AwsClient::new(AwsConfig { http: HttpVersion::Http2, ..config(&[&url]) }).unwrap();
     for _ in 0..20 {
-        assert_eq!(client.call(Call::ListKeys, Attempts::One).await.unwrap().blob, [255]);
+        assert_eq!(
+            client.call(Call::ListKeys, &[].into(), Attempts::One).await.unwrap().blob,
+            [255]
+        );
     }
     assert!(accepted.load(Ordering::SeqCst) > 1);
 }

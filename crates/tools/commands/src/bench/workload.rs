@@ -1,0 +1,106 @@
+//! `keyward bench --workload`: reads a file of loads.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use keyward_input::{Input, Kind};
+use keyward_load::{Mix, PlanError, Schedule, Sizes, Spacing, Threshold, parse_duration};
+use keyward_model::{KeySpec, KeyUsage};
+use keyward_terminal::Failure;
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::keys;
+use super::options::{KEYS_MAX, PRINCIPALS_MAX};
+use super::script::{CALLS_MAX, Outline, Part};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WorkloadFile {
+    duration: Spanned<String>,
+    #[serde(default)]
+    require: Vec<Spanned<String>>,
+    load: Vec<Spanned<Load>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Load {
+    name: String,
+    rate: String,
+    principals: Option<usize>,
+    keys: Option<usize>,
+    mix: Option<String>,
+    size: Option<String>,
+    signing_key_spec: Option<String>,
+    #[serde(default)]
+    context: BTreeMap<String, String>,
+}
+
+fn count(name: &str, value: Option<usize>, max: usize) -> Result<usize, PlanError> {
+    Some(value.unwrap_or(1))
+        .filter(|it| (1..=max).contains(it))
+        .ok_or_else(|| PlanError(format!("{name} must be 1 to {max}")))
+}
+
+impl Load {
+    fn add_to(self, outline: &mut Outline, spacing: Spacing, seed: u64) -> Result<(), PlanError> {
+        let mix = Mix::parse(self.mix.as_deref().unwrap_or("encrypt"))?;
+        let sizes = Sizes::parse(self.size.as_deref().unwrap_or("32"))?;
+        let schedule = Schedule::parse(&self.rate, outline.duration)?;
+        let spec = self.signing_key_spec.as_deref().and_then(KeySpec::named);
+        let signs = mix.needs(KeyUsage::SignVerify)
+            && spec.is_some_and(|it| !it.algorithms(KeyUsage::SignVerify).is_empty());
+        for (is_wrong, why) in [
+            (
+                self.signing_key_spec.is_some() && !signs,
+                "signing_key_spec needs a spec such as RSA_2048, and sign or verify in mix",
+            ),
+            (
+                !self.context.is_empty() && !mix.needs(KeyUsage::EncryptDecrypt),
+                "context needs encryption or decryption in mix",
+            ),
+            (
+                schedule.duration() > outline.duration,
+                "the stages of rate take longer than duration",
+            ),
+            (
+                outline.calls.len() as f64 + schedule.expected_calls() > CALLS_MAX as f64,
+                "the loads have over 20 million calls: lower rate or duration",
+            ),
+        ] {
+            if is_wrong {
+                return Err(PlanError(why.to_owned()));
+            }
+        }
+        let (part, first) = (outline.parts.len(), outline.principals.len());
+        let principals = first..first + count("principals", self.principals, PRINCIPALS_MAX)?;
+        outline.principals.resize(principals.end, self.name);
+        outline.key_sets.push((keys::kinds(&mix, spec, None), count("keys", self.keys, KEYS_MAX)?));
+        outline.calls.extend(
+            schedule.arrivals(spacing, seed.wrapping_add(part as u64)).map(|at| (at, part)),
+        );
+        outline.parts.push(Part { principals, key_set: part, mix, sizes, context: self.context });
+        Ok(())
+    }
+}
+
+pub fn read(path: &Path, spacing: Spacing, seed: u64) -> Result<Outline, Failure> {
+    let text = &Input::file(path, Kind::CONFIGURATION)?.text()?;
+    let file: WorkloadFile =
+        toml::from_str(text).map_err(|error| text.toml_error(error.span(), error.message()))?;
+    let at =
+        |span: std::ops::Range<usize>| move |error: PlanError| text.error_at(span.start, error.0);
+    let duration = parse_duration(file.duration.get_ref()).map_err(at(file.duration.span()))?;
+    let mut outline = Outline { duration, ..Outline::default() };
+    for threshold in file.require {
+        outline
+            .thresholds
+            .push(Threshold::parse(threshold.get_ref()).map_err(at(threshold.span()))?);
+    }
+    for load in file.load {
+        let error = at(load.span());
+        load.into_inner().add_to(&mut outline, spacing, seed).map_err(error)?;
+    }
+    Ok(outline)
+}
