@@ -182,6 +182,12 @@ BENCHMARKS = [
         " The slow link leads to one of three nodes.",
         ["make", "bench-strain"],
     ),
+    Benchmark(
+        "fit",
+        "Quota planning",
+        "Each replay takes 20 s on three nodes. The records are made-up CloudTrail events of 1.2 kB, in gzip.",
+        ["make", "bench-fit"],
+    ),
     region("start", "Start", "The time until `keyward dev up` is ready."),
     region("kills", "Node failures", "Three nodes, of which one stops."),
 ]
