@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use keyward_model::Timestamp;
+use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 
 use crate::budget::SUMMARY_EVENT;
@@ -186,6 +187,8 @@ struct CompiledFilter {
     criteria: Filter,
     since: Option<String>,
     until: Option<String>,
+    /// Texts that every matching line has. Looking for them is much cheaper than parsing.
+    needles: Vec<Finder<'static>>,
 }
 
 impl CompiledFilter {
@@ -194,7 +197,22 @@ impl CompiledFilter {
         // of the times.
         let text = |time: Option<Timestamp>| time.map(json::iso_8601_text);
         let (since, until) = (text(filter.since), text(filter.until));
-        Self { criteria: filter, since, until }
+        let key_id = filter.key.as_deref().and_then(|key| key.rsplit(":key/").next());
+        // Each query of a command also looks for summaries.
+        let summary = filter.name.as_deref().filter(|name| *name == SUMMARY_EVENT);
+        let is_unescaped = |text: &&str| {
+            text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/-_.@+=,".contains(&byte))
+        };
+        let texts = [key_id, filter.principal.as_deref(), summary]
+            .into_iter()
+            .flatten()
+            .filter(is_unescaped);
+        let needles = texts.map(|text| Finder::new(text).into_owned()).collect();
+        Self { criteria: filter, since, until, needles }
+    }
+
+    fn may_match(&self, line: &[u8]) -> bool {
+        self.needles.iter().all(|needle| needle.find(line).is_some())
     }
 
     fn includes(&self, sequence: u64) -> bool {
@@ -205,10 +223,6 @@ impl CompiledFilter {
     /// checksum matches.
     fn matches(&self, line: &str) -> Option<bool> {
         let Filter { principal, key, name, error, token, .. } = &self.criteria;
-        // Each query of a command also looks for summaries. That must not double its cost.
-        if name.as_deref() == Some(SUMMARY_EVENT) && !line.contains(SUMMARY_EVENT) {
-            return Some(false);
-        }
         let fields: FilterFields<'_> = serde_json::from_str(line).ok()?;
         let matches = |wanted: &Option<String>, found: Option<&str>| {
             wanted.as_deref().is_none_or(|wanted| found == Some(wanted))
@@ -511,7 +525,10 @@ impl TrailReader {
                 let Some((first, next)) = self.segments.pop_back() else { return Ok(None) };
                 let scanner = open_segment(&*self.files, &self.dir, first, next)?;
                 let to_error = || ReadError::file("read", segment::path(&self.dir, first));
-                self.reverse = scanner.map(ReverseSegment::new).transpose().map_err(to_error())?;
+                self.reverse = scanner
+                    .map(|it| ReverseSegment::new(it, &self.filter))
+                    .transpose()
+                    .map_err(to_error())?;
                 // The newest records are only in the ring, so the ring is read before the last
                 // segment.
                 if self.ring_start.is_none()
@@ -520,8 +537,10 @@ impl TrailReader {
                     self.ring_start = Some(segment.expected);
                     let scanner = ring::scan(&*self.files, &self.dir, segment.expected)
                         .map_err(ReadError::file("read", ring::path(&self.dir)))?;
-                    if let Some(mut newest) =
-                        scanner.map(ReverseSegment::new).transpose().map_err(to_error())?
+                    if let Some(mut newest) = scanner
+                        .map(|it| ReverseSegment::new(it, &self.filter))
+                        .transpose()
+                        .map_err(to_error())?
                     {
                         std::mem::swap(segment, &mut newest);
                         segment.older = Some(Box::new(newest));
@@ -549,11 +568,12 @@ impl TrailReader {
 }
 
 impl ReverseSegment {
-    /// Scans the segment once and stores the positions of its records.
-    fn new(mut scanner: SegmentScanner) -> io::Result<Self> {
+    /// Scans the segment once and stores the positions of the records that may match.
+    fn new(mut scanner: SegmentScanner, filter: &CompiledFilter) -> io::Result<Self> {
         let mut items = Vec::new();
         loop {
             match scanner.next(false)? {
+                ScanItem::Record(_) if !filter.may_match(scanner.line()) => {}
                 ScanItem::Record(sequence) => items.push(IndexedItem::Record {
                     sequence,
                     offset: scanner.line_offset(),
@@ -575,7 +595,7 @@ fn filter_record(
     line: &[u8],
     (file, offset): (&Path, u64),
 ) -> Result<Option<TrailEntry>, ReadError> {
-    if !filter.includes(sequence) {
+    if !filter.includes(sequence) || !filter.may_match(line) {
         return Ok(None);
     }
     let not_a_record = || Damage { file: file.to_owned(), offset, kind: DamageKind::Format };
