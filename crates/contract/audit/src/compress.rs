@@ -13,6 +13,8 @@ use crate::files::{FileVersion, Files, SegmentFile};
 use crate::ring::to_usize;
 use crate::segment;
 
+/// The lowest level that fits its codes to the data. Most of what differs between records is hex digits.
+const LEVEL: Compression = Compression::new(2);
 /// Number of bytes that are compressed or decompressed at once.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// A reader keeps at least this many decompressed bytes. Reading earlier ones starts again at the
@@ -32,7 +34,7 @@ pub(crate) fn compress(
     let replace = || {
         let mut input = Stream { file: files.open(&original, false)?, offset: 0 };
         let output = Stream { file: files.create(&unfinished)?, offset: 0 };
-        let mut encoder = GzEncoder::new(output, Compression::fast());
+        let mut encoder = GzEncoder::new(output, LEVEL);
         let mut chunk = vec![0; CHUNK_BYTES];
         while let read @ 1.. = input.read(&mut chunk)? {
             if is_cancelled() {
