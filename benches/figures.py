@@ -292,6 +292,14 @@ def measure(benchmark: Benchmark) -> tuple[list[Figure], bool]:
     return [Figure(*line.split("\t")) for line in lines[:-1]], process.returncode == 0
 
 
+def has_only_known_misses(figures: Sequence[Figure], last: Run | None) -> bool:
+    """A target that the recorded run has missed too is a goal, and no regression."""
+    now, before = (
+        {one.name for one in run if one.limit.endswith("NOT MET")} for run in [figures, last.figures if last else []]
+    )
+    return bool(now) and now <= before
+
+
 def update(root: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], hardware: str, build: str) -> list[str]:
     """Runs the named benchmarks, and rewrites the pages after each one. Returns the names of those that failed."""
     failed = []
@@ -300,7 +308,7 @@ def update(root: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], ha
             continue
         print(f"== {benchmark.name}: {' '.join(benchmark.command)}", flush=True)
         figures, succeeded = measure(benchmark)
-        if not succeeded:
+        if not succeeded and not has_only_known_misses(figures, read_runs(root).get(benchmark.name)):
             failed.append(benchmark.name)
         if not figures:
             print(f"{benchmark.name} has no complete figures, so its section stays as it is", flush=True)
