@@ -12,7 +12,8 @@ from botocore.exceptions import ClientError
 from issuer import AUDIENCE, Issuer, certificates
 from parity.access import allow, policy
 from root_support import USER, open_site, value_in, write_secret
-from support import ACCOUNT, OTHER_REGION, REGION, wait_until
+from support import ACCOUNT, OTHER_REGION, REGION, Regions, wait_until
+from test_access_commands import Person
 from web_identity_support import web_trust
 
 KIND = "awskms:"
@@ -72,6 +73,27 @@ def warning(node):
     result = node.run("root list")
     assert result.returncode == 0, result.stderr
     return result.stderr
+
+
+def test_a_service_that_throttles_and_is_slow_is_a_healthy_root(binary, site, tmp_path):
+    with Regions(binary, names=[OTHER_REGION]) as regions:
+        env, node = regions.env[OTHER_REGION], site.machine().initialize()
+        service, key = (
+            Person(regions, env),
+            {"AccessKeyId": env["AWS_ACCESS_KEY_ID"], "SecretAccessKey": env["AWS_SECRET_ACCESS_KEY"]},
+        )
+        root = {
+            "path": tmp_path / "root",
+            "key_arn": service("key create")["Arn"],
+            "kms_endpoint": env["AWS_ENDPOINT_URL_KMS"],
+            "credentials_file": write_secret(tmp_path / "credentials", profile(key)),
+        }
+        service("fault add --error ThrottlingException --count 2")
+        node(add(root))
+        service("fault add --delay 1100ms")
+        node.restart()
+        node.wait_for(KIND, "healthy")
+        node.kill()
 
 
 def test_a_region_starts_unattended_while_its_key_is_usable(site, service):

@@ -74,7 +74,7 @@ impl Default for RootWatchConfig {
         Self {
             grace: Duration::from_secs(3600),
             probe_interval: Duration::from_secs(5),
-            probe_timeout: Duration::from_secs(2),
+            probe_timeout: Duration::from_secs(5),
             operation_timeout: Duration::from_secs(10),
         }
     }

@@ -230,7 +230,7 @@ impl Default for HsmSection {
             allow_unlocked: false,
             root_grace_seconds: 3600,
             root_probe_interval_ms: 5000,
-            root_probe_timeout_ms: 2000,
+            root_probe_timeout_ms: 5000,
         }
     }
 }

@@ -177,6 +177,19 @@ struct KmsKey {
     needs: Needs,
 }
 
+const RETRY_PAUSES_MS: [u64; 3] = [50, 150, 450];
+
+fn error_code(members: &Value) -> Option<&str> {
+    members["__type"].as_str()?.rsplit('#').next()
+}
+
+/// Returns whether a response is an error that may pass by itself.
+fn passes(status: u16, body: &[u8]) -> bool {
+    matches!(status, 429 | 500 | 502..=504)
+        || error_code(&serde_json::from_slice(body).unwrap_or_default())
+            == Some("ThrottlingException")
+}
+
 /// Returns the fix for an error of KMS.
 fn advice(code: &str, message: &str) -> &'static str {
     match code {
@@ -217,12 +230,23 @@ impl KmsKey {
         let context = json!({ "keyward:root": root.as_str(), "keyward:aad-sha256": aad });
         let body =
             json!({ "KeyId": key, "EncryptionContext": context, member: BASE64.encode(bytes) });
-        let exchange = async {
+        let attempt = || async {
             let (keys, body) = (self.credentials.keys().await?, body.to_string());
             let head = self.endpoint.head("application/x-amz-json-1.1");
             let head = head.header("x-amz-target", format!("TrentService.{operation}"));
             let head = keys.sign(head.header(NEEDS_HEADER, "?"), &self.region, &body)?;
             Ok::<_, RootError>((keys, self.endpoint.send(head, body.into()).await?))
+        };
+        let exchange = async {
+            for pause in RETRY_PAUSES_MS {
+                match attempt().await? {
+                    (_, (head, body)) if passes(head.status.as_u16(), &body) => {
+                        RealEnv.sleep(Duration::from_millis(pause)).await
+                    }
+                    exchanged => return Ok(exchanged),
+                }
+            }
+            attempt().await
         };
         let Some(exchanged) = RealEnv.timeout(self.timeout, exchange).await else {
             let seconds = self.timeout.as_secs();
@@ -235,7 +259,7 @@ impl KmsKey {
             *self.needs.lock() = parse_needs(needs.unwrap_or_default());
             return Ok(members);
         }
-        let Some(code) = members["__type"].as_str().and_then(|name| name.rsplit('#').next()) else {
+        let Some(code) = error_code(&members) else {
             let status = head.status.as_u16();
             return Err(self.failed(&format!("HTTP status {status}: check that KMS serves there")));
         };
