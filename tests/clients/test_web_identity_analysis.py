@@ -95,6 +95,39 @@ def test_only_the_provider_admits_a_token(world):
         assert world.ask(world.dev.role(policy(*statements)), ORDERS, email="eve").status == status, statements
 
 
+def test_a_trust_policy_reads_further_claims(world):
+    name, issuer = world.issuer.name, world.issuer.url
+    conditions = {
+        "ForAllValues:StringEquals": {f"{name}:iss": issuer, f"{name}:aud": AUDIENCE},
+        "StringEquals": {world.sub: ORDERS, f"{name}:Repository_Id": "7"},
+        "StringNotEquals": {f"{name}:environment": "test"},
+    }
+    document = web_trust(world.provider, **conditions)
+    role = world.dev.role(document)
+    for claims, is_admitted in [
+        ({"repository_id": "7"}, True),
+        ({"repository_id": 7, "environment": "live"}, True),
+        ({"repository_id": "7", "environment": "test"}, False),
+        ({"repository_id": "8"}, False),
+        ({}, False),
+    ]:
+        assert world.ask(role, ORDERS, **claims).status == (200 if is_admitted else 403), claims
+        context = [f"--context={name}:{claim}={value}" for claim, value in claims.items()]
+        simulated = world.operator(
+            f"policy simulate {role} {ACTION} --issuer {issuer} --subject {ORDERS}", *context, status=None
+        )
+        assert simulated["Allowed"] == is_admitted, claims
+    warnings = world.operator("policy lint --type trust --file -", stdin=document, status=1)["Warnings"]
+    assert [one["Rule"] for one in warnings] == ["for-all-values-without-null"]
+    typo = world.dev.role(web_trust(world.provider, StringNotEquals={f"{name}:enviroment": "test"}))
+    assert world.ask(typo, ORDERS).status == 403
+
+    unless_named = deny(ACTION, on=None, to="*") | {"Condition": {"Bool": {"sts:RoleAuthorizedByIdp": False}}}
+    role = world.dev.role(policy(allow(ACTION, on=None, to={"Federated": world.provider}), unless_named))
+    tokens = [{"https://aws.amazon.com/roles": [role]}, {}, {"sts:RoleAuthorizedByIdp": True}]
+    assert [world.ask(role, ORDERS, **claims).status for claims in tokens] == [200, 403, 403]
+
+
 def test_a_costly_trust_policy_is_decided_in_full(world):
     methods = [f"{number:x}" * 255 for number in range(16)]
     patterns = {f"{world.issuer.name}:amr": [*(f"*x?{number}*" for number in range(40)), "*f?f*"]}
@@ -145,7 +178,7 @@ def test_lint_checks_files_and_stored_policies(world):
         (web_trust(provider, StringEquals={f"{world.issuer.name}:aud": AUDIENCE}), ["any-subject"]),
         (web_trust(provider, StringLike={world.sub: "*"}), ["any-subject"]),
         (web_trust(provider, StringEquals={"other.example:sub": ORDERS}), ["any-subject", "other-issuer"]),
-        (web_trust(provider, **good, Null={f"{world.issuer.name}:email": True}), ["unsupported-claim"]),
+        (web_trust(provider, **good, Null={f"{world.issuer.name}:nickname": True}), ["unsupported-claim"]),
         (web_trust(provider.lower(), **good), ["absent-principal"]),
         (web_trust(provider.replace(ACCOUNT, PARTNER), **good), ["absent-principal"]),
         (trust({"Federated": provider}, **good), ["federated-action"]),
@@ -213,7 +246,7 @@ def test_simulate_takes_a_token(world):
         ([role, ACTION], "pass --issuer and --subject"),
         (["user/dev", ACTION, *token], "is not a role"),
         ([role, ACTION, *token, "--context", "other.example:aud=a"], "one issuer"),
-        ([role, ACTION, *token, "--context", f"{world.issuer.name}:email=a"], "unknown condition key"),
+        ([role, ACTION, *token, "--context", f"{world.issuer.name}:nickname=a"], "unknown condition key"),
         ([role, ACTION, "--issuer", "http://a.example", "--subject", "a"], "expected a URL"),
     ]:
         assert text in world.operator.fails("policy simulate", *arguments, status=None), arguments

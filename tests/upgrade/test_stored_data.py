@@ -30,7 +30,7 @@ VERSIONS = {
     "0ffb1e5": 11,
     "03f3f68": 12,
 }
-NEWEST_VERSION = 13
+NEWEST_VERSION = 14
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)

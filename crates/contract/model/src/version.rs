@@ -34,8 +34,10 @@ impl RegionVersion {
     pub const RETIREMENT: Self = Self(12);
     /// Added fault rules.
     pub const FAULT_RULES: Self = Self(13);
+    /// Added further claims and circles in trust policies, and approvals that end with their key's policy.
+    pub const CLAIMS: Self = Self(14);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::FAULT_RULES;
+    pub const NEWEST: Self = Self::CLAIMS;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.

@@ -20,7 +20,7 @@ const FLAT_TRANSITIVE_KEYS: &str = "https://aws.amazon.com/tags/transitive_tag_k
 const ROLES: &str = "https://aws.amazon.com/roles";
 const SOURCE_IDENTITY: &str = "https://aws.amazon.com/source_identity";
 
-/// The claims of a verified token. No string has a control character.
+/// The claims of a verified token. Except in `all`, no string has a control character.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims {
     /// `iss`.
@@ -45,6 +45,8 @@ pub struct Claims {
     pub source_identity: Option<String>,
     /// The ARNs of the only roles that the token is for, if the issuer restricts it.
     pub roles: Option<Vec<String>>,
+    /// The values of all claims as texts, with any characters. Only the token's size limits them.
+    pub all: BTreeMap<String, Vec<String>>,
 }
 
 impl Claims {
@@ -84,8 +86,22 @@ impl Claims {
             transitive_tag_keys,
             source_identity: source_identity(payload)?,
             roles: roles(payload)?,
+            all: all(payload),
         })
     }
+}
+
+fn all(payload: &Object) -> BTreeMap<String, Vec<String>> {
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let nested = payload.get("google").and_then(|it| it.get("organization_number"));
+    let claims = payload
+        .iter()
+        .map(|(name, value)| (name.as_str(), value))
+        .chain(nested.map(|it| ("google/organization_number", it)));
+    claims
+        .filter(|(_, value)| !value.is_null())
+        .map(|(name, value)| (name.to_owned(), one_or_many(Some(value)).iter().map(text).collect()))
+        .collect()
 }
 
 const fn bad(name: &'static str, rule: &'static str) -> TokenError {

@@ -172,7 +172,8 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         statement: &Statement,
         key: &ConditionKey,
     ) -> Option<&'static str> {
-        if self.request.principal.web_identity.as_ref()?.claim(key)? == Claim::Unsupported {
+        let identity = self.request.principal.web_identity.as_ref()?;
+        if identity.claim(key)? == Claim::Unsupported && identity.further_values(key).is_none() {
             return Some("policies cannot read this claim, so Allows fail and Denies apply");
         }
         // Any account can register any issuer, with signing keys of its own choice.

@@ -16,7 +16,7 @@
 //! * `parse.rs` compiles a document into the types of `policy.rs`.
 //! * `evaluate.rs` decides, with `condition.rs`, `pattern.rs` and `grant.rs`. `explain.rs` says
 //!   why.
-//! * `condition_key.rs` lists the condition keys, and `web_identity.rs` those of tokens.
+//! * `condition_key.rs` lists the condition keys, and `web_identity.rs` and `further_claims.rs` those of tokens.
 //! * `lint.rs` finds likely mistakes, with `trust.rs` for web identities.
 //! * `forbidden.rs` and `shared_issuers.rs` find what AWS rejects in a new document.
 
@@ -28,6 +28,7 @@ mod error;
 mod evaluate;
 mod explain;
 mod forbidden;
+mod further_claims;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
@@ -53,6 +54,7 @@ pub use condition_key::ConditionKey;
 pub use error::{PolicyError, Position};
 pub use evaluate::evaluate;
 pub use explain::{Explanation, Finding, Side, could, explain};
+pub use further_claims::{FurtherClaims, ROLE_AUTHORIZED_BY_IDP};
 pub use grant::{GrantConstraint, GrantOperations, GrantSet, GrantTerms, GrantUse};
 pub use lint::Warning;
 pub use policy::{Policy, PolicyKind};

@@ -138,9 +138,11 @@ fn no_effect(Statement { actions, resources, .. }: &Statement) -> Option<String>
 }
 
 fn unknown_condition_key(policy: &Policy, statement: &Statement) -> Option<String> {
-    let mut keys = statement
-        .keys()
-        .filter(|key| !key.is_supported_claim() && !policy.is_unsupported_claim(key));
+    let mut keys = statement.keys().filter(|key| {
+        !key.is_supported_claim()
+            && !policy.is_unsupported_claim(key)
+            && !policy.is_further_claim(key)
+    });
     // The S3 server states its own keys.
     let is_unknown = |name| strip_prefix_ignore_case(name, "s3:").is_none();
     let key = excerpt(

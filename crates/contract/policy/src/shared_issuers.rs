@@ -6,7 +6,7 @@ use crate::pattern::{Pattern, Piece};
 use crate::{ConditionKey, Policy};
 
 /// Each issuer, and the claims of which AWS demands one (IAM User Guide, "Identity-provider controls
-/// for shared OIDC providers"). Policies can read the first claim.
+/// for shared OIDC providers").
 const SHARED_ISSUERS: [(&str, &[&str]); 15] = [
     ("agent.buildkite.com", &["sub"]),
     ("api.pulumi.com/oidc", &["aud"]),

@@ -36,7 +36,10 @@ impl Policy {
         let mut found = BTreeSet::new();
         for statement in self.statements.iter().filter(|one| one.is_allow && one.covers_tokens()) {
             for (provider, issuer) in statement.providers() {
-                if statement.keys().any(|key| key.claim_of(issuer) == Some(Claim::Unsupported)) {
+                if statement.keys().any(|key| {
+                    key.claim_of(issuer) == Some(Claim::Unsupported)
+                        && key.further_claim_of(issuer).is_none()
+                }) {
                     continue;
                 }
                 let lists = statement.on_subject(issuer).filter_map(|one| match &one.test {
@@ -99,7 +102,9 @@ impl Policy {
     }
 
     pub(crate) fn unsupported_claim(&self, statement: &Statement) -> Option<String> {
-        let key = statement.keys().find(|key| self.is_unsupported_claim(key))?;
+        let key = statement
+            .keys()
+            .find(|key| self.is_unsupported_claim(key) && !self.is_further_claim(key))?;
         let effect = match statement.is_allow {
             true => "this Allow applies to no token of that issuer",
             false => "this condition of a Deny holds for every token of that issuer",

@@ -1,7 +1,7 @@
 //! Web identities: the holders of tokens of OpenID Connect providers, and their condition keys.
 
 use crate::text::strip_prefix_ignore_case;
-use crate::{ConditionKey, Value};
+use crate::{ConditionKey, FurtherClaims, Value};
 
 /// The action that turns a token into a session.
 pub const ASSUME_ROLE_WITH_WEB_IDENTITY: &str = "sts:AssumeRoleWithWebIdentity";
@@ -19,6 +19,8 @@ pub struct WebIdentity<'a> {
     pub original_audiences: &'a [String],
     /// The values of `ISSUER:amr`.
     pub methods: &'a [String],
+    /// `None` in the calls of a session, and before Region version 14.
+    pub further: Option<&'a FurtherClaims>,
 }
 
 impl<'a> WebIdentity<'a> {
@@ -34,9 +36,19 @@ impl<'a> WebIdentity<'a> {
         key.claim_of(self.issuer())
     }
 
+    /// Returns the values of a further claim, if the key is one that can be read now.
+    #[must_use]
+    pub fn further_values(&self, key: &ConditionKey) -> Option<&'a [String]> {
+        Some(self.further?.get(key.further_claim_of(self.issuer())?).map_or(&[], Vec::as_slice))
+    }
+
     /// Visits the values of a key. Returns false if the key is not one of this identity.
     pub(crate) fn values(&self, key: &ConditionKey, visit: &mut dyn FnMut(Value<'_>)) -> bool {
         let mut visit = |text: &str| visit(Value::Text(text));
+        if let Some(values) = self.further_values(key) {
+            values.iter().for_each(|text| visit(text));
+            return true;
+        }
         match self.claim(key) {
             None if *key == ConditionKey::FederatedProvider => visit(self.provider),
             None => return false,
@@ -69,7 +81,7 @@ pub enum Claim {
     OriginalAudience,
     /// `amr`
     Methods,
-    /// Any other claim. A token may have it, but policies cannot read it.
+    /// Any other claim. Policies cannot read it, unless it is one of the [`FurtherClaims`].
     Unsupported,
 }
 

@@ -42,6 +42,7 @@ pub mod regions;
 mod save;
 mod secrets;
 pub mod signals;
+mod trust_findings;
 pub mod upgrade;
 pub mod usage;
 

@@ -9,6 +9,8 @@ use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
 use serde_json::{Value, json};
 
+use crate::trust_findings::TrustFindings;
+
 /// Keyward 0.1.0 reports no Region versions, and runs only this one.
 pub const VERSION_OF_0_1_0: u32 = 3;
 
@@ -160,6 +162,9 @@ async fn finalize(client: &Client, versions: &Versions<'_>, yes: bool) -> Result
     if available == current {
         return Ok(current);
     }
+    if current < keyward_model::RegionVersion::CLAIMS.number().into() {
+        list_changing_roles(client).await?;
+    }
     if !yes && std::io::stdin().is_terminal() {
         errln!(
             "This raises {} from version {current} to {available}. That cannot be undone: earlier \
@@ -177,4 +182,19 @@ async fn finalize(client: &Client, versions: &Versions<'_>, yes: bool) -> Result
         .operator(Retry::Safe, request, |mut c, r| async move { c.finalize_upgrade(r).await })
         .await?;
     Ok(finalized.region_version)
+}
+
+/// Fails if a role that admits nobody today could then admit every customer of its issuer.
+async fn list_changing_roles(client: &Client) -> Result<(), Failure> {
+    let TrustFindings { open, changing } = TrustFindings::fetch(client).await?;
+    for role in &changing {
+        errln!(
+            "warning: {role} will decide differently: its trust policy tests a claim that version 14 reads"
+        );
+    }
+    match open.intersection(&changing).next() {
+None => Ok(()),
+Some(role) => Err(Failure::new(format!("{role} could then admit every customer of its issuer, so nothing was changed"))
+.next("add the condition that `keyward policy lint --account ID` names, with `keyward role set-trust` in the role's home Region")),
+}
 }

@@ -14,7 +14,14 @@ fn token(provider: &str) -> WebIdentity<'_> {
     static LISTS: LazyLock<[Vec<String>; 2]> =
         LazyLock::new(|| [["a", "b"], ["pwd", "mfa"]].map(|list| list.map(str::to_owned).into()));
     let [original_audiences, methods] = &*LISTS;
-    WebIdentity { provider, subject: SUBJECT, audience: "client", original_audiences, methods }
+    WebIdentity {
+        provider,
+        subject: SUBJECT,
+        audience: "client",
+        original_audiences,
+        methods,
+        further: None,
+    }
 }
 
 fn expand(text: &str) -> String {
@@ -142,13 +149,13 @@ fn the_keys_of_the_issuer_have_the_claims() {
 #[test]
 fn a_claim_that_policies_cannot_read_never_admits_more() {
     for condition in [
-        r#""StringEquals":{"ISSUER:email":"a"}"#,
-        r#""StringNotEquals":{"ISSUER:email":"a"}"#,
-        r#""StringEqualsIfExists":{"ISSUER:repository_owner":"a"}"#,
+        r#""StringEquals":{"ISSUER:nickname":"a"}"#,
+        r#""StringNotEquals":{"ISSUER:nickname":"a"}"#,
+        r#""StringEqualsIfExists":{"ISSUER:owner":"a"}"#,
         r#""ForAllValues:StringEquals":{"ISSUER:cognito:groups":"a"}"#,
         r#""Null":{"ISSUER:https://other.example:sub":true}"#,
-        r#""StringNotEquals":{"ISSUER:sub":"${ISSUER:email}"}"#,
-        r#""StringEquals":{"ISSUER:aud":"${ISSUER:email, 'client'}"}"#,
+        r#""StringNotEquals":{"ISSUER:sub":"${ISSUER:nickname}"}"#,
+        r#""StringEquals":{"ISSUER:aud":"${ISSUER:nickname, 'client'}"}"#,
     ] {
         assert!(!admits(&[&allow(condition)]), "{condition}");
         assert!(!admits(&[&allow(""), &statement("Deny", FEDERATED, condition)]), "{condition}");

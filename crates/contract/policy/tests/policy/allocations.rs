@@ -71,6 +71,7 @@ fn the_claims_of_a_token_allocate_nothing() {
     let document = serde_json::json!({"Version": "2012-10-17", "Statement": statement});
     let permissions = Permissions { documents: vec![(Attachment::Key, document)], grants: vec![] };
     let web_identity = Some(WebIdentity {
+        further: None,
         provider: "arn:aws:iam::111111111111:oidc-provider/id.example",
         subject: "shop:orders",
         audience: "shop",

@@ -38,7 +38,25 @@ impl Linter<'_> {
             warning("forbidden", self.resource, &message)
         });
         let found = policy.lint(&actions).into_iter();
-        found.map(|one| warning(one.rule, self.resource, &one.message)).chain(forbidden).collect()
+        found
+            .map(|one| warning(one.rule, self.resource, &one.message))
+            .chain(forbidden)
+            .chain(self.of_issuers(document))
+            .collect()
+    }
+
+    /// Returns what operators must know about a trust policy, whichever account it belongs to.
+    pub(super) fn of_issuers(&self, document: &Document) -> Vec<Json> {
+        let policy = document.policy();
+        let open =
+            (policy.kind() == PolicyKind::Trust).then(|| policy.open_shared_issuer()).flatten();
+        let later = (self.state.version() < RegionVersion::CLAIMS).then(|| policy.further_claim()).flatten().map(|key| {
+format!("{}: the condition on {:.300} is compared with the token only from Region version 14 on. Check whom it admits then.", document.name(), key.to_string())
+});
+        [("open-shared-issuer", open), ("changes-with-upgrade", later)]
+            .into_iter()
+            .filter_map(|(rule, message)| Some(warning(rule, self.resource, &message?)))
+            .collect()
     }
 
     /// Checks a key policy or a trust policy.

@@ -2,15 +2,15 @@
 
 use keyward_model::KmsError;
 use keyward_policy::{
-    ASSUME_ROLE_WITH_WEB_IDENTITY, Claim, ConditionKey, Context, Request, TrustedSubject, Value,
-    WebIdentity, issuer_of,
+    ASSUME_ROLE_WITH_WEB_IDENTITY, Claim, ConditionKey, Context, FurtherClaims,
+    ROLE_AUTHORIZED_BY_IDP, Request, TrustedSubject, Value, WebIdentity, issuer_of,
 };
 use keyward_state::{Entity, OidcProvider, State};
 use serde_json::{Value as Json, json};
 
 use crate::access::authorize::conditions::NoParameters;
 use crate::access::authorize::spellings::could;
-use crate::access::authorize::trust::TrustCheck;
+use crate::access::authorize::trust::{TrustCheck, presented};
 use crate::access::authorize::{Check, Requester};
 
 /// Returns the provider with this ARN, if its tokens count for the role.
@@ -24,13 +24,14 @@ pub(super) fn trust_check<'a>(
     requester: &Requester<'a>,
     role: &'a Entity,
     identity: WebIdentity<'a>,
+    further: &'a FurtherClaims,
 ) -> TrustCheck<'a> {
     TrustCheck {
         region: requester.region,
         now: requester.now,
         client: None,
         role,
-        identity,
+        identity: presented(requester.state, identity, further),
         action: ASSUME_ROLE_WITH_WEB_IDENTITY,
         parameters: &NoParameters,
     }
@@ -43,6 +44,7 @@ pub(super) struct SimulatedToken {
     audience: String,
     original_audiences: Vec<String>,
     methods: Vec<String>,
+    pub(super) further: FurtherClaims,
 }
 
 impl SimulatedToken {
@@ -81,7 +83,18 @@ impl SimulatedToken {
             original_audiences.push(audience.clone());
         }
         let (subject, methods) = (subjects.remove(0), values(Claim::Methods));
-        Ok(Some(Self { provider, subject, audience, original_audiences, methods }))
+        let mut further = FurtherClaims::new();
+        for (name, value) in
+            context.iter().filter_map(|(key, value)| Some((key.further_claim_of(issuer)?, *value)))
+        {
+            further.entry(name.to_owned()).or_default().push(value.to_owned());
+        }
+        for (name, default) in
+            [("iss", format!("https://{issuer}")), (ROLE_AUTHORIZED_BY_IDP, false.to_string())]
+        {
+            further.entry(name.to_owned()).or_insert(vec![default]);
+        }
+        Ok(Some(Self { provider, subject, audience, original_audiences, methods, further }))
     }
 
     pub(super) fn claims(&self) -> WebIdentity<'_> {
@@ -91,6 +104,7 @@ impl SimulatedToken {
             audience: &self.audience,
             original_audiences: &self.original_audiences,
             methods: &self.methods,
+            further: None,
         }
     }
 
@@ -131,6 +145,7 @@ impl Context for KnownClaims<'_> {
     fn is_known(&self, key: &ConditionKey) -> bool {
         match self.identity.and_then(|identity| identity.claim(key)) {
             Some(claim) => self.known.contains(&claim),
+            None if self.identity.is_some_and(|it| it.further_values(key).is_some()) => false,
             None => key.is_of_token() || self.context.is_known(key),
         }
     }
@@ -162,12 +177,16 @@ pub(super) fn subjects_that_pass<'a>(
             audience: audiences.next()?,
             original_audiences: &[],
             methods: &[],
+            further: None,
         };
         let known = [(Claim::Subject, !is_pattern), (Claim::Audience, audiences.next().is_none())];
         let known = Vec::from_iter(known.into_iter().filter_map(|(claim, is)| is.then_some(claim)));
         let with_claims = Check { simulated_claims: Some(&identity), ..*check };
         let steps = [
-            is_conditional(&trust_check(requester, role?, identity).request(), &known)?,
+            is_conditional(
+                &trust_check(requester, role?, identity, &FurtherClaims::new()).request(),
+                &known,
+            )?,
             is_conditional(&with_claims.request(), &known)?,
             next.map_or(Some(false), |next| is_conditional(&next.request(), &[]))?,
         ];

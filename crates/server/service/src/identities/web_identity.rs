@@ -9,7 +9,7 @@ use keyward_api::{ActionRequest, packed_session_too_large};
 use keyward_audit::ClientDetails;
 use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KmsError, Timestamp};
-use keyward_policy::PolicyKind;
+use keyward_policy::{PolicyKind, ROLE_AUTHORIZED_BY_IDP};
 use keyward_state::{Command, Entity, Holders, Session, SessionKind};
 use serde_json::Value as Json;
 
@@ -58,6 +58,12 @@ impl TrustQuestion {
         let Self { token, role, request, client, now } = self;
         let (identity, tags) = (&token.identity, &BTreeMap::from_iter(token.claims.tags.clone()));
         let region = &token.state.region.as_ref().ok_or_else(not_initialized)?.region;
+        let mut further = token.claims.all.clone();
+        // A token that names only other roles was refused before.
+        further.insert(
+            ROLE_AUTHORIZED_BY_IDP.to_owned(),
+            vec![token.claims.roles.is_some().to_string()],
+        );
         let tagging = (!tags.is_empty()).then_some("sts:TagSession");
         [request.action.permission].into_iter().chain(tagging).try_for_each(|action| {
             let check = TrustCheck {
@@ -65,7 +71,7 @@ impl TrustQuestion {
                 now: *now,
                 client: client.as_deref(),
                 role,
-                identity: trust::claims(identity),
+                identity: trust::presented(&token.state, trust::claims(identity), &further),
                 action,
                 parameters: &ActionParameters { request, action, target: None, tags },
             };

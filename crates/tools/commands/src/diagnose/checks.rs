@@ -141,6 +141,36 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
             }));
         }
     }
+    // Earlier nodes would report nothing.
+    if status.is_none_or(|it| {
+        it.nodes.iter().all(|node| {
+            !node.reachable
+                || node.newest_region_version >= Some(RegionVersion::CLAIMS.number().into())
+        })
+    }) {
+        findings.extend(Check::run("roles", &facts.trust, |c, found| {
+            for (severity, what, roles) in [
+                (
+                    Severity::Problem,
+                    "roles that lack the condition that their shared issuer needs",
+                    &found.open,
+                ),
+                (
+                    Severity::Warning,
+                    "roles that decide differently from Region version 14 on",
+                    &found.changing,
+                ),
+            ] {
+                c.add_list(
+                    severity,
+                    what,
+                    &Vec::from_iter(roles.iter().cloned()),
+                    "keyward policy lint --account ID",
+                );
+            }
+            "each role has the condition that its shared issuer needs".to_owned()
+        }));
+    }
     findings.extend(Check::run("operators", &facts.principals, |c, all| {
         operators(c, all, has_outside, now)
     }));

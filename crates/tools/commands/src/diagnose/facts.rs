@@ -5,6 +5,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 
 use crate::principals::all_principals;
+use crate::trust_findings::TrustFindings;
 
 /// A response, or why there is none.
 pub type Fact<T> = Result<T, CallError>;
@@ -23,6 +24,7 @@ pub struct Facts {
     pub backup: Fact<Option<v1::BackupRecord>>,
     pub unstored: Fact<v1::GetBackupStatusResponse>,
     pub recovery_key: Fact<Option<v1::RecoveryKey>>,
+    pub trust: Fact<TrustFindings>,
     pub key_stores: Fact<Vec<v1::KeyStoreStatus>>,
 }
 
@@ -46,6 +48,7 @@ impl Facts {
             unstored,
             recovery_key,
             hsms,
+            trust,
         ) = tokio::join!(
             ask!(client, operator.cluster_status, v1::ClusterStatusRequest {}),
             ask!(client, operator.list_roots, v1::ListRootsRequest {}),
@@ -57,6 +60,7 @@ impl Facts {
             ask!(client, snapshot.get_backup_status, v1::GetBackupStatusRequest {}),
             ask!(client, snapshot.get_recovery_key, v1::GetRecoveryKeyRequest {}),
             ask!(client, hsm.list_hsms, v1::ListHsmsRequest {}),
+            TrustFindings::fetch(client),
         );
         // Moving a development Region's time ahead does not age its certificates or backups.
         let clock = |status: &v1::ClusterStatusResponse| {
@@ -74,6 +78,7 @@ impl Facts {
             backup: backup.map(|response| response.last),
             unstored,
             recovery_key: recovery_key.map(|response| response.recovery_key),
+            trust,
             key_stores: match hsms {
                 // A node of version 0.6.0 or earlier, so the Region has no stores.
                 Err(error) if error.message.starts_with("there is no method") => Ok(Vec::new()),

@@ -4,10 +4,11 @@
 use keyward_audit::ClientDetails;
 use keyward_model::{KmsError, Region, Timestamp};
 use keyward_policy::{
-    ASSUME_ROLE_WITH_WEB_IDENTITY, Allowed, Budget, ConditionKey, Context, Explanation, Policy,
-    PolicySource, Principal, PrincipalPolicies, Request, Side, Value, WebIdentity, search_steps,
+    ASSUME_ROLE_WITH_WEB_IDENTITY, Allowed, Budget, ConditionKey, Context, Explanation,
+    FurtherClaims, Policy, PolicySource, Principal, PrincipalPolicies, Request, Side, Value,
+    WebIdentity, search_steps,
 };
-use keyward_state::{Entity, Session, SessionKind};
+use keyward_state::{Entity, RegionVersion, Session, SessionKind, State};
 
 use super::conditions::{circumstance, stored_tag};
 use super::{Decisions, RecordedDenial, principals, spellings};
@@ -20,6 +21,19 @@ pub(crate) fn claims(identity: &keyward_state::WebIdentity) -> WebIdentity<'_> {
         audience: &identity.audience,
         original_audiences: &identity.original_audiences,
         methods: &identity.methods,
+        further: None,
+    }
+}
+
+/// Returns the claims that a trust policy sees.
+pub(crate) fn presented<'a>(
+    state: &State,
+    identity: WebIdentity<'a>,
+    further: &'a FurtherClaims,
+) -> WebIdentity<'a> {
+    WebIdentity {
+        further: (state.version() >= RegionVersion::CLAIMS).then_some(further),
+        ..identity
     }
 }
 

@@ -55,9 +55,13 @@ impl Analysis {
 
     fn assumptions(&self, key: Option<(Operation, &Key)>) -> Result<Assumptions<'_>, KmsError> {
         let mut values = Vec::new();
+        let issuer = self.request.pairs("Context").find_map(|(name, _)| name.strip_suffix(":sub"));
         for (name, value) in self.request.pairs("Context") {
-            let known = ConditionKey::parse(name)
-                .filter(|key| !matches!(key, ConditionKey::Other(_)) || key.is_supported_claim());
+            let known = ConditionKey::parse(name).filter(|key| {
+                !matches!(key, ConditionKey::Other(_))
+                    || key.is_supported_claim()
+                    || issuer.is_some_and(|it| key.further_claim_of(it).is_some())
+            });
             values.push((
                 known.ok_or_else(|| {
                     KmsError::validation(format!(
@@ -140,7 +144,8 @@ impl Analysis {
         {
             return respond(false, vec![finding], remedy);
         }
-        let trust = claims.map(|claims| trust_check(&requester, entity, claims));
+        let trust =
+            token.as_ref().map(|it| trust_check(&requester, entity, it.claims(), &it.further));
         if let Some(trust) = trust.filter(|_| presents_token) {
             if is_named(&self.state, "AssumeRole") {
                 let finding =

@@ -1,5 +1,7 @@
 //! LintPolicies, which checks a document, a key or an account.
 
+use std::collections::BTreeMap;
+
 use keyward_api::Operation;
 use keyward_model::{EntityKind, KeyId, KmsError, Timestamp, key_arn};
 use keyward_policy::{GrantUse, PolicyKind, PrincipalName};
@@ -45,6 +47,9 @@ impl Analysis {
             };
             return Ok(json!({"Warnings": warnings}));
         }
+        if self.request.get("PolicyType") == Some("trust") && self.request.get("KeyId").is_none() {
+            return self.lint_issuers();
+        }
         let key = self.key()?;
         let mut people = self.requesters(format!(
             "arn:aws:iam::{}:",
@@ -75,14 +80,38 @@ impl Analysis {
         let keys = std::iter::successors(next_key(after_key), |id| next_key(Some(*id)));
         let of_keys = keys
             .filter_map(|id| Some((id.to_string(), self.lint_key(self.state.key(&id)?, &people))));
+        Ok(self.page_of_warnings(of_entities.chain(of_keys)))
+    }
+
+    /// Checks the trust policies of all accounts that the caller sees, for their issuers.
+    fn lint_issuers(&self) -> Result<Json, KmsError> {
+        let after = resolve::marker::<String>('l', self.request.get("Marker"))?.unwrap_or_default();
+        let mut roles = BTreeMap::<_, Vec<_>>::new();
+        for role in self
+            .state
+            .entities_below("arn:aws:iam::".to_owned())
+            .filter(|one| one.trust.is_some() && self.sees(one.account) && one.arn > after)
+        {
+            // Linked Regions can have roles of the same name.
+            roles.entry(&role.arn).or_default().extend(&role.trust);
+        }
+        Ok(self.page_of_warnings(roles.into_iter().map(|(arn, trusts)| {
+            (
+                arn.clone(),
+                trusts.iter().flat_map(|it| self.linter(arn).of_issuers(&it.document)).collect(),
+            )
+        })))
+    }
+
+    fn page_of_warnings(&self, all: impl Iterator<Item = (String, Vec<Json>)>) -> Json {
         let mut warnings = Vec::new();
-        for (name, found) in of_entities.chain(of_keys) {
+        for (name, found) in all {
             warnings.extend(found);
             if warnings.len() >= PAGE_MAX.1 || !self.has_time() {
-                return Ok(json!({"Warnings": warnings, "Marker": resolve::marker_of('l', &name)}));
+                return json!({"Warnings": warnings, "Marker": resolve::marker_of('l', &name)});
             }
         }
-        Ok(json!({"Warnings": warnings}))
+        json!({"Warnings": warnings})
     }
 
     fn linter<'a>(&'a self, resource: &'a str) -> Linter<'a> {
