@@ -798,9 +798,8 @@ class TestBadInput:
         for _ in range(2):
             roles.append(dev.role(trust(roles[-1])))
         for role in roles:
-            error = dev.fails("MalformedPolicyDocument", "UpdateAssumeRolePolicy", RoleName=name_of(roles[0]),
-                              PolicyDocument=trust(role))
-            assert f"(line 1, column {trust(role).index(role)})" in error.message
+            dev.UpdateAssumeRolePolicy(RoleName=name_of(roles[0]), PolicyDocument=trust({"AWS": [DEV, role]}))
+            assert can_assume(dev.assume(roles[0]), roles[0]) == (role == roles[0])
         assert can_assume(dev, roles[0])
 
     def test_invalid_grants(self, dev, service, key):

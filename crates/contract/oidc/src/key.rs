@@ -140,7 +140,7 @@ impl Key {
     pub(crate) fn usable(jwk: &Object) -> Option<Self> {
         let has_verify =
             |ops: &Value| ops.as_array().is_some_and(|it| it.contains(&json!("verify")));
-        if json::member(jwk, "use").is_some_and(|usage| usage != "sig")
+        if json::member(jwk, "use").is_some_and(|usage| usage != "sig" && usage != "jwt-svid")
             || json::member(jwk, "key_ops").is_some_and(|ops| !has_verify(ops))
         {
             return None;

@@ -229,9 +229,10 @@ impl Tx<'_> {
         }
     }
 
-    /// Rejects a role that trusts itself, directly or through other roles.
+    /// Before Region version 14, rejects a role that trusts itself, directly or through other roles.
     fn check_trust(&self, role: &Entity) -> Result<(), KmsError> {
-        let Some(trust) = &role.trust else { return Ok(()) };
+        let is_checked = self.state.version() < RegionVersion::CLAIMS;
+        let Some(trust) = role.trust.as_ref().filter(|_| is_checked) else { return Ok(()) };
         let mut seen = BTreeSet::new();
         for first in &trust.principals {
             let mut rest = vec![first];
