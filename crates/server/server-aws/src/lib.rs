@@ -30,6 +30,7 @@ mod native;
 mod operations;
 mod proxied;
 mod query;
+mod query_json;
 mod request;
 mod response;
 mod retries;

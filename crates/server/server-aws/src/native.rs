@@ -17,6 +17,7 @@ use keyward_state::RegionVersion;
 use prost::Message;
 
 use crate::query;
+use crate::query_json;
 use crate::request::Services;
 use crate::response::Protocol;
 use crate::sigv4::Service;
@@ -61,6 +62,9 @@ pub(crate) fn encode_action(
     trace: &Trace,
 ) -> SecretBody {
     if !is_asked(headers) {
+        if query_json::is_asked(headers) {
+            return query_json::encode(action, response, &uuid(trace.request_id)).into();
+        }
         let xml = query::encode(service, action, response, &uuid(trace.request_id));
         return xml.into_bytes().into();
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use http::Method;
+use http::request::Parts;
 use keyward_api::actions::Action;
 use keyward_api::{ActionRequest, ActionResponse, AwsError, aws_error};
 use keyward_model::{ErrorCode, KmsError};
@@ -9,6 +11,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use serde_json::Value as Json;
 use zeroize::Zeroizing;
 
+use crate::request::is_post_to_root;
 use crate::sigv4::Service;
 
 const fn namespace(service: Service) -> &'static str {
@@ -16,6 +19,20 @@ const fn namespace(service: Service) -> &'static str {
         Service::Iam => "https://iam.amazonaws.com/doc/2010-05-08/",
         _ => "https://sts.amazonaws.com/doc/2011-06-15/",
     }
+}
+
+/// Returns whether a request can have this method and target. IAM and STS also take GET, and parameters in the URL.
+pub(crate) fn is_well_addressed(head: &Parts) -> bool {
+    is_post_to_root(head)
+        || matches!(head.method, Method::GET | Method::POST)
+            && head.uri.path() == "/"
+            && head.uri.query().is_some()
+            && Service::of_request(head) != Service::Kms
+}
+
+/// Returns the parameters of the URL and of the body, as one form.
+pub(crate) fn form(head: &Parts, body: &[u8]) -> Zeroizing<Vec<u8>> {
+    [head.uri.query().unwrap_or_default().as_bytes(), b"&", body].concat().into()
 }
 
 /// Decodes a request. Keyward's own actions on access belong to IAM.

@@ -220,8 +220,9 @@ impl Client {
                 false => error,
             }
         });
-        let service = result.as_ref().map_or_else(|_| Service::of(&head.headers), |(of, _)| *of);
-        let (protocol, request_id) = (Protocol::of(service), uuid_digits(&request_id));
+        let service = result.as_ref().map_or_else(|_| Service::of_request(&head), |(of, _)| *of);
+        let (protocol, request_id) =
+            (Protocol::of(service, &head.headers), uuid_digits(&request_id));
         let request_id = str::from_utf8(&request_id).unwrap_or_default();
         let result = result.map(|(_, body)| Bytes::from_owner(body));
         // Only a caller whose call was allowed learns what this Region needs.
@@ -255,9 +256,10 @@ impl Client {
         if self.forwarded_by.is_none() && web_identity::may_be_called_by(head) {
             let limits = (&self.limits, &self.services.limits);
             match Box::pin(web_identity::receive(&mut body, limits)).await {
-                Ok(_memory) if web_identity::is_called_by(&body.bytes) => {
+                Ok(_memory) if web_identity::is_called_by(&query::form(head, &body.bytes)) => {
+                    let form = query::form(head, &body.bytes);
                     drop(verified);
-                    let session = Box::pin(self.exchange_token(&head.headers, &body.bytes, &trace));
+                    let session = Box::pin(self.exchange_token(&head.headers, &form, &trace));
                     return Ok((Service::Sts, session.await?));
                 }
                 Err(error) if !head.headers.contains_key(AUTHORIZATION) => verified = Err(error),
@@ -277,6 +279,14 @@ impl Client {
                 && let Err(error) = kms.check_caller(&request.caller)
             {
                 return Err(self.reject(event(), Some(&request.caller), &trace, error).await);
+            }
+            if !is_post_to_root(head) {
+                let error = KmsError::unsupported(format!(
+                    "only a POST without a query is passed on to {region}: send the parameters in the body, or call that Region"
+                ));
+                return Err(self
+                    .reject(event(), request.is_verified.then_some(&*request.caller), &trace, error)
+                    .await);
             }
             let is_secure = trace.client.as_ref().is_some_and(|client| client.is_secure);
             let bytes = std::mem::replace(&mut body.bytes, Vec::new().into());
@@ -299,8 +309,8 @@ impl Client {
         let response = match request.service {
             Service::Kms => self.call_kms(&head.headers, &request, &body.bytes, trace).await,
             Service::Sts | Service::Iam => {
-                Box::pin(self.call_action(event(), &head.headers, &request, &body.bytes, &trace))
-                    .await
+                let form = query::form(head, &body.bytes);
+                Box::pin(self.call_action(event(), &head.headers, &request, &form, &trace)).await
             }
         };
         Ok((request.service, response?))
@@ -314,7 +324,7 @@ impl Client {
         head: &Parts,
         body: &mut RequestBody,
     ) -> Result<VerifiedRequest, KmsError> {
-        if !is_post_to_root(head) {
+        if !query::is_well_addressed(head) {
             let message = "a request must be 'POST /' without a query";
             return Err(KmsError::new(ErrorCode::UnknownOperationException, message));
         }

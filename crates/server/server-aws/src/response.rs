@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, DATE};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, DATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
 use keyward_api::{AwsError, AwsService, aws_error};
@@ -11,6 +11,7 @@ use keyward_model::{KmsError, Timestamp};
 use serde::Serialize;
 
 use crate::query;
+use crate::query_json;
 use crate::sigv4::{Service, http_date};
 
 /// The response header with the request id, under which the audit trail records the request.
@@ -25,13 +26,16 @@ pub(crate) enum Protocol {
     Json,
     /// The Query protocol of STS and IAM: requests are form-encoded, and responses are XML.
     Query(Service),
+    /// The same, with responses in JSON.
+    QueryJson(Service),
 }
 
 impl Protocol {
     /// Returns the protocol of a service.
-    pub(crate) const fn of(service: Service) -> Self {
+    pub(crate) fn of(service: Service, headers: &HeaderMap) -> Self {
         match service {
             Service::Kms => Self::Json,
+            _ if query_json::is_asked(headers) => Self::QueryJson(service),
             Service::Sts | Service::Iam => Self::Query(service),
         }
     }
@@ -56,11 +60,16 @@ impl Protocol {
         let content_type = match self {
             Self::Json => "application/x-amz-json-1.1",
             Self::Query(_) => "text/xml",
+            Self::QueryJson(_) => query_json::CONTENT_TYPE,
         };
         let mut response = Response::new(Full::new(body));
         *response.status_mut() = status;
         headers.clear();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        if self != Self::Json {
+            // A cache could keep the credentials in the response to a GET.
+            headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        }
         if let Ok(request_id) = HeaderValue::from_str(request_id) {
             headers.insert(X_AMZN_REQUEST_ID, request_id);
         }
@@ -74,7 +83,7 @@ impl Protocol {
     fn name_of(self, error: &KmsError) -> AwsError {
         match self {
             Self::Json => aws_error(AwsService::Kms, error),
-            Self::Query(service) => aws_error(service.into(), error),
+            Self::Query(service) | Self::QueryJson(service) => aws_error(service.into(), error),
         }
     }
 
@@ -85,6 +94,7 @@ impl Protocol {
                 serde_json::to_vec(&body).unwrap_or_default().into()
             }
             Self::Query(service) => query::error(service, error, request_id).into(),
+            Self::QueryJson(service) => query_json::error(service, error, request_id).into(),
         }
     }
 }
@@ -141,10 +151,11 @@ mod tests {
         let (_, body) = error_body(Protocol::Json, KmsError::invalid_ciphertext()).await;
         assert_eq!(body, r#"{"__type":"InvalidCiphertextException"}"#);
 
-        let (_, body) = error_body(Protocol::of(Service::Sts), error()).await;
+        let (_, body) = error_body(Protocol::of(Service::Sts, &HeaderMap::new()), error()).await;
         assert!(body.contains("<Code>NoSuchEntity</Code>") && body.contains("a&amp;b"), "{body}");
         let unavailable = KmsError::unknown_outcome("late");
-        let (status, _) = error_body(Protocol::of(Service::Sts), unavailable).await;
+        let (status, _) =
+            error_body(Protocol::of(Service::Sts, &HeaderMap::new()), unavailable).await;
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     }
 

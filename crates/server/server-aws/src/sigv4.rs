@@ -1,5 +1,5 @@
 //! Verification of AWS Signature Version 4 ("Create a signed AWS API request" in the IAM User
-//! Guide), for `POST /` without a query. All requests to KMS and STS have this form.
+//! Guide), in the headers of requests for `/`.
 //!
 //! Errors have AWS's names and messages. If a request has several errors, the client gets the one
 //! that AWS would return.
@@ -10,8 +10,8 @@ use http::{HeaderMap, HeaderName};
 use keyward_api::AwsService;
 use keyward_model::{ErrorCode, KmsError, Region, Text, Timestamp};
 use keyward_sigv4::{
-    Authorization, Credential, ParseError, SigningKey, TERMINATOR, basic_date, canonical_request,
-    find_parameters, sha256_digits, string_to_sign, visible,
+    Authorization, Credential, ParseError, SigningKey, TERMINATOR, basic_date, canonical_query,
+    canonical_request, find_parameters, parse_query, sha256_digits, string_to_sign, visible,
 };
 
 use crate::proxied::looks_proxied;
@@ -57,6 +57,13 @@ impl Service {
         }
     }
 
+    /// Like [`Self::of`], but takes a URL's parameters for a form.
+    pub(crate) fn of_request(head: &Parts) -> Self {
+        let is_form = head.uri.query().is_some()
+            && ![AUTHORIZATION, X_AMZ_TARGET].iter().any(|name| head.headers.contains_key(name));
+        if is_form { Self::Sts } else { Self::of(&head.headers) }
+    }
+
     /// Returns the service in the credential scope of a request. Without one, a form is taken as a
     /// request to STS, and anything else as a request to KMS.
     pub(crate) fn of(headers: &HeaderMap) -> Self {
@@ -81,6 +88,8 @@ pub(crate) struct SignedRequest<'a> {
     /// The four parts of the credential scope.
     scope_parts: [&'a str; 4],
     authorization: Authorization<'a>,
+    /// The canonical query.
+    query: String,
     /// Whether the Region in the scope does not matter.
     pub(crate) is_for_any_region: bool,
 }
@@ -96,8 +105,19 @@ impl<'a> SignedRequest<'a> {
         }
         let Credential { access_key_id, scope, scope_parts } =
             authorization.credential().map_err(malformed)?;
+        let query = match head.uri.query().map(parse_query) {
+            None => String::new(),
+            // The canonical form leaves that parameter out.
+            Some(Some(query)) if !query.contains_key("X-Amz-Signature") => canonical_query(&query),
+            Some(_) => {
+                return Err(mismatch(
+                    "The query repeats a parameter, is not UTF-8, or has a second signature.",
+                ));
+            }
+        };
         Ok(Self {
             head,
+            query,
             access_key_id,
             scope,
             scope_parts,
@@ -214,7 +234,7 @@ impl<'a> SignedRequest<'a> {
 
     fn string_to_sign(&self, body_hash: &[u8; 64]) -> Vec<u8> {
         let Authorization { signed_headers, date, .. } = &self.authorization;
-        let request = canonical_request(self.head, "/", "", signed_headers, body_hash);
+        let request = canonical_request(self.head, "/", &self.query, signed_headers, body_hash);
         string_to_sign(date, self.scope, &request)
     }
 }

@@ -10,7 +10,8 @@ use keyward_model::limits::REQUEST_BYTES_MAX;
 
 use crate::action_names::aws_action;
 use crate::body::RequestBody;
-use crate::request::{is_post_to_root, throttled};
+use crate::query::is_well_addressed;
+use crate::request::throttled;
 use crate::sigv4::{Service, X_AMZ_TARGET};
 
 pub(crate) const ACTION: &str = "AssumeRoleWithWebIdentity";
@@ -23,8 +24,8 @@ const PARTS: usize = 4;
 /// Returns whether a request with this head can be a call of the action.
 pub(crate) fn may_be_called_by(head: &Parts) -> bool {
     !head.headers.contains_key(X_AMZ_TARGET)
-        && is_post_to_root(head)
-        && Service::of(&head.headers) == Service::Sts
+        && is_well_addressed(head)
+        && Service::of_request(head) == Service::Sts
 }
 
 /// Returns whether a form calls the action.
