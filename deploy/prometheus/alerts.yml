@@ -546,6 +546,15 @@ groups:
             close`.
           manual: govern/break-glass.md#close-it
 
+      - alert: KeywardApprovalWaiting
+        expr: max by (kms_region) (keyward_approvals_pending) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A request waits for a second person in {{ $labels.kms_region }}"
+          description: >-
+            `keyward approval list` shows it. Approve it or deny it.
+          manual: govern/approvals.md#ask-approve-repeat
+
       - alert: KeywardPendingDeletionKeyUsed
         expr: sum by (kms_region) (increase(keyward_pending_deletion_uses_total[15m])) > 0
         labels: { severity: warning }

@@ -602,6 +602,21 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: KeywardApprovalWaiting
+    interval: 1m
+    input_series:
+      - series: keyward_approvals_pending{kms_region="bad", instance="n1"}
+        values: 1x60
+      - series: keyward_approvals_pending{kms_region="good", instance="n1"}
+        values: 0x60
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardApprovalWaiting", alertstate="firing", kms_region="bad"})
+        eval_time: 20m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardApprovalWaiting", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 20m
+        exp_samples: []
+
   - name: KeywardPendingDeletionKeyUsed
     interval: 1m
     input_series:

@@ -112,6 +112,27 @@ def test_a_fault_rule_needs_a_second_operator(first, rule):
     first("fault clear")
 
 
+def test_an_approver_sees_what_a_policy_changes_and_approves_only_that(first, rule):
+    key, other = (first("key create")["KeyId"] for _ in range(2))
+    user, present = first.new_user(), first(f"key policy show {key}")
+    everybody = {"Effect": "Allow", "Principal": "*", "Action": "kms:Decrypt", "Resource": "*"}
+    for name, more in [("same", []), ("open", [everybody])]:
+        (first.regions.data / name).write_text(json.dumps(present | {"Statement": present["Statement"] + more}))
+    second = rule("PutKeyPolicy")
+    approval, unrelated = (first.asks(f"key policy put {one} open") for one in [key, other])
+    shown = first.run(f"approval show {approval}").stdout
+    places = [shown.index(text) for text in ['+       "Action": "kms:Decrypt"', "Warning", user.arn, "Requester"]]
+    assert places == sorted(places)
+    review = second(f"approval show {approval}")["Review"]
+    assert review["Warnings"] and review["Preview"]["Changes"] and len(review["NotShown"]) == 1
+
+    second(f"approval approve {approval} --reason ticket-4711")
+    first.records("ApproveRequest", "ticket-4711")
+    approved(first, second, f"key policy put {key} same")
+    assert first.asks(f"key policy put {key} open") != approval
+    assert first.asks(f"key policy put {other} open") == unrelated
+
+
 def test_an_approver_sees_every_field(first, rule):
     second = rule()
     approval = first.asks("cluster invite --valid 1234")

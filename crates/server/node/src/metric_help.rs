@@ -46,6 +46,7 @@ const HELP: &[(&str, &str)] = &[
         "keyward_backup_timestamp_seconds",
         "When this node last sent a complete snapshot, in seconds since the Unix epoch",
     ),
+    ("keyward_approvals_pending", "Requests that wait for a second person"),
     ("keyward_break_glass_open", "1 while break-glass is open"),
     ("keyward_build_info", "1, with the version as a label"),
     ("keyward_call_seconds", "Duration of a call in seconds, by operation"),

@@ -6,6 +6,7 @@ mod identities;
 mod key_access;
 mod oidc_providers;
 mod policies;
+mod policy_review;
 mod request;
 mod search;
 mod services;
@@ -122,7 +123,7 @@ impl AccessCommand {
                 command.run(&Actions { client, account: None, format }).await
             }
             Self::Explain { request_id } => explain::explain(&actions(None)?, &request_id).await,
-            Self::Approval(command) => command.run(&actions(None)?).await,
+            Self::Approval(command) => command.run(connect, &actions(None)?).await,
         }
     }
 }

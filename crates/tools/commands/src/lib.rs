@@ -24,6 +24,7 @@ mod budgets;
 pub mod certificate_files;
 pub mod cluster_health;
 pub mod diagnose;
+pub mod diff;
 pub mod faults;
 pub mod file;
 #[cfg(test)]

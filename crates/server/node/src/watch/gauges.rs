@@ -22,6 +22,11 @@ pub fn update(kms: &Kms<RealEnv>) {
     let expiry = state.expiries().next().map(|(date, ..)| date.0 - kms.node().region_now().0);
     metrics::gauge!("keyward_key_material_expiry_seconds")
         .set(expiry.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0));
+    let waiting = state.approvals.values().filter(|one| {
+        one.status == keyward_state::ApprovalStatus::Pending
+            && kms.node().region_now() < one.expires
+    });
+    metrics::gauge!("keyward_approvals_pending").set(waiting.count() as f64);
     let unpurged = state.deletion_count().saturating_sub(status.purged);
     metrics::gauge!("keyward_deletions_unpurged").set(unpurged as f64);
     metrics::counter!("keyward_recovered_node_requests_total")

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use keyward_model::limits::{
     APPROVALS_PER_ACCOUNT_MAX, APPROVALS_PER_PRINCIPAL_MAX, RETRY_WINDOW_MS,
 };
-use keyward_model::{ErrorCode, KmsError, PrincipalArn, Timestamp};
+use keyward_model::{ErrorCode, KeyId, KmsError, PrincipalArn, Timestamp};
 
 use super::{DONE, Tx};
 use crate::access::{Approval, ApprovalRule, ApprovalStatus, ApproverProof};
@@ -50,6 +50,23 @@ impl Tx<'_> {
             self.state.footprint.remove(&*approval);
             self.batch.delete(Table::Approvals, id);
         }
+    }
+
+    /// Ends the requests that approvers may have compared with the key's former policy.
+    pub(super) fn end_policy_approvals(&mut self, key: KeyId) {
+        if self.state.version() < RegionVersion::CLAIMS {
+            return;
+        }
+        let resource = format!(":key/{key}");
+        self.remove_approvals(|one| {
+            one.operation == "PutKeyPolicy"
+                && one.used_by.is_none()
+                && !matches!(one.status, ApprovalStatus::Denied(_))
+                && one
+                    .parameters
+                    .iter()
+                    .any(|(name, arn)| name == "keyArn" && arn.ends_with(&resource))
+        });
     }
 
     /// Returns the status of the approval for a call, and removes the approval if it is decided.

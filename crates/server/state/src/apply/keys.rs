@@ -147,7 +147,10 @@ impl Tx<'_> {
     }
 
     pub(super) fn put_key_policy(&mut self, id: KeyId, policy: &Arc<BoundPolicy>) -> Outcome {
-        self.edit(Operation::PutKeyPolicy, id, |key| key.policy = Some(Arc::clone(policy)))
+        let reply =
+            self.edit(Operation::PutKeyPolicy, id, |key| key.policy = Some(Arc::clone(policy)))?;
+        self.end_policy_approvals(id);
+        Ok(reply)
     }
 
     /// Returns the key if this Region may rotate it to generated material.

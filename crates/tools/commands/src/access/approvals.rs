@@ -1,11 +1,11 @@
 //! `keyward approval`: the two-person rule.
 
 use clap::Subcommand;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, outln, print_fields};
-use serde_json::json;
+use keyward_terminal::{ConnectArgs, Exit, Failure};
+use serde_json::{Value, json};
 
-use super::{Actions, Request, items};
+use super::{Actions, Request, items, policy_review, text};
 
 /// The commands of `keyward approval`.
 #[derive(Subcommand)]
@@ -33,6 +33,11 @@ two operators. While it is on, changing it needs an approval too.")]
     Off,
     /// Show the rule, and the requests with their parameters
     List,
+    /// Show one request. For a key policy, first what changes, the warnings, and who gains access
+    Show {
+        /// Approval id, from `keyward approval list`
+        id: String,
+    },
     /// Allow one call of another person's request
     #[command(after_help = "Example:\n  keyward approval approve 3f9c0c6a7f4c2b1e")]
     Approve {
@@ -42,16 +47,22 @@ two operators. While it is on, changing it needs an approval too.")]
         /// Never copy it from the request. Without it, the certificate counts as the requester's
         #[arg(long, value_name = "SHA256")]
         holder_key: Option<String>,
+        /// Why; the audit trail records it
+        #[arg(long)]
+        reason: Option<String>,
     },
     /// Deny a request
     Deny {
         /// Approval id, from `keyward approval list`
         id: String,
+        /// Why; the audit trail records it
+        #[arg(long)]
+        reason: Option<String>,
     },
 }
 
 impl ApprovalCommand {
-    pub(super) async fn run(self, actions: &Actions) -> Result<(), Failure> {
+    pub(super) async fn run(self, connect: &ConnectArgs, actions: &Actions) -> Result<(), Failure> {
         let (request, done) = match self {
             Self::Require { operations, approvers, valid } => (
                 Request::new("SetApprovalRule")
@@ -62,13 +73,18 @@ impl ApprovalCommand {
             ),
             Self::Off => (Request::new("SetApprovalRule"), "the two-person rule is off"),
             Self::List => return list(actions).await,
-            Self::Approve { id, holder_key } => (
+            Self::Show { id } => return show(connect, actions, &id).await,
+            Self::Approve { id, holder_key, reason } => (
                 Request::new("ApproveRequest")
                     .with("ApprovalId", &id)
-                    .optional("HolderKeySha256", holder_key),
+                    .optional("HolderKeySha256", holder_key)
+                    .optional("Reason", reason),
                 "approved: the requester can now repeat the call, once",
             ),
-            Self::Deny { id } => (Request::new("DenyRequest").with("ApprovalId", &id), "denied"),
+            Self::Deny { id, reason } => (
+                Request::new("DenyRequest").optional("Reason", reason).with("ApprovalId", &id),
+                "denied",
+            ),
         };
         actions.change(request, done).await
     }
@@ -85,24 +101,57 @@ async fn list(actions: &Actions) -> Result<(), Failure> {
         true => outln!("the two-person rule is off"),
         false => actions.print_object(&rule, &["Operations", "Approvers", "ValidSeconds"]),
     }
-    for mut approval in items(&approvals).iter().cloned() {
-        // Each parameter has one line. Tables escape line breaks, so a requester cannot forge one.
-        let parameters = approval["Parameters"].as_object().into_iter().flatten();
-        approval["Parameters"] = parameters.map(|(name, value)| json!({ name: value })).collect();
-        outln!("");
-        actions.print_object(
-            &approval,
-            &[
-                "ApprovalId",
-                "Status",
-                "Requester",
-                "Holders",
-                "Operation",
-                "Parameters",
-                "DecidedBy",
-                "Expiration",
-            ],
-        );
+    for approval in items(&approvals) {
+        print(actions, approval.clone());
+        if new_key_policy(approval).is_some() {
+            outln!("See what it changes: keyward approval show {}", text(&approval["ApprovalId"]));
+        }
     }
     Ok(())
+}
+
+/// Returns the key and the policy, if the request is for PutKeyPolicy.
+fn new_key_policy(approval: &Value) -> Option<(&str, &str)> {
+    let parameter = |name: &str| approval["Parameters"][name].as_str();
+    parameter("keyArn").zip(parameter("policy")).filter(|_| approval["Operation"] == "PutKeyPolicy")
+}
+
+async fn show(connect: &ConnectArgs, actions: &Actions, id: &str) -> Result<(), Failure> {
+    let all = actions.list(Request::new("ListApprovals"), "Approvals").await?;
+    let approval = items(&all).iter().find(|one| one["ApprovalId"] == id).ok_or_else(|| {
+        Failure::new(format!("you can see no request {id}"))
+            .with_exit(Exit::Rejected)
+            .next("see `keyward approval list`")
+    })?;
+    let review = match new_key_policy(approval) {
+        Some((key, policy)) => policy_review::fetch(connect, actions, key, policy).await,
+        None => Value::Null,
+    };
+    if actions.format == Format::Json {
+        print_fields(Format::Json, &[("Approval", approval.clone()), ("Review", review)]);
+    } else {
+        policy_review::print(&review);
+        print(actions, approval.clone());
+    }
+    Ok(())
+}
+
+fn print(actions: &Actions, mut approval: Value) {
+    // Each parameter has one line. Tables escape line breaks, so a requester cannot forge one.
+    let parameters = approval["Parameters"].as_object().into_iter().flatten();
+    approval["Parameters"] = parameters.map(|(name, value)| json!({ name: value })).collect();
+    outln!("");
+    actions.print_object(
+        &approval,
+        &[
+            "ApprovalId",
+            "Status",
+            "Requester",
+            "Holders",
+            "Operation",
+            "Parameters",
+            "DecidedBy",
+            "Expiration",
+        ],
+    );
 }

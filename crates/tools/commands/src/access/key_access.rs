@@ -154,21 +154,25 @@ impl PreviewArgs {
             .with("KeyId", &self.key_id)
             .with("PolicyDocument", &read_policy(&self.file)?);
         let found = all_rows(actions, request, "Changes").await?;
-        if found["LocksOut"] == true {
-            errln!("warning: no principal could change this policy again, except by break-glass");
-        } else if found["LocksOutCaller"] == true {
-            errln!("warning: you could not change this policy again");
-        }
-        match items(&found["Changes"]) {
-            _ if actions.format == Format::Json => print_json(found),
-            [] => outln!("no change for any enabled principal"),
-            changes => {
-                let rows: Vec<_> = changes.iter().flat_map(change_rows).collect();
-                let columns = ["Principal", "Change", "Action", "LastCalledHour"];
-                print_list(actions.format, "Changes", &columns, &rows);
-            }
-        }
+        print_preview(actions.format, found);
         Ok(())
+    }
+}
+
+pub(super) fn print_preview(format: Format, found: Value) {
+    if found["LocksOut"] == true {
+        errln!("warning: no principal could change this policy again, except by break-glass");
+    } else if found["LocksOutCaller"] == true {
+        errln!("warning: you could not change this policy again");
+    }
+    match items(&found["Changes"]) {
+        _ if format == Format::Json => print_json(found),
+        [] => outln!("no change for any enabled principal"),
+        changes => {
+            let rows: Vec<_> = changes.iter().flat_map(change_rows).collect();
+            let columns = ["Principal", "Change", "Action", "LastCalledHour"];
+            print_list(format, "Changes", &columns, &rows);
+        }
     }
 }
 
