@@ -26,7 +26,7 @@ pub use explain::WhoCanArgs;
 pub(crate) use explain::parse_issuer;
 pub use key_access::KeyAccessArgs;
 pub use request::Request;
-pub use search::{KeySearchArgs, PrincipalSearchArgs};
+pub use search::{KeySearchArgs, PrincipalSearchArgs, list_keys};
 
 const CALLER_HELP: &str = "These commands call with the certificate on the command line. Otherwise they prefer \
      KEYWARD_OPERATOR_CERT to KEYWARD_CERT.";

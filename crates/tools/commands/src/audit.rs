@@ -23,11 +23,12 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::{KeyId, Timestamp};
 use keyward_terminal::ConfigFile;
 use keyward_terminal::output::{Format, errln, print_line};
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::{ConnectArgs, Exit, Failure};
 use serde_json::Value;
 
 use crate::LocalNode;
 use crate::access::parse_issuer;
+use crate::keys::by_alias::{is_alias, resolve};
 use crate::usage::parse_time;
 
 pub use verify::{NodeResult, not_verified, uncommitted};
@@ -119,8 +120,8 @@ pub struct RecordFilter {
     /// Only calls of web identities with this subject, and of their sessions
     #[arg(long)]
     subject: Option<String>,
-    /// Only calls on this key: its id or ARN
-    #[arg(long, value_parser = parse_key)]
+    /// Only calls on this key: its id, its ARN, or an alias that it has now
+    #[arg(long, value_parser = |text: &str| if is_alias(text) { Ok(text.to_owned()) } else { parse_key(text) })]
     key_id: Option<String>,
     /// Only calls of this operation, such as Decrypt or s3:GetObject
     #[arg(long, value_name = "OPERATION")]
@@ -195,14 +196,23 @@ impl RecordFilter {
         Printer { format, is_exact: self.cloudtrail, has_owners: !names_caller }
     }
 
-    fn filter(self) -> Filter {
+    async fn filter(mut self, connect: &ConnectArgs) -> Result<Filter, Failure> {
+        if self.key_id.as_deref().is_some_and(is_alias) {
+            let resolved =
+                async { resolve(&connect.client()?, connect.output, self.key_id.as_mut()).await };
+            resolved.await.map_err(|failure| {
+                failure.with_exit(Exit::Usage).next(
+                    "an alias needs a caller who may describe its key: otherwise pass the key's id",
+                )
+            })?;
+        }
         if self.principal.as_ref().is_some_and(|principal| !principal.starts_with("arn:")) {
             errln!(
                 "warning: --principal needs a whole ARN, such as arn:aws:iam::111122223333:user/dev"
             );
         }
         let name = self.event.map(|event| event_name(&event).to_owned());
-        Filter {
+        Ok(Filter {
             principal: self.principal,
             key: self.key_id,
             name,
@@ -210,7 +220,7 @@ impl RecordFilter {
             outcome: self.outcome,
             token: TokenFilter { issuer: self.issuer, subject: self.subject },
             ..Filter::default()
-        }
+        })
     }
 }
 
@@ -286,8 +296,9 @@ pub async fn audit(
                 None => configured_directory(node, &location.node.config)?,
             };
             let printer = matching.printer(connect.output);
-            let mut following = follow(Arc::new(RealFiles), &directory, matching.filter(), None)
-                .map_err(Failure::from_error)?;
+            let mut following =
+                follow(Arc::new(RealFiles), &directory, matching.filter(connect).await?, None)
+                    .map_err(Failure::from_error)?;
             errln!(
                 "note: these are the new records in {}. For earlier ones and other nodes, use \
                  `keyward audit query`",

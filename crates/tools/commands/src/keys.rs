@@ -23,6 +23,7 @@ macro_rules! query {
     };
 }
 
+pub(crate) mod by_alias;
 mod encryption;
 mod grants;
 mod import;
@@ -122,7 +123,7 @@ pub enum KeyCommand {
     /// Create a replica of a multi-Region key in another Region
     #[command(after_help = "Example:\n  keyward key replicate mrk-1234... us-east-1")]
     Replicate {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Name of the other Region
         region: String,
@@ -138,18 +139,22 @@ pub enum KeyCommand {
   keyward key update-primary mrk-1234... us-east-1      offers the primary to us-east-1
   keyward key update-primary mrk-1234... eu-west-1      in eu-west-1 itself: withdraws an offer that is still open")]
     UpdatePrimary {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Region of the new primary; this Region's own name withdraws an open offer
         region: String,
     },
     /// Show how far each Region has replicated a multi-Region key
     Replication {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
     },
     /// List the account's keys
-    List,
+    List {
+        /// Also show the aliases, the state, the type and the last use
+        #[arg(long, short)]
+        long: bool,
+    },
     /// Find keys by alias, description, tag, state and last use
     Search(KeySearchArgs),
     /// Show the properties of a key
@@ -159,7 +164,7 @@ pub enum KeyCommand {
     },
     /// Change the description of a key
     SetDescription {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// New description
         description: String,
@@ -174,7 +179,7 @@ pub enum KeyCommand {
     },
     /// Enable a key
     Enable {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Enable the key in every Region that has it, and print a report for each
         #[arg(long)]
@@ -185,7 +190,7 @@ pub enum KeyCommand {
   keyward region history                       as an operator: lists the closed keys
   keyward key reopen mrk-1234... policy.json")]
     Reopen {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Key policy, which must let you enable the key; - for standard input
         file: PathBuf,
@@ -195,7 +200,7 @@ pub enum KeyCommand {
   keyward key disable mrk-1234... --all-regions
       calls each Region that has the key, and reports for each whether it has disabled the key")]
     Disable {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Disable the key in every Region that has it, and print a report for each
         #[arg(long)]
@@ -203,7 +208,7 @@ pub enum KeyCommand {
     },
     /// Schedule the deletion of a key. During the waiting period, every use is rejected
     ScheduleDeletion {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Waiting period in days (7 to 30)
         #[arg(long, default_value_t = 30)]
@@ -211,7 +216,7 @@ pub enum KeyCommand {
     },
     /// Cancel a scheduled deletion. The key is then disabled
     CancelDeletion {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
     },
     /// Show the progress of a deletion
@@ -226,7 +231,7 @@ Until that Region is back and has the material, it cannot decrypt what the new m
 the old material."
     )]
     Rotate {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Do not wait for this Region, which is unreachable. Can be given several times. This also
         /// completes a rotation that is already waiting for the Region
@@ -238,17 +243,17 @@ the old material."
         after_help = "Example:\n  keyward key last-usage 1234abcd-12ab-34cd-56ef-1234567890ab"
     )]
     LastUsage {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
     },
     /// Show the rotation setting and the key materials
     Rotations {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
     },
     /// Rotate the key material automatically
     EnableRotation {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Rotation period in days (90 to 2560)
         #[arg(long, default_value_t = 365)]
@@ -256,26 +261,26 @@ the old material."
     },
     /// Stop the automatic rotation
     DisableRotation {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
     },
     /// Add or change tags of a key
     Tag {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_pair)]
         tags: Vec<(String, String)>,
     },
     /// Remove tags from a key
     Untag {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
     /// List the tags of a key
     Tags {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
     },
     /// Show or replace the key policy
@@ -308,7 +313,7 @@ pub enum DeletionCommand {
         after_help = "Example:\n  keyward key deletion status 1234abcd-12ab-34cd-56ef-1234567890ab"
     )]
     Status {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
     },
 }
@@ -322,14 +327,14 @@ pub enum AliasCommand {
     Create {
         /// Name of the alias: alias/NAME
         name: String,
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
     },
     /// Point an alias to another key
     Update {
         /// Name of the alias: alias/NAME
         name: String,
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
     },
     /// Delete an alias
@@ -568,7 +573,7 @@ impl KeyCommand {
 pub async fn key(
     connect: &ConnectArgs,
     format: Format,
-    command: KeyCommand,
+    mut command: KeyCommand,
 ) -> Result<(), Failure> {
     let client = &match command {
         KeyCommand::WhoCan(_) | KeyCommand::Access(_) | KeyCommand::Search(_) => {
@@ -576,6 +581,7 @@ pub async fn key(
         }
         _ => connect.client()?,
     };
+    by_alias::resolve(client, format, command.managed_key()).await?;
     match command {
         KeyCommand::Enable { key_id, all_regions: true } => {
             all_regions::set_key_enabled(client, &connect.config()?, format, &key_id, true).await?;
@@ -672,7 +678,8 @@ pub async fn key(
             }
             show_key(format, created);
         }
-        KeyCommand::List => {
+        KeyCommand::List { long: true } => super::access::list_keys(connect).await?,
+        KeyCommand::List { long: false } => {
             let mut rows = Vec::new();
             let mut marker = None;
             loop {
@@ -941,7 +948,17 @@ async fn rotations(client: &Client, format: Format, key_id: String) -> Result<()
     Ok(())
 }
 
-pub async fn alias(client: &Client, format: Format, command: AliasCommand) -> Result<(), Failure> {
+pub async fn alias(
+    client: &Client,
+    format: Format,
+    mut command: AliasCommand,
+) -> Result<(), Failure> {
+    let key = match &mut command {
+        AliasCommand::Create { key_id, .. } | AliasCommand::Update { key_id, .. } => Some(key_id),
+        AliasCommand::List { key_id } => key_id.as_mut(),
+        AliasCommand::Delete { .. } => None,
+    };
+    by_alias::resolve(client, format, key).await?;
     match command {
         AliasCommand::Create { name, key_id } => {
             let request = v1::CreateAliasRequest { alias_name: name, target_key_id: key_id };

@@ -57,13 +57,7 @@ impl KeySearchArgs {
         let found = all_rows(&actions, request, "Keys").await?;
         let columns =
             ["KeyId", "Account", "Aliases", "KeyState", "LastUsed", "Tags", "Description"];
-        print(actions.format, found, "Keys", &columns, |key, column| match &key[column] {
-            Value::Null if column == "LastUsed" && !is_hidden(key, "kms:GetKeyLastUsage") => {
-                "never".into()
-            }
-            Value::Null => "?".into(),
-            value => value.clone(),
-        });
+        print(actions.format, found, "Keys", &columns, key_cell);
         Ok(())
     }
 }
@@ -117,6 +111,30 @@ impl PrincipalSearchArgs {
         });
         Ok(())
     }
+}
+
+fn key_cell(key: &Value, column: &str) -> Value {
+    match &key[column] {
+        Value::Null if column == "LastUsed" && !is_hidden(key, "kms:GetKeyLastUsage") => {
+            "never".into()
+        }
+        Value::Null => "?".into(),
+        value => value.clone(),
+    }
+}
+
+/// `keyward key list --long`.
+pub async fn list_keys(connect: &ConnectArgs) -> Result<(), Failure> {
+    let found =
+        all_rows(&Actions::as_principal(connect)?, Request::new("SearchKeys"), "Keys").await?;
+    print(
+        connect.output,
+        found,
+        "Keys",
+        &["KeyId", "Aliases", "KeyState", "KeySpec", "LastUsed"],
+        key_cell,
+    );
+    Ok(())
 }
 
 const DETAILS: [&str; 13] = [

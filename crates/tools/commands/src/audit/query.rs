@@ -86,8 +86,11 @@ pub async fn query(
 ) -> Result<(), Failure> {
     let order = if args.newest { Order::NewestFirst } else { Order::OldestFirst };
     let printer = args.matching.printer(connect.output);
-    let filter =
-        args.range.restrict(Filter { limit: args.limit, order, ..args.matching.filter() })?;
+    let filter = args.range.restrict(Filter {
+        limit: args.limit,
+        order,
+        ..args.matching.filter(connect).await?
+    })?;
     let directory = match (args.directory, args.config) {
         (Some(directory), _) => Some(directory),
         (None, Some(config)) => Some(configured_directory(node, &config)?),

@@ -18,7 +18,7 @@ pub enum GrantCommand {
   keyward grant create 1234abcd-... backup.example Decrypt --retiring-principal backup.example \\
     --source-arn arn:aws:backup:eu-west-1:111122223333:vault/a")]
     Create {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// ARN of the principal that gets the permission, or name of a service
         grantee: String,
@@ -44,7 +44,7 @@ pub enum GrantCommand {
     },
     /// List the grants of a key, or those that a principal may retire
     List {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         #[arg(required_unless_present = "retiring_principal")]
         key_id: Option<String>,
         /// List the grants with this retiring principal, of all keys
@@ -53,7 +53,7 @@ pub enum GrantCommand {
     },
     /// Delete a grant, as an administrator of the key
     Revoke {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Id of the grant, from `keyward grant list`
         grant_id: String,
@@ -76,7 +76,12 @@ pub enum GrantCommand {
 }
 
 impl GrantCommand {
-    pub async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
+    pub async fn run(mut self, client: &Client, format: Format) -> Result<(), Failure> {
+        let key = match &mut self {
+            Self::Create { key_id, .. } | Self::Revoke { key_id, .. } => Some(key_id),
+            Self::List { key_id, .. } | Self::Retire { key_id, .. } => key_id.as_mut(),
+        };
+        super::by_alias::resolve(client, format, key).await?;
         match self {
             Self::Create {
                 key_id,

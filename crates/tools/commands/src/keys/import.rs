@@ -39,7 +39,7 @@ Examples:
   keyward key import 1234abcd-... next.bin --new         then: keyward key rotate"
     )]
     Import {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// File with the material: raw bytes for a symmetric or HMAC key, otherwise a private key in
         /// PKCS#8, as PEM or DER [default: standard input]
@@ -61,7 +61,7 @@ Examples:
     /// Delete imported key material now. The key is unusable until you import the material again
     #[command(after_help = "Example:\n  keyward key delete-material 1234abcd-...")]
     DeleteMaterial {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Id of the material, from `keyward key rotations` [default: the current material]
         #[arg(long)]

@@ -32,6 +32,15 @@ fn parse_old_key_id(text: &str) -> Result<String, &'static str> {
 }
 
 impl KeyPolicyArgs {
+    pub(super) fn key(&mut self) -> Option<&mut String> {
+        match &mut self.command {
+            Some(KeyPolicyCommand::Show { key_id } | KeyPolicyCommand::Put { key_id, .. }) => {
+                Some(key_id)
+            }
+            None => self.old_key_id.as_mut(),
+        }
+    }
+
     pub(super) fn policy_file(&self) -> Option<&PathBuf> {
         match &self.command {
             Some(KeyPolicyCommand::Put { file, .. }) => Some(file),
@@ -54,7 +63,7 @@ impl KeyPolicyArgs {
 pub enum KeyPolicyCommand {
     /// Print the key policy
     Show {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
     },
     /// Replace the key policy
@@ -63,7 +72,7 @@ pub enum KeyPolicyCommand {
   keyward policy lint --file policy.json
   keyward key policy put 1234abcd-... policy.json")]
     Put {
-        /// Id or ARN of the key
+        /// Id, ARN or alias of the key
         key_id: String,
         /// Key policy; - for standard input
         file: PathBuf,
