@@ -12,6 +12,7 @@ SETTINGS = [
     ("keyward-s3.toml", "tools/s3/src/config.rs", "Config"),
     ("quotas.toml", "tools/fit/src/quotas.rs", "QuotaFile"),
     ("workload.toml", "tools/commands/src/bench/workload.rs", "WorkloadFile"),
+    ("profile.toml", "tools/commands/src/profiles.rs", "Profile"),
     ("drill.toml", "lab/drill/src/definition.rs", "Drill"),
 ]
 # Which fields these reports show depends on what happens during a measurement.

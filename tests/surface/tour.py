@@ -28,6 +28,7 @@ NOT_RUN = {
     "keyward drill vault-of-files": "it is hidden, and only a drill calls it",
     "keyward dev": "it prints text, and is only for development",
     "keyward quota fit": "serde_types.py has its report",
+    "keyward profile": "it writes to the home directory; test_command_names.py reads its fields",
     "keyward bench": "serde_types.py has its report and its comparison",
     "keyward cluster (add|remove|retire)": "it prints no fields",
     "keyward audit tail": "it does not end, and prints the records of `audit query`",

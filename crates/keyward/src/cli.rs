@@ -29,6 +29,9 @@ Exit status: 0 done, 1 failed, 2 wrong usage, 3 rejected by the Region, 4 outcom
 pub struct Cli {
     #[command(flatten)]
     pub connect: ConnectArgs,
+    /// Connect as `keyward profile save NAME` has saved it, whatever the variables say
+    #[arg(long = "profile", global = true, value_name = "NAME", help_heading = "Connection")]
+    pub profile_name: Option<String>,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -52,6 +55,9 @@ pub enum Command {
     // `key`, `cluster` and all other commands of the crate `commands`, each at the top level.
     #[command(flatten)]
     Common(keyward_host::Command),
+    /// Give names to connections, for --profile
+    #[command(subcommand)]
+    Profile(keyward_commands::profiles::ProfileCommand),
     /// Serve the web console on this machine, with your credentials
     Ui(keyward_ui::UiArgs),
     /// Rehearse a disaster, and measure its effect on every caller

@@ -93,9 +93,18 @@ fn start(cli: Cli) -> ExitCode {
     }
 }
 
-async fn run(cli: Cli) -> Result<(), Failure> {
+async fn run(mut cli: Cli) -> Result<(), Failure> {
     keyward_node::end_with_parent()?;
     keyward_drill::mark_calls();
+    match (&cli.profile_name, &cli.command) {
+        (None, _) => {}
+        (Some(name), Command::Common(_) | Command::Ui(_) | Command::Profile(_)) => {
+            keyward_commands::profiles::apply_profile(name, &mut cli.connect)?
+        }
+        (Some(_), _) => {
+            return Err(Failure::usage("this command uses no profile").next("omit --profile"));
+        }
+    }
     let format = cli.format();
     match cli.command {
         Command::Server { file, overrides } => {
@@ -112,6 +121,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         }
         Command::Dev(command) => keyward_dev::run(command, &cli.connect).await,
         Command::Common(command) => command.run(&cli.connect).await,
+        Command::Profile(command) => command.run(&cli.connect),
         Command::Ui(args) => {
             keyward_ui::run(args, &cli.connect, keyward_node::shutdown_signal()).await
         }

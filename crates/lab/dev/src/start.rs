@@ -142,7 +142,7 @@ impl Start {
         }
         text.push_str(&format!(
             "\n{consoles}In another terminal:\n  eval \"$(keyward dev env --data {data} --region \
-             {first})\"\n  keyward key create --multi-region\n  keyward key replicate KEY_ID {}\n  \
+             {first})\"\n  keyward profile save dev-{first}       then --profile selects this Region\n  keyward key create --multi-region\n  keyward key replicate KEY_ID {}\n  \
              keyward dev fault --help       cut links, kill nodes, fill disks\n\nCtrl-C stops them \
              and keeps their data.",
             self.config.regions.last().map_or("", String::as_str)

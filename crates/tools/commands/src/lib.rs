@@ -37,6 +37,7 @@ mod local_node;
 mod logs;
 mod pending;
 pub mod principals;
+pub mod profiles;
 mod quota_fit;
 pub mod quotas;
 pub mod regions;

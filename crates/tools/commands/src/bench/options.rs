@@ -72,8 +72,8 @@ const SHAPE_OPTIONS: [&str; 11] = [
     "streams",
 ];
 /// The global options that only gRPC uses.
-pub const OPERATOR_OPTIONS: [&str; 5] =
-    ["--endpoint", "--cert", "--key", "--operator-cert", "--operator-key"];
+pub const OPERATOR_OPTIONS: [&str; 6] =
+    ["--profile", "--endpoint", "--cert", "--key", "--operator-cert", "--operator-key"];
 pub const WEB_IDENTITY_OPTIONS: [&str; 3] =
     ["--role-arn", "--web-identity-token-file", "--role-session-name"];
 
