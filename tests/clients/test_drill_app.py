@@ -41,8 +41,16 @@ def service(name):
 
 
 def test_each_planted_weakness_is_found(drill):
-    status, results = drill("--only=throttling,errors,hang,lost-region,disabled-key", *service("careless.py"))
-    assert results["weakness"] == ["throttling", "errors", "hang", "replicas", "lost-region", "disabled-key"]
+    status, results = drill("--only=throttling,errors,hang,lost-node,lost-region,disabled-key", *service("careless.py"))
+    assert results["weakness"] == [
+        "throttling",
+        "errors",
+        "hang",
+        "lost-node",
+        "replicas",
+        "lost-region",
+        "disabled-key",
+    ]
     assert status == 1
 
 
@@ -54,6 +62,26 @@ def test_the_careful_application_has_none(drill):
 def test_the_javascript_sdk_retries_and_has_no_timeout(drill):
     _, results = drill("--only=errors,hang", "--", "node", EXAMPLES / "job.cjs")
     assert "errors" in results["passed"] and results["weakness"] == ["hang"]
+
+
+def test_a_later_call_meets_the_faults_too_and_silence_is_no_recovery(drill):
+    program = """
+import boto3, botocore.config, service
+first, second = (boto3.client("kms", config=botocore.config.Config(retries={"total_max_attempts": n})) for n in [2, 1])
+is_broken = False
+def operation():
+    global is_broken
+    if not is_broken:
+        first.describe_key(KeyId="alias/app")
+        is_broken = True
+        second.encrypt(KeyId="alias/app", Plaintext=b"x")
+        is_broken = False
+    return b""
+service.serve(operation)
+"""
+    command = ["env", f"PYTHONPATH={EXAMPLES}", sys.executable, "-Bc", program, "PORT"]
+    _, results = drill("--only=errors", "--probe=http://127.0.0.1:PORT/", "--", *command)
+    assert (results["weakness"], results["not observed"]) == (["errors of Encrypt"], ["recovery"])
 
 
 def test_nothing_passes_for_a_command_that_makes_no_call(drill):

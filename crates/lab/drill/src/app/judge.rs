@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use keyward_node::WatchedCall;
 
-use super::trial::{Operation, STREAK, Trial, calls, keys, streak};
+use super::trial::{Operation, STREAK, Trial, calls, is_hit, is_served, keys, streak};
 use crate::application::Outcome;
 
 /// More attempts of one call multiply the load on a service that has too much.
@@ -12,7 +12,8 @@ const ATTEMPTS_MAX: usize = 11;
 /// A shorter pause between attempts is only the time that a client needs to send one.
 const BACKOFF_MS_MIN: i64 = 25;
 const NO_CALL: &str = "it made no call during the fault; if it caches keys, raise --patience";
-const HIDDEN: &str = "it reported success although none of its calls succeeded: it has a fallback, or hides the error";
+const HIDDEN: &str =
+    "it reported success although a call never succeeded: it has a fallback, or hides the error";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grade {
@@ -66,9 +67,12 @@ fn failures(operations: &[Operation]) -> Option<String> {
 }
 
 fn hides_errors(operations: &[Operation]) -> bool {
-    operations
-        .iter()
-        .any(|it| it.succeeded() && it.is_hit() && !it.calls.iter().any(|call| call.succeeded))
+    operations.iter().filter(|it| it.succeeded()).any(|it| {
+        let is_made_up_for = |hit: &WatchedCall| {
+            it.calls.iter().any(|call| call.succeeded && call.operation == hit.operation)
+        };
+        !it.calls.iter().filter(|call| is_hit(call)).all(is_made_up_for)
+    })
 }
 
 pub fn no_fault(operations: &[Operation], at_start: &[WatchedCall], region: &str) -> Judgment {
@@ -93,7 +97,7 @@ pub fn no_fault(operations: &[Operation], at_start: &[WatchedCall], region: &str
         (calls(operations).count() as f64 / count, Vec::from_iter(names).join(", "));
     Judgment::new(
         format!(
-            "{each:.1} calls for an operation ({names}); a million operations cost ${price:.2} at AWS"
+            "{each:.1} calls for an operation ({names}); a million like these {count} cost ${price:.2} at AWS"
         ),
         None,
     )
@@ -181,7 +185,12 @@ pub fn slow(operations: &[Operation]) -> Judgment {
 }
 
 pub fn lost_node(operations: &[Operation]) -> Judgment {
-    survives(operations, "Retry a call whose connection breaks, on a new connection.")
+    match survives(operations, "Retry a call whose connection breaks, on a new connection.") {
+        it if it.grade == Grade::Passed && hides_errors(operations) => {
+            Judgment::not_observed(HIDDEN)
+        }
+        it => it,
+    }
 }
 
 pub fn rotation(operations: &[Operation], rotated: usize) -> Judgment {
@@ -302,23 +311,21 @@ pub fn recovery(trials: &[Trial]) -> Option<Judgment> {
             Some("Keep no failed connection or error, and try KMS again soon."),
         ));
     }
+    if let Some(silent) = healed().find(|it| it.has_reached() && !is_served(&it.after)) {
+        return Some(Judgment::not_observed(format!(
+            "after {}, it reported success, but no call of it succeeded",
+            silent.title
+        )));
+    }
     let (ms, title) =
         healed().map(|it| (streak(&it.after)[0].ended_ms - it.ended_ms, &it.title)).max()?;
-    Some(
-        match healed()
-            .flat_map(|it| &it.during)
-            .any(|it| it.is_hit() || !it.succeeded() || !it.calls.is_empty())
-        {
-            true => Judgment::new(
-                format!(
-                    "it works again within {}; the longest wait was after {title}",
-                    seconds(ms)
-                ),
-                None,
-            ),
-            false => Judgment::not_observed("no fault has reached it"),
-        },
-    )
+    Some(match healed().any(Trial::has_reached) {
+        true => Judgment::new(
+            format!("it works again within {}; the longest wait was after {title}", seconds(ms)),
+            None,
+        ),
+        false => Judgment::not_observed("no fault has reached it"),
+    })
 }
 
 #[cfg(test)]

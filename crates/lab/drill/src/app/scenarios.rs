@@ -10,7 +10,7 @@ use keyward_terminal::output::errln;
 use super::AppArgs;
 use super::judge::{self, Grade, Judgment};
 use super::stage::Stage;
-use super::trial::{Operation, STREAK, Trial, calls, keys, streak};
+use super::trial::{Operation, STREAK, Trial, calls, is_hit, is_served, keys, streak};
 use crate::application::Outcome;
 
 /// The operations without a fault.
@@ -133,26 +133,35 @@ impl Run<'_> {
         match scenario {
             Scenario::NoFault => Ok(()),
             Scenario::Throttling => {
-                self.trial(name, &[rule("--error=ThrottlingException")], hits(STREAK), |it| {
-                    judge::retries(it, &usual, true)
-                })
+                self.each_kind_of_call(
+                    name,
+                    &[rule("--error=ThrottlingException")],
+                    hits(STREAK),
+                    |it| judge::retries(it, &usual, true),
+                )
                 .await
             }
             Scenario::Errors => {
-                self.trial(name, &[rule("--error=KMSInternalException")], hits(1), |it| {
-                    judge::retries(it, &usual, false)
-                })
+                self.each_kind_of_call(
+                    name,
+                    &[rule("--error=KMSInternalException")],
+                    hits(1),
+                    |it| judge::retries(it, &usual, false),
+                )
                 .await
             }
             Scenario::Slow => {
-                self.trial(name, &[rule("--delay=500ms")], hits(1), judge::slow).await
+                self.each_kind_of_call(name, &[rule("--delay=500ms")], hits(1), judge::slow).await
             }
-            Scenario::Hang => self.trial(name, &[rule("--hang")], hits(1), judge::hang).await,
-            // The published port sends all calls to the first node that runs.
+            Scenario::Hang => {
+                self.each_kind_of_call(name, &[rule("--hang")], hits(1), judge::hang).await
+            }
+            // The published port sends all calls to the first node that runs. The node dies between two
+            // operations, so a rule stands for the call that it was serving.
             Scenario::LostNode => {
-                self.trial(
+                self.each_kind_of_call(
                     name,
-                    &[format!("dev fault down {first}/1")],
+                    &[rule("--reset --count=1"), format!("dev fault down {first}/1")],
                     has_called,
                     judge::lost_node,
                 )
@@ -219,6 +228,41 @@ impl Run<'_> {
         Ok(self.stage.attempt(0, line).await? | self.stage.attempt(1, line).await?)
     }
 
+    /// A call that fails hides those after it. So until a weakness shows, each operation of KMS that has
+    /// not met the first fault, which is a rule, gets a trial of its own.
+    async fn each_kind_of_call(
+        &mut self,
+        name: String,
+        faults: &[String],
+        is_enough: impl Fn(&[Operation]) -> bool,
+        judge: impl Fn(&[Operation]) -> Judgment,
+    ) -> Result<(), Failure> {
+        self.trial(name.clone(), faults, &is_enough, &judge).await?;
+        let mut left: BTreeSet<_> = calls(&self.usual).map(|call| call.operation.clone()).collect();
+        for call in self
+            .results
+            .trials
+            .last()
+            .into_iter()
+            .flat_map(|it| calls(&it.during))
+            .filter(|call| is_hit(call))
+        {
+            left.remove(&call.operation);
+        }
+        for operation in left {
+            if self.results.checks.last().is_some_and(|(_, it)| it.grade == Grade::Passed) {
+                self.trial(
+                    format!("{name} of {operation}"),
+                    &[format!("{} --operation={operation}", faults[0])],
+                    &is_enough,
+                    &judge,
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn trial(
         &mut self,
         name: String,
@@ -262,7 +306,12 @@ impl Run<'_> {
 
     async fn recover(&mut self, trial: Trial) -> Result<(), Failure> {
         let ended_ms = RealEnv.wall_now_ms();
-        let after = self.stage.operate(STREAK, |all| streak(all).len() >= STREAK).await?;
+        let after = self
+            .stage
+            .operate(STREAK, |all| {
+                streak(all).len() >= STREAK && (is_served(all) || !trial.has_reached())
+            })
+            .await?;
         self.results.trials.push(Trial { ended_ms, after, ..trial });
         Ok(())
     }

@@ -28,9 +28,9 @@ impl Operation {
         self.ended_ms - self.began_ms
     }
 
-    /// Returns whether a rule has selected one of its calls. A call that hangs is not marked yet.
+    /// Returns whether a rule has selected one of its calls.
     pub fn is_hit(&self) -> bool {
-        self.calls.iter().any(|call| call.is_injected || call.ended_ms.is_none())
+        self.calls.iter().any(is_hit)
     }
 
     /// Returns the largest group of calls that have something in common.
@@ -58,6 +58,11 @@ pub struct Trial {
 }
 
 impl Trial {
+    /// Returns whether the application has met the fault.
+    pub fn has_reached(&self) -> bool {
+        self.during.iter().any(|it| !it.succeeded() || !it.calls.is_empty())
+    }
+
     pub fn operations(&self) -> impl Iterator<Item = &Operation> {
         self.before.iter().chain(&self.during).chain(&self.after)
     }
@@ -75,4 +80,14 @@ pub fn keys(operations: &[Operation]) -> BTreeSet<String> {
 /// Returns the successes at the end.
 pub fn streak(operations: &[Operation]) -> &[Operation] {
     &operations[operations.iter().rposition(|it| !it.succeeded()).map_or(0, |at| at + 1)..]
+}
+
+/// Returns whether a rule has selected the call. One that hangs is not marked yet.
+pub fn is_hit(call: &WatchedCall) -> bool {
+    call.is_injected || call.ended_ms.is_none()
+}
+
+/// Returns whether the successes at the end have used KMS.
+pub fn is_served(operations: &[Operation]) -> bool {
+    calls(streak(operations)).any(|call| call.succeeded)
 }

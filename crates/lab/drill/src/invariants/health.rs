@@ -61,7 +61,14 @@ pub(super) fn check_health(history: &DrillHistory, names: &ResourceNames) -> Opt
     let count = history.checks.iter().filter(|check| check.health.is_some()).count();
     let measured = match cause {
         Some(cause) => format!("it did, and named this cause: {cause}"),
-        None => format!("no load failed for that long, in {count} checks"),
+        None => format!(
+            "no load failed for that long, in {count} checks{}",
+            if history.sources.iter().any(|it| it.kind == SourceKind::Program) {
+                "; programs do not count, since they can fail by themselves"
+            } else {
+                ""
+            }
+        ),
     };
     let promised = "it fails once a load has failed for 10 s, and says that the Region serves once a load has been served as long";
     (count > 0).then(|| {
