@@ -133,9 +133,9 @@ impl Key {
 }
 
 fn claim(names: &mut BTreeSet<String>, name: String) -> Result<(), String> {
-    names
-        .replace(name)
-        .map_or(Ok(()), |name| Err(format!("the name {name} is taken: use each one once")))
+    names.replace(name).map_or(Ok(()), |name| {
+        Err(format!("the name {name} is taken, by this file or by `dev up` itself: choose another"))
+    })
 }
 
 fn check_policy(kind: PolicyKind, policy: Option<&String>) -> Result<(), String> {

@@ -103,7 +103,7 @@ impl Undo {
 
     async fn apply(&self, deployment: &Deployment, is_due: fn(&Remedy) -> bool) {
         let all = self.0.lock().clone();
-        for (at, Leftover { region, what, remedy }) in all.into_iter().enumerate().rev() {
+        for (at, Leftover { region, remedy, .. }) in all.into_iter().enumerate().rev() {
             let actions = match remedy {
                 _ if !is_due(&remedy) => continue,
                 Remedy::Unknown => continue,
@@ -120,7 +120,7 @@ impl Undo {
                 let result = deployment.run_action(&region, &action).await;
                 is_undone &= result.succeeded;
                 match result.succeeded {
-                    true => errln!("undone in {region}: {what}"),
+                    true => errln!("undone in {region}, with `{}`", result.command),
                     false => errln!("warning: `{}` failed: {}", result.command, result.output),
                 }
             }

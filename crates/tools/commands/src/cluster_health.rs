@@ -104,7 +104,11 @@ pub fn judge(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verd
         }
     }
     reasons.extend(findings.iter().map(|(text, nodes)| format!("{}: {text}", nodes.join(", "))));
-    reasons.extend(status.fault_rules.iter().map(crate::faults::describe));
+    reasons.extend(
+        status.fault_rules.iter().map(|rule| {
+            format!("{} (`keyward fault clear` ends it)", crate::faults::describe(rule))
+        }),
+    );
     let health = if !has_majority || status.nodes.iter().all(|node| outage(node).is_some()) {
         Health::NotServing
     } else if reasons.is_empty() {
