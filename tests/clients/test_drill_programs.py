@@ -19,7 +19,7 @@ name = "a program that hangs"
 duration = "30s"
 topology = { regions = ["us-east-1"], nodes = 1 }
 key = [{ name = "files", regions = ["us-east-1"] }]
-load = [{ name = "app", region = "us-east-1", key = "files", program = ["%s", "%s"] }]
+load = [{ name = "app", region = "us-east-1", key = "files", program = ["%s", "app.py"], directory = "%s" }]
 promise = [{ name = "no long outage", load = "app", outage_max = "5s" }]
 """
 
@@ -27,7 +27,7 @@ promise = [{ name = "no long outage", load = "app", outage_max = "5s" }]
 def test_an_sdk_reaches_the_drills_region_and_its_silence_is_an_outage(binary, tmp_path):
     program, drill, report = (tmp_path / name for name in ["app.py", "drill.toml", "report"])
     program.write_text(PROGRAM)
-    drill.write_text(DRILL % (sys.executable, program))
+    drill.write_text(DRILL % (sys.executable, tmp_path))
     elsewhere = {"AWS_ENDPOINT_URL_KMS": "http://127.0.0.1:1", "AWS_PROFILE": "absent", "AWS_SESSION_TOKEN": "old"}
     with reserve_ports() as ports:
         port = str(ports.getsockname()[1])
@@ -43,11 +43,14 @@ def test_a_command_that_calls_no_region_fails_the_drill(binary, tmp_path):
     loads = [load.format("app", '["keyward", "key", "random"]'), load.format("idle", '["true"]')]
     with reserve_ports() as ports, reserve_ports() as own:
         port = own.getsockname()[1] + 1
-        serve = json.dumps(["sh", "-c", f"keyward key random && exec {sys.executable} -m http.server -b 127.0.0.1 {port}"])
+        serve = json.dumps(
+            ["sh", "-c", f"{binary} key random && exec {sys.executable} -m http.server -b 127.0.0.1 {port}"]
+        )
         loads.append(load.format("web", serve).replace("repeat = true", f'probe = "http://127.0.0.1:{port}/"'))
         promises = [f'{{ name = "{name} runs", load = "{name}", goodput_min = 0.1 }}' for name in ["app", "web"]]
         (drill := tmp_path / "drill.toml").write_text(
-            DRILL.split("load =")[0].replace("30s", "20s") + f"load = [{', '.join(loads)}]\npromise = [{', '.join(promises)}]"
+            DRILL.split("load =")[0].replace("30s", "20s")
+            + f"load = [{', '.join(loads)}]\npromise = [{', '.join(promises)}]"
         )
         options = [f"--report={tmp_path}", f"--port-base={ports.getsockname()[1]}", "--output=json"]
         result = subprocess.run([binary, "drill", "run", drill, *options], capture_output=True, text=True, check=False)

@@ -214,6 +214,8 @@ pub struct LoadDefinition {
     pub repeat: bool,
     /// The program is a service instead. Each GET of this URL is an operation, judged by its status.
     pub probe: Option<SpannedString>,
+    /// The program's working directory, relative to that of `drill run`. The default is a temporary one.
+    pub directory: Option<SpannedString>,
     /// The protocol of the calls. The default is gRPC.
     pub protocol: Option<Spanned<LoadProtocol>>,
     /// The version of HTTP in AWS's protocol. The default is 1.1.

@@ -92,7 +92,10 @@ impl LoadProgram {
                 .map(|word| (*word).to_owned())
                 .chain(arguments.iter().cloned())
                 .collect(),
-            directory: deployment.work_dir.clone(),
+            directory: definition
+                .directory
+                .as_ref()
+                .map_or_else(|| deployment.work_dir.clone(), |it| it.get_ref().into()),
             variables: variables
                 .chain(deployment.dev.iter().flat_map(|dev| dev.regional_variables()))
                 .collect(),
@@ -101,8 +104,11 @@ impl LoadProgram {
         if definition.probe.is_none() && !definition.repeat {
             let process = launch.command().stdout(Stdio::piped()).spawn();
             let process = process.map_err(|error| {
-Failure::new(format!("cannot start {name}, the program of load {load}: {error}")).next("copy the program to the directory of keyward or to the PATH, or give its full path")
-})?;
+                let fix = "copy the program to the directory of keyward or to the PATH, or give \
+                           its full path";
+                Failure::new(format!("cannot start {name}, the program of load {load}: {error}"))
+                    .next(fix)
+            })?;
             return Ok(Self { source, running: Running::Reporting(process) });
         }
         let probe = definition.probe.as_ref().and_then(|url| url.get_ref().parse().ok());

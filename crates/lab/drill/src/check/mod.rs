@@ -288,6 +288,9 @@ impl DrillChecker<'_> {
         {
             self.error(&load.name, "repeat and probe need a program, and exclude each other", None);
         }
+        if let (Some(directory), None) = (&load.directory, &load.program) {
+            self.error(directory, "directory needs a program", None);
+        }
         match (&load.rate, &load.program) {
             (Some(rate), None) => self.check_rate(rate, RATE_MAX),
             (None, Some(program)) if program.get_ref().is_empty() => {
