@@ -12,6 +12,7 @@ import test_dev
 from botocore.exceptions import ClientError
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_der_public_key
+from root_support import open_site
 from support import ROOT, run, wait_until
 from test_dev import client, stop
 
@@ -126,3 +127,12 @@ def test_another_node_takes_no_material_and_rules_only_with_its_setting(dev):
         assert ("DisabledException" in keyward("key list").stderr) == is_allowed
         stop(server)
         config.write_text(config.read_text().replace("[node]\n", "[node]\nallow_fault_rules = true\n"))
+
+
+def test_a_production_region_refuses_a_link_with_a_development_region(dev):
+    dev.up("--region=ap-south-1")
+    (bundle := dev.directory / "bundle").write_text(dev.keyward("region", "peer-bundle"))
+    (directory := dev.directory / "production").mkdir()
+    with open_site(dev.binary, directory) as site:
+        production = site.machine().initialize()
+        assert "is a development Region" in production.fails(f"region add {bundle}")
