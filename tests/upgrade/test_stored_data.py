@@ -29,6 +29,7 @@ VERSIONS = {
     "bce37ef": 10,
     "0ffb1e5": 11,
     "03f3f68": 12,
+    "a73fa9f": 13,
 }
 NEWEST_VERSION = 14
 LATER_SCHEMA = 100
@@ -99,6 +100,9 @@ def assert_waits_for_finalizing(old, commit):
         status = node("cluster", "upgrade", "status")
         assert (status["RegionVersion"], status["UpgradePending"]) == (VERSIONS[commit], is_pending)
     if not is_pending:
+        return
+    if VERSIONS[commit] == 13:
+        # Version 14 has no command of its own: see test_claims_and_circles_wait_for_finalizing.
         return
     # Each of these needs the next version.
     command = {
@@ -293,3 +297,29 @@ def test_a_data_directory_of_a_later_version_is_rejected(empty, command):
     assert f"has Region version {LATER_SCHEMA}" in result.stderr
     assert "start the newer keyward" in result.stderr
     assert contents(node.directory) == before
+
+
+@pytest.mark.parametrize("commit", ["a73fa9f"])
+def test_claims_and_circles_wait_for_finalizing(old, commit):
+    old.start()
+    issuer, account, action = "claims.invalid", f"--account={ACCOUNT}", "sts:AssumeRoleWithWebIdentity"
+    role, provider = (f"arn:aws:iam::{ACCOUNT}:{name}" for name in ["role/claims", f"oidc-provider/{issuer}"])
+    condition = {"StringEquals": {f"{issuer}:iss": f"https://{issuer}"}}
+    for name, statement in [
+        ("claims", {"Principal": {"Federated": provider}, "Action": action, "Condition": condition}),
+        ("circle", {"Principal": {"AWS": role}, "Action": "sts:AssumeRole"}),
+    ]:
+        (old.directory / name).write_text(
+            json.dumps({"Version": "2012-10-17", "Statement": {"Effect": "Allow"} | statement})
+        )
+    old.eu("oidc-provider", "create", f"https://{issuer}", "--client-id=a", account)
+    old.eu("role", "create", "claims", "--trust=claims", account)
+    simulate = ["policy", "simulate", role, action, f"--issuer=https://{issuer}", "--subject=a", account]
+    trust_itself = ["role", "set-trust", "claims", "circle", account]
+
+    assert not json.loads(old.eu.run(*simulate).stdout)["Allowed"]
+    assert "Circular trust" in old.eu.run(*trust_itself).stderr
+    assert role in old.eu.run("diagnose").stdout
+    assert f"{role} will decide differently" in old.eu.run("cluster", "upgrade", "finalize", "--yes").stderr
+    assert old.eu(*simulate)["Allowed"]
+    old.eu(*trust_itself)
