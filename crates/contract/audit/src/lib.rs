@@ -15,7 +15,8 @@
 //! * `trail.rs` appends records, and `record.rs` has their format. `shorten.rs` limits their size.
 //! * `recovery.rs` repairs the trail after a crash. `retention.rs` compresses and removes old
 //!   segments.
-//! * `page.rs` answers queries in pages. `cloudtrail.rs` turns a record into CloudTrail's events.
+//! * `page.rs` answers queries in pages, and skips segments by their `index.rs`.
+//!   `cloudtrail.rs` turns a record into CloudTrail's events.
 //! * `copy.rs` makes the segments of backups.
 //! * `ring.rs` and `segment.rs` describe the files, and `writer.rs` what happens when a disk fails.
 //!   `docs/decisions/0008-audit-log.md` has the reasons.
@@ -48,6 +49,7 @@ mod files;
 mod fuzz;
 #[cfg(test)]
 mod fuzz_tests;
+mod index;
 mod json;
 mod mapped;
 mod page;

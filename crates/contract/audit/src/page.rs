@@ -6,10 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ReadError;
-use crate::files::FileVersion;
-use crate::json;
-use crate::read::{Filter, Order, TrailEntry, TrailReader, event_time, open_segment, segments};
-use crate::scan::{ScanItem, SegmentScanner};
+use crate::index::may_match;
+use crate::read::{Filter, Order, TrailEntry, TrailReader, segments};
 use crate::trail::TrailInner;
 
 /// A page ends once it has this many bytes. With the largest record, it fits into the 4 MiB that
@@ -78,50 +76,4 @@ pub(crate) fn read_page(
         }
     }
     Ok(page)
-}
-
-/// Returns false if a closed segment has no record in the filter's time range.
-///
-/// Clocks can go back, so the first and the last record say nothing about the others. An index on
-/// disk could be forged. So the node reads a segment, and remembers its times until it changes.
-fn may_match(trail: &TrailInner, filter: &Filter, first: u64, next: u64) -> bool {
-    if filter.since.is_none() && filter.until.is_none() {
-        return true;
-    }
-    let Some([earliest, latest]) = time_range(trail, first, next) else { return true };
-    filter.since.is_none_or(|since| latest >= json::iso_8601_text(since))
-        && filter.until.is_none_or(|until| earliest < json::iso_8601_text(until))
-}
-
-/// The earliest and the latest time in one version of a segment.
-pub(crate) type TimeRange = (FileVersion, [String; 2]);
-
-/// Returns the earliest and the latest time in a segment, unless it is damaged.
-fn time_range(trail: &TrailInner, first: u64, next: u64) -> Option<[String; 2]> {
-    let scanner = open_segment(&*trail.files, &trail.config.dir, first, Some(next)).ok()??;
-    let version = scanner.file().version().ok()?;
-    let known = trail.time_ranges.lock().get(&(first, next)).cloned();
-    if let Some((_, times)) = known.filter(|(known, _)| *known == version) {
-        return Some(times);
-    }
-    let times = scan_times(scanner)?;
-    trail.time_ranges.lock().insert((first, next), (version, times.clone()));
-    Some(times)
-}
-
-fn scan_times(mut scanner: SegmentScanner) -> Option<[String; 2]> {
-    let mut range = None;
-    loop {
-        let time = match scanner.next(false).ok()? {
-            ScanItem::Record(_) => event_time(std::str::from_utf8(scanner.line()).ok()?)?,
-            ScanItem::Damage(_) => return None,
-            ScanItem::End => return range,
-        };
-        let [earliest, latest] = range.get_or_insert_with(|| [time.to_owned(), time.to_owned()]);
-        if time < earliest.as_str() {
-            time.clone_into(earliest);
-        } else if time > latest.as_str() {
-            time.clone_into(latest);
-        }
-    }
 }

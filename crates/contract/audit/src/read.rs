@@ -12,9 +12,9 @@ use keyward_model::Timestamp;
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 
-use crate::budget::SUMMARY_EVENT;
 use crate::error::{Damage, ReadError};
 use crate::files::{Files, SegmentFile};
+use crate::index::wanted_names;
 use crate::json;
 use crate::recorded_token::{RecordedToken, TokenFilter};
 use crate::ring;
@@ -197,17 +197,7 @@ impl CompiledFilter {
         // of the times.
         let text = |time: Option<Timestamp>| time.map(json::iso_8601_text);
         let (since, until) = (text(filter.since), text(filter.until));
-        let key_id = filter.key.as_deref().and_then(|key| key.rsplit(":key/").next());
-        // Each query of a command also looks for summaries.
-        let summary = filter.name.as_deref().filter(|name| *name == SUMMARY_EVENT);
-        let is_unescaped = |text: &&str| {
-            text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/-_.@+=,".contains(&byte))
-        };
-        let texts = [key_id, filter.principal.as_deref(), summary]
-            .into_iter()
-            .flatten()
-            .filter(is_unescaped);
-        let needles = texts.map(|text| Finder::new(text).into_owned()).collect();
+        let needles = wanted_names(&filter).map(|text| Finder::new(text).into_owned()).collect();
         Self { criteria: filter, since, until, needles }
     }
 

@@ -111,7 +111,7 @@ fn archive(inner: &Arc<TrailInner>) -> Result<bool, AuditError> {
     match pending {
         Some(removal) if removal.keep_from <= inner.kept_from() => {
             remove(inner, firsts.filter(|first| *first < removal.keep_from))?;
-            inner.time_ranges.lock().retain(|(first, _), _| *first >= removal.keep_from);
+            inner.indexes.lock().retain(|(first, _), _| *first >= removal.keep_from);
             *inner.removal.lock() = None;
             return Ok(true);
         }

@@ -29,8 +29,8 @@ use crate::chain::BodyHash;
 use crate::config::{SyncMode, TrailConfig};
 use crate::error::AuditError;
 use crate::files::Files;
+use crate::index::SegmentIndex;
 use crate::json::Value;
-use crate::page::TimeRange;
 use crate::record::{RECORD_BYTES_MAX, Record};
 use crate::recovery::{TrailRecovery, recover};
 use crate::retention::{self, PendingRemoval};
@@ -128,8 +128,8 @@ pub(crate) struct TrailInner {
     pub(crate) witnessed: Mutex<Timestamp>,
     /// The sequence number of this run's first record.
     opened_at: u64,
-    /// The times in closed segments, by their ranges of sequence numbers.
-    pub(crate) time_ranges: Mutex<BTreeMap<(u64, u64), TimeRange>>,
+    /// The indexes of closed segments, by their ranges of sequence numbers.
+    pub(crate) indexes: Mutex<BTreeMap<(u64, u64), Arc<SegmentIndex>>>,
     /// Notified when space in the ring is freed.
     freed: Notify,
     health: watch::Sender<Health>,
@@ -218,7 +218,7 @@ impl Trail {
             released: AtomicU64::new(0),
             witnessed: Mutex::new(Timestamp(0)),
             opened_at: head.sequence,
-            time_ranges: Mutex::default(),
+            indexes: Mutex::default(),
             freed: Notify::new(),
             health: watch::Sender::new(Health::Healthy),
             finished: watch::Sender::new(None),

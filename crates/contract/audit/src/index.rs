@@ -1,0 +1,119 @@
+//! What a closed segment contains, so that searches can skip it.
+//!
+//! An index on disk could be forged. So the node reads a segment at its first search, and remembers
+//! the result until the file changes.
+
+use std::sync::Arc;
+
+use memchr::memmem::Finder;
+
+use crate::budget::SUMMARY_EVENT;
+use crate::files::FileVersion;
+use crate::json;
+use crate::read::{Filter, event_time, open_segment};
+use crate::scan::{ScanItem, SegmentScanner};
+use crate::trail::TrailInner;
+
+const ARN_START: &str = "arn:";
+
+/// A Bloom filter of 8 KiB. With 3,000 names, it wrongly has one of a hundred others.
+struct Names([u64; 1024]);
+
+impl Names {
+    fn bits(name: &str) -> [usize; 2] {
+        let hash = crc32fast::hash(without_key_prefix(name).as_bytes()) as usize;
+        [hash >> 16, hash & 0xffff]
+    }
+
+    fn insert(&mut self, name: &str) {
+        Self::bits(name).iter().for_each(|bit| self.0[bit / 64] |= 1 << (bit % 64));
+    }
+
+    fn may_have(&self, name: &str) -> bool {
+        Self::bits(name).iter().all(|bit| self.0[bit / 64] & (1 << (bit % 64)) != 0)
+    }
+}
+
+fn without_key_prefix(name: &str) -> &str {
+    name.rsplit_once(":key/").map_or(name, |(_, id)| id)
+}
+
+/// Returns texts that the line of every matching record has, and the index of its segment too.
+pub(crate) fn wanted_names(filter: &Filter) -> impl Iterator<Item = &str> {
+    let key = filter.key.as_deref().map(without_key_prefix);
+    let principal = filter.principal.as_deref().filter(|it| it.starts_with(ARN_START));
+    // Each query of a command also looks for summaries.
+    let summary = filter.name.as_deref().filter(|name| *name == SUMMARY_EVENT);
+    let is_unescaped = |byte: u8| byte.is_ascii_alphanumeric() || b":/-_.@+=,".contains(&byte);
+    [key, principal, summary].into_iter().flatten().filter(move |it| it.bytes().all(is_unescaped))
+}
+
+pub(crate) struct SegmentIndex {
+    version: FileVersion,
+    /// The earliest and the latest time. Clocks can go back, so any record can have them.
+    times: [String; 2],
+    /// All ARNs and key ids, and the name of summaries.
+    names: Names,
+}
+
+/// Returns false if a closed segment has no matching record.
+pub(crate) fn may_match(trail: &TrailInner, filter: &Filter, first: u64, next: u64) -> bool {
+    if filter.since.is_none() && filter.until.is_none() && wanted_names(filter).next().is_none() {
+        return true;
+    }
+    let Some(index) = index_of(trail, first, next) else { return true };
+    let [earliest, latest] = &index.times;
+    filter.since.is_none_or(|since| *latest >= json::iso_8601_text(since))
+        && filter.until.is_none_or(|until| *earliest < json::iso_8601_text(until))
+        && wanted_names(filter).all(|name| index.names.may_have(name))
+}
+
+/// A damaged segment has no index, so that every search reports it.
+fn index_of(trail: &TrailInner, first: u64, next: u64) -> Option<Arc<SegmentIndex>> {
+    let scanner = open_segment(&*trail.files, &trail.config.dir, first, Some(next)).ok()??;
+    let version = scanner.file().version().ok()?;
+    let known = trail.indexes.lock().get(&(first, next)).cloned();
+    known.filter(|known| known.version == version).or_else(|| {
+        let index = Arc::new(scan(scanner, version)?);
+        trail.indexes.lock().insert((first, next), Arc::clone(&index));
+        Some(index)
+    })
+}
+
+/// Returns the rest of a JSON string, with its escapes.
+fn up_to_quote(text: &str) -> &str {
+    let mut is_escaped = false;
+    let end = text.bytes().position(|byte| {
+        let ends = byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        ends
+    });
+    &text[..end.unwrap_or(text.len())]
+}
+
+fn scan(mut scanner: SegmentScanner, version: FileVersion) -> Option<SegmentIndex> {
+    // Each mark has the quote with which a name begins. `keyId` also ends longer names of members.
+    let marks = [format!(":\"{ARN_START}"), format!(":\"{SUMMARY_EVENT}"), "eyId\":\"".to_owned()];
+    let finders =
+        marks.each_ref().map(|mark| (Finder::new(mark), mark.rfind('"').unwrap_or(0) + 1));
+    let (mut times, mut names) = (None, Names([0; _]));
+    loop {
+        let line = match scanner.next(false).ok()? {
+            ScanItem::Record(_) => std::str::from_utf8(scanner.line()).ok()?,
+            ScanItem::Damage(_) => return None,
+            ScanItem::End => return Some(SegmentIndex { version, times: times?, names }),
+        };
+        for (finder, before) in &finders {
+            finder
+                .find_iter(line.as_bytes())
+                .for_each(|at| names.insert(up_to_quote(&line[at + before..])));
+        }
+        let time = event_time(line)?;
+        let [earliest, latest] = times.get_or_insert_with(|| [time.to_owned(), time.to_owned()]);
+        if time < earliest.as_str() {
+            time.clone_into(earliest);
+        } else if time > latest.as_str() {
+            time.clone_into(latest);
+        }
+    }
+}
