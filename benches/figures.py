@@ -138,6 +138,12 @@ BENCHMARKS = [
     region("costly", "A costly policy", "64 callers of one account run the most costly key policy, on three nodes."),
     region("recording", "Audit trail", "A node with a trail, compared with one without."),
     Benchmark("audit", "Audit records", "The trail without a server.", example("keyward-audit", "record_cost")),
+    Benchmark(
+        "trail",
+        "A compressed trail",
+        "One node, 100 keys and 8 principals. A search finds nothing, and is compared with one that parses all records.",
+        ["make", "bench-trail"],
+    ),
     Benchmark("hsm", "Cryptography", "The software HSM without a server.", example("keyward-hsm", "call_cost")),
     region("roots", "Roots and deletion", "Three nodes with 10,000 keys."),
     region(

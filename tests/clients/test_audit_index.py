@@ -1,0 +1,39 @@
+"""A search that skips segments finds what a complete reading does."""
+
+import json
+import re
+import uuid
+
+from support import REGION, Regions
+from test_access_commands import Person, policy
+
+
+def test_each_way_to_name_a_key_or_a_principal_is_found(binary):
+    with Regions(binary, names=[REGION]) as regions:
+        [config] = regions.data.rglob("keyward.toml")
+        config.write_text(re.sub(r"segment_bytes = \d+", "segment_bytes = 4096", config.read_text()))
+        regions.restart()
+        dev, absent = Person(regions, regions.env[REGION]), str(uuid.uuid4())
+        key, user = dev("key create --alias alias/a"), dev.new_user()
+        trust = policy({"Effect": "Allow", "Principal": {"AWS": user.arn}, "Action": "sts:AssumeRole"})
+        role = dev("role create reader --trust -", stdin=trust)["Arn"]
+        session = dev.aws("sts", user(f"role assume {role}"))
+        for call in [
+            lambda: dev("key encrypt alias/a"),
+            lambda: dev.fails(f"key describe {absent}"),
+            lambda: dev.fails(f"alias create alias/b {absent}"),
+            session.get_caller_identity,
+        ]:
+            call()
+            for _ in range(6):
+                dev("key random")
+        assert len(list(config.parent.glob("data/audit/audit-*"))) > 8
+        for options, events in 2 * [
+            (f"--key-id {key['KeyId']}", ["CreateKey", "CreateAlias", "Encrypt"]),
+            (f"--key-id {key['Arn']} --newest", ["Encrypt", "CreateAlias", "CreateKey"]),
+            (f"--key-id {absent}", ["DescribeKey", "CreateAlias"]),
+            (f"--principal {role}", ["GetCallerIdentity"]),
+            (f"--principal {user.arn}", ["AssumeRole", "GetCallerIdentity"]),
+        ]:
+            lines = dev.run(f"audit query --output json {options}").stdout.splitlines()
+            assert list(dict.fromkeys(json.loads(line)["eventName"] for line in lines)) == events, options
