@@ -29,7 +29,7 @@ def fit(binary, tmp_path):
 def test_every_form_has_the_same_calls_and_they_count_once(fit, tmp_path):
     events = [*calls([3, 7]), event(0, eventSource="s3.amazonaws.com", resources="odd")][::-1]
     lookup = json.dumps(
-        {"Events": [{"CloudTrailEvent": json.dumps(one)} for one in events], "NextToken": "x"}, indent=4
+        {"Events": [{"CloudTrailEvent": json.dumps(one)} for one in events], "NextToken": None}, indent=4
     )
     table = "User name,Event time,Event source,Event name,AWS region,Request ID\r\n" + "".join(
         "pod,{eventTime},{eventSource},{eventName},{awsRegion},{requestID}\r\n".format(**one) for one in events
@@ -129,3 +129,20 @@ def test_a_bad_file_is_named_and_nothing_passes(fit, tmp_path):
         )
     assert "no call of KMS" in fit([], status=1)
     assert "q.toml: line 1" in fit(calls([1]), quotas=EACH + "per_second = 0", status=1)
+
+
+def test_what_is_in_doubt_does_not_pass_in_silence(fit, tmp_path):
+    page = {"Events": [{"CloudTrailEvent": json.dumps(event(0))}]}
+    (tmp_path / "first").write_text(json.dumps(page | {"NextToken": "x"}))
+    (tmp_path / "last").write_text(json.dumps(page))
+    assert fit("first", status=1)["Verdict"] == "Unknown" and fit("first", "last")["Verdict"] == "Fits"
+    log = [
+        event(0, requestParameters={"encryptionAlgorithm": "RSAES_OAEP_SHA_256"}),
+        event(0, requestParameters=None, errorCode="ThrottlingException"),
+        {"eventType": "AwsCloudTrailInsight", "insightDetails": {}},
+    ]
+    typo = "[[quota]]\nscope = 'account'\nholder = '111122223334'\nper_second = 1"
+    report = fit(log, "--quotas=aws-us-east-1", "--take-over=us-east-1=us-wset-1", quotas=typo)
+    assert [(one["Covers"], one["Peak"]) for one in report["Quotas"]] == [("rsa-crypto", 2)]
+    assert "us-wset-1" in report["Notes"][0] and "111122223334" in report["Notes"][1]
+    assert "among the logs" in fit(log, "--save=log.json", status=2)

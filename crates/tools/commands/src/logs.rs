@@ -34,8 +34,13 @@ fn parse_scale(text: &str) -> Result<f64, &'static str> {
 }
 
 impl LogArgs {
-    pub fn read(&self, paths: &[PathBuf]) -> Result<Log, Failure> {
+    /// Fails if one of the `reports` would replace a log.
+    pub fn read(&self, paths: &[PathBuf], reports: &[PathBuf]) -> Result<Log, Failure> {
         let files = LogFiles::find(paths).map_err(Failure::from_error)?;
+        if let Some(report) = reports.iter().find(|it| files.contains(it)) {
+            return Err(Failure::usage(format!("{} is among the logs", report.display()))
+                .next("save the report elsewhere"));
+        }
         let [since, until] = [self.since, self.until].map(|time| time.map(|it| it.0 / 1000));
         let selection = Selection { since, until, region: self.log_region.clone() };
         files

@@ -37,7 +37,7 @@ pub struct FitArgs {
     #[command(flatten)]
     selection: LogArgs,
     /// Assume that a Region fails, and another one gets its calls. Can be given several times
-    #[arg(long, value_name = "LOST=OTHER", value_parser = parse_take_over)]
+    #[arg(long, value_name = "LOST=OTHER", value_parser = parse_take_over, conflicts_with = "log_region")]
     take_over: Vec<(String, String)>,
     /// Assume that applications use each data key for this long, such as 5m
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
@@ -112,7 +112,7 @@ impl FitArgs {
             }
         }
         let quotas = self.quotas(connect).await?;
-        let log = self.selection.read(&self.logs)?;
+        let log = self.selection.read(&self.logs, &self.save)?;
         let what_if = WhatIf {
             scale: self.selection.scale,
             take_overs: self.take_over,

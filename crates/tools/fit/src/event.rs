@@ -47,8 +47,8 @@ pub(crate) struct Event<'a> {
     /// In the output of `lookup-events`: the event itself, as text.
     #[serde(rename = "CloudTrailEvent")]
     pub wrapped: Member<'a>,
-    /// Marks what belongs to a log, but is no event.
-    #[serde(rename = "digestEndTime", alias = "keywardAuditSegment")]
+    /// Marks what belongs to a log, but is no call.
+    #[serde(rename = "digestEndTime", alias = "keywardAuditSegment", alias = "insightDetails")]
     pub bookkeeping: Option<IgnoredAny>,
 }
 

@@ -14,8 +14,8 @@ use keyward_input::{Input, Kind};
 use crate::log::{Log, Selection};
 use crate::{FitError, json, table};
 
-/// The files that are read in a directory, besides those without an extension.
-const EXTENSIONS: [&str; 7] = ["json", "jsonl", "ndjson", "csv", "gz", "log", "txt"];
+/// The files that are read in a directory, besides those without an extension, or with a number as one.
+const EXTENSIONS: [&str; 8] = ["tsv", "json", "jsonl", "ndjson", "csv", "gz", "log", "txt"];
 /// How many times its size a compressed file may grow. Real logs stay below 50.
 const EXPANSION_MAX: u64 = 500;
 
@@ -45,9 +45,10 @@ impl LogFiles {
                 let entry = entry.map_err(error)?;
                 let (path, is_hidden) =
                     (entry.path(), entry.file_name().as_encoded_bytes().starts_with(b"."));
-                let is_log = path
-                    .extension()
-                    .is_none_or(|it| EXTENSIONS.iter().any(|known| it.eq_ignore_ascii_case(known)));
+                let is_log = path.extension().is_none_or(|it| {
+                    it.as_encoded_bytes().iter().all(u8::is_ascii_digit)
+                        || EXTENSIONS.iter().any(|known| it.eq_ignore_ascii_case(known))
+                });
                 match !is_hidden && (path.is_dir() || is_log && path.is_file()) {
                     true => left.push(path),
                     false => found.others += 1,
@@ -56,6 +57,14 @@ impl LogFiles {
         }
         found.logs.sort();
         Ok(found)
+    }
+
+    /// Returns whether a file is one of the logs.
+    #[must_use]
+    pub fn contains(&self, path: &Path) -> bool {
+        path.canonicalize().is_ok_and(|path| {
+            self.logs.iter().any(|(log, _)| log.canonicalize().is_ok_and(|it| it == path))
+        })
     }
 
     /// Returns the size of the files.

@@ -138,20 +138,24 @@ impl Stream<'_> {
 
     fn outer(&mut self, log: &mut Log) -> io::Result<()> {
         self.at += 1;
+        let (mut name, mut is_page, mut has_next) = (String::new(), false, false);
         while self.peek()? != Some(b'}') {
-            let mut has_events = false;
             self.take(|bytes| {
-                let (name, length) = parse::<Text<'_>>(bytes)?;
-                has_events = OUTER_MEMBERS[..2].contains(&&*name.0);
+                let length;
+                (name, length) = parse(bytes)?;
                 Ok(length)
             })?;
-            match (has_events, self.peek()?) {
+            let first = self.peek()?;
+            is_page |= name == "Events";
+            has_next |= name == "NextToken" && first == Some(b'"');
+            match (OUTER_MEMBERS[..2].contains(&&*name), first) {
                 (true, Some(b'[')) => self.array(log)?,
                 (true, _) => return Err(self.error("the events are no array")),
                 (false, _) => self.take(|bytes| Ok(parse::<IgnoredAny>(bytes)?.1))?,
             }
         }
         self.at += 1;
+        log.has_last_page = log.has_last_page.max(is_page.then_some(!has_next));
         Ok(())
     }
 

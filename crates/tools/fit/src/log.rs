@@ -79,6 +79,8 @@ pub struct Log {
     /// Whether calls were left out that would have counted.
     pub(crate) lacks_calls: bool,
     pub(crate) has_whole_seconds: bool,
+    /// Whether a page of `lookup-events` was the last one. `None` without such pages.
+    pub(crate) has_last_page: Option<bool>,
     selection: Selection,
     source_by_hash: BTreeMap<u64, u32>,
 }
@@ -111,7 +113,7 @@ impl Log {
     pub(crate) fn add(&mut self, event: &Event<'_>) -> Result<(), &'static str> {
         let name = text(&event.event_name);
         let reason = match text(&event.event_source) {
-            None if event.bookkeeping.is_some() => "digests and headers",
+            None if event.bookkeeping.is_some() => "digests, Insights and headers",
             None => return Err("this is no CloudTrail event: it has no eventSource"),
             Some(source) if source != KMS && name != Some(SUMMARY_EVENT) => {
                 "events of other services"
@@ -236,8 +238,25 @@ impl Log {
         Ok(index)
     }
 
+    /// A throttled call has no parameters in CloudTrail. The caller's other calls show its kind of key.
+    fn improve_guesses(&mut self) {
+        let mut known = BTreeMap::new();
+        for it in self.sources.iter().filter(|it| !it.is_pool_guessed) {
+            let pool = known.entry((it.principal.clone(), it.operation)).or_insert(it.pool);
+            *pool = it.pool.max(*pool);
+        }
+        for it in self.sources.iter_mut().filter(|it| it.is_pool_guessed) {
+            it.pool = known.get(&(it.principal.clone(), it.operation)).copied().unwrap_or(it.pool);
+        }
+    }
+
     /// Sorts the calls. Of duplicates, the one that says most stays.
     pub(crate) fn finish(&mut self) {
+        self.improve_guesses();
+        if self.has_last_page == Some(false) {
+            self.skip("further pages of lookup-events, which NextToken names", 1);
+            self.lacks_calls = true;
+        }
         let (calls, sources) = (&mut self.calls, &self.sources);
         let vagueness = |call: &Call| (!sources[call.source as usize].has_arn, call.millisecond);
         calls.sort_unstable_by(|a, b| {

@@ -1,6 +1,6 @@
 //! The quotas that a log is compared with.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use keyward_input::{Input, InputError, Kind};
@@ -8,7 +8,7 @@ use keyward_quota::{Covers, Limit, Profile, Quota, QuotaName, Scope, Window};
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::FitError;
+use crate::{FitError, Log};
 
 /// Limits by the kind of scope, its holder, and what they cover. The holder is a text, because logs
 /// name callers that Keyward could not have.
@@ -76,6 +76,20 @@ impl Quotas {
             );
         }
         Ok(())
+    }
+
+    /// Returns the quotas whose holder has no call in the log.
+    pub(crate) fn unused(&self, log: &Log) -> Vec<String> {
+        let names: BTreeSet<_> = log
+            .sources
+            .iter()
+            .flat_map(|it| [&it.account, &it.principal].into_iter().chain(&it.key_store))
+            .collect();
+        let unused = self
+            .added
+            .iter()
+            .filter(|it| it.name.scope.holder().is_some_and(|holder| !names.contains(&holder)));
+        unused.map(|it| it.name.to_string()).collect()
     }
 
     pub(crate) fn in_region(&self, region: &str) -> Result<Limits, FitError> {

@@ -193,7 +193,14 @@ fn suggestions(traffic: &Traffic<'_>) -> Vec<Suggestion> {
 }
 
 /// Says what the log cannot show.
-fn notes(Traffic { log, what_if, .. }: &Traffic<'_>, limiter: &Limiter<'_>) -> Vec<String> {
+fn notes(
+    Traffic { log, what_if, .. }: &Traffic<'_>,
+    limiter: &Limiter<'_>,
+    unused: &[String],
+) -> Vec<String> {
+    let idle = what_if.take_overs.iter().map(|(_, other)| other.as_str());
+    let idle: Vec<_> =
+        idle.filter(|other| log.sources.iter().all(|it| it.region != *other)).collect();
     let count = |is: fn(&Source) -> bool| {
         log.calls.iter().filter(|call| is(&log.sources[call.source as usize])).count()
     };
@@ -208,9 +215,11 @@ fn notes(Traffic { log, what_if, .. }: &Traffic<'_>, limiter: &Limiter<'_>) -> V
     let is_above =
         limiter.buckets.iter().any(|it| it.refusals.is_empty() && it.demand.calls > it.limit.limit);
     [
+        (!idle.is_empty(), format!("The logs have no call in {}, so it counts as idle before it takes over. Check its name.", idle.join(", "))),
+        (!unused.is_empty(), format!("{} quotas name a holder without a call, such as {}.", unused.len(), unused[..unused.len().min(3)].join("; "))),
         (is_above, "A peak is above a limit that throttles nothing: its burst, or another quota, absorbs it. AWS publishes no bursts, and may throttle there.".to_owned()),
         (log.has_whole_seconds, "The log has whole seconds, so calls were spread evenly over them. Bursts within a second can be throttled sooner.".to_owned()),
-        (guessed > 0, format!("{guessed} calls lack their parameters. Their keys count as symmetric, or for signatures and key pairs as RSA, and no cache saves them.")),
+        (guessed > 0, format!("{guessed} calls lack their parameters. They count like their principal's other calls, or else as symmetric, with RSA for signatures and key pairs. No cache saves them.")),
         (throttled > 0, format!("{throttled} calls were throttled when they were logged. They count, and so do their retries.")),
         (free > 0, format!("No quota applies to {free} calls.")),
         (limiter.throttled > 0, "Retries of the throttled calls would add to the traffic.".to_owned()),
@@ -298,7 +307,7 @@ impl FitReport {
                 .map(|(reason, count)| Skipped { reason, count: *count })
                 .collect(),
             unreadable: log.unreadable.clone(),
-            notes: notes(&traffic, &limiter),
+            notes: notes(&traffic, &limiter, &quotas.unused(log)),
             plots: page::plots(&limiter, &order, log.seconds()),
         })
     }

@@ -39,8 +39,8 @@ pub(crate) fn read(log: &mut Log, input: &mut dyn BufRead) -> io::Result<()> {
     while reader.read_byte_record(&mut row)? {
         let error = |why| {
             io::Error::other(format!(
-                "line {}: {why}",
-                row.position().map_or(0, csv::Position::line)
+                "row {}: {why}",
+                row.position().map_or(0, |it| it.record() + 1)
             ))
         };
         if reader.get_ref().limit() == 0 {

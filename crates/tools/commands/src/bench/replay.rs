@@ -56,7 +56,7 @@ fn check(log: &Log) -> Result<(), Failure> {
 }
 
 pub fn read(command: &BenchCommand, sizes: &Sizes, context: &Context) -> Result<Outline, Failure> {
-    let log = command.selection.read(&command.logs)?;
+    let log = command.selection.read(&command.logs, &command.save)?;
     check(&log)?;
     let [began, ended] = [log.seconds().start, log.seconds().end].map(Duration::from_secs);
     let mut outline = Outline { duration: ended - began, ..Outline::default() };
