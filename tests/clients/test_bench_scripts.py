@@ -33,7 +33,7 @@ def test_a_workload_has_its_principals_and_contexts(dev, tmp_path, protocol):
         for one in records
         if one["requestParameters"].get("encryptionContext") == {"table": protocol}
     }
-    assert users == {f"keyward-bench-{number}" for number in [1, 2, 3]}
+    assert {name[-2:] for name in users} == {"-1", "-2", "-3"} and "keyward-bench" not in dev.run("user list").stdout
     file.write_text(example.replace("keys = 2", "keys = 0"))
     assert "line 5" in dev.fails(f"bench --workload {file}", status=1)
 

@@ -159,7 +159,7 @@ async fn measure(
         None => vec![prepare_target(command, &settings, caller, operator, stop, resources).await?],
     };
     let date = rfc3339();
-    let outlined = outline.as_ref().map(script::Outline::describe);
+    let outlined = outline.as_ref().map(|it| it.describe(resources));
     let load_result = match outline {
         Some(outline) => {
             warnings.extend(outline.warnings);

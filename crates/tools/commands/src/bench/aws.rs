@@ -27,6 +27,9 @@ pub fn config(command: &BenchCommand, connect: &ConnectArgs) -> Result<AwsConfig
                     gRPC, add --observe";
         reject_options(&OPERATOR_OPTIONS, "with --protocol aws alone", next)?;
     }
+    if command.endpoint_url.is_empty() {
+        reject_options(&["--profile"], "on the URL of --protocol aws", "add --endpoint-url")?;
+    }
     let endpoints = endpoints(command)?;
     let has_tls = endpoints.iter().any(Endpoint::has_tls);
     if !has_tls && !command.observes() {

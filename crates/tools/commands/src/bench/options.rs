@@ -14,6 +14,7 @@ use keyward_model::{KeySpec, KeyUsage};
 use keyward_terminal::{Failure, has_option};
 
 use super::script::Outline;
+use crate::keys::{context_map, parse_pair};
 use crate::logs::LogArgs;
 
 pub const KEYS_MAX: usize = 10_000_000;
@@ -98,10 +99,6 @@ fn specs_for(usage: KeyUsage) -> impl TypedValueParser<Value = KeySpec> {
     let specs = KeySpec::ALL.iter().filter(|spec| !spec.algorithms(usage).is_empty());
     PossibleValuesParser::new(specs.map(|spec| spec.name()))
         .map(|name| KeySpec::named(&name).expect("a possible value"))
-}
-
-fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("use NAME=VALUE")
 }
 
 /// The distribution of arrivals at a given rate.
@@ -337,8 +334,7 @@ impl BenchCommand {
         };
         plan.check().map_err(invalid)?;
         self.check_options(&mix)?;
-        let (context, mut thresholds) =
-            (self.context.iter().cloned().collect(), self.require.clone());
+        let (context, mut thresholds) = (context_map(self.context.clone())?, self.require.clone());
         let outline = match &self.workload {
             Some(file) => Some(super::workload::read(file, spacing, self.seed)?),
             None if self.logs.is_empty() => None,

@@ -9,9 +9,11 @@ use keyward_load::{Attempts, Call, ClientConnection, DESCRIPTION, Key, Keys, Rep
 use keyward_model::{KeySpec, KeyUsage};
 use keyward_proto::v1;
 use keyward_terminal::{Failure, pem};
+use serde_json::Value;
 
 use super::caller::Caller;
 use super::progress::TaskProgress;
+use crate::access::{Request, items, text};
 
 /// The number of keys that are created or deleted concurrently.
 const CONCURRENT_CALLS: usize = 32;
@@ -27,6 +29,8 @@ pub struct BenchResources<'a> {
     principals: Vec<String>,
     /// Ids of their access keys.
     access_keys: Vec<String>,
+    /// Set for stand-ins: a part of their names that no other bench has. They are deleted at the end.
+    pub run_id: Option<String>,
 }
 
 /// Makes calls concurrently, and passes their replies to `record`. After a failure, starts no more
@@ -57,7 +61,21 @@ pub fn fail_if_stopped(stop: &StopSignal) -> Result<(), Failure> {
 impl<'a> BenchResources<'a> {
     pub fn new(caller: &'a Caller) -> Result<Self, Failure> {
         let own = caller.connect(CONCURRENT_CALLS, false)?;
-        Ok(Self { caller, own, keys: Vec::new(), principals: Vec::new(), access_keys: Vec::new() })
+        Ok(Self {
+            caller,
+            own,
+            keys: Vec::new(),
+            principals: Vec::new(),
+            access_keys: Vec::new(),
+            run_id: None,
+        })
+    }
+
+    pub fn principal_name(&self, number: usize) -> String {
+        match &self.run_id {
+            Some(id) => format!("user/keyward-bench-{id}-{number}"),
+            None => format!("user/keyward-bench-{number}"),
+        }
     }
 
     /// Creates `count` keys of each kind.
@@ -102,7 +120,7 @@ impl<'a> BenchResources<'a> {
         let mut callers = Vec::with_capacity(count);
         for number in 1..=count {
             fail_if_stopped(stop)?;
-            let arn = format!("arn:aws:iam::{account}:user/keyward-bench-{number}");
+            let arn = format!("arn:aws:iam::{account}:{}", self.principal_name(number));
             let (key, request) =
                 keyward_authority::signing_request().map_err(Failure::from_error)?;
             // Recorded first, so that a principal is disabled even if its creation fails halfway.
@@ -150,7 +168,14 @@ impl<'a> BenchResources<'a> {
         let mut result = Ok(());
         if let Some(operator) = operator {
             result = delete_access_keys(operator, self.access_keys).await;
-            result = disable(operator, self.principals).await.and(result);
+            result = disable(operator, self.principals.clone()).await.and(result);
+            for arn in self.principals.iter().filter(|_| self.run_id.is_some()) {
+                result = result.and(
+                    delete_user(operator, arn)
+                        .await
+                        .map_err(|it| it.about(format!("cannot delete {arn}"))),
+                );
+            }
         }
         if !keep_keys && !self.keys.is_empty() {
             // The earlier connection was idle during the load, and its node may be gone.
@@ -197,6 +222,30 @@ async fn issue_certificate(
         .operator(Retry::IfUnsent, issue, |mut c, r| async move { c.issue_certificate(r).await })
         .await?;
     Ok(issued.certificate)
+}
+
+pub async fn call_action(operator: &Client, request: Request) -> Result<Value, Failure> {
+    let (action, parameters) = request.into_parts();
+    serde_json::from_str(&Box::pin(operator.call_action(&action, parameters)).await?)
+        .map_err(Failure::from_error)
+}
+
+async fn delete_user(operator: &Client, arn: &str) -> Result<(), Failure> {
+    let request = |action| {
+        Request::new(action)
+            .optional("Account", arn.split(':').nth(4))
+            .optional("UserName", arn.rsplit('/').next())
+    };
+    for policy in items(
+        &call_action(operator, request("ListAttachedUserPolicies")).await?["AttachedPolicies"],
+    ) {
+        call_action(
+            operator,
+            request("DetachUserPolicy").with("PolicyArn", text(&policy["PolicyArn"])),
+        )
+        .await?;
+    }
+    call_action(operator, request("DeleteUser")).await.map(drop)
 }
 
 async fn delete_access_keys(operator: &Client, ids: Vec<String>) -> Result<(), Failure> {

@@ -16,8 +16,9 @@ use keyward_terminal::Failure;
 use super::caller::{Caller, open_connections};
 use super::options::PRINCIPALS_MAX;
 use super::progress::TaskProgress;
-use super::resources::{BenchResources, fail_if_stopped};
+use super::resources::{BenchResources, call_action, fail_if_stopped};
 use super::{keys, try_each_operation};
+use crate::access::Request;
 
 /// The start of each call is in memory.
 pub const CALLS_MAX: usize = 20_000_000;
@@ -73,13 +74,13 @@ impl Outline {
     }
 
     /// Describes the load, and whom each principal stands for.
-    pub fn describe(&self) -> Vec<(String, String)> {
+    pub fn describe(&self, resources: &BenchResources<'_>) -> Vec<(String, String)> {
         let keys: usize = self.key_sets.iter().map(|(kinds, count)| kinds.len() * count).sum();
         let counts =
             [("Calls", self.calls.len()), ("Keys", keys), ("Principals", self.principals.len())];
         let names = (1..)
             .zip(&self.principals)
-            .map(|(number, name)| (format!("user/keyward-bench-{number}"), name.clone()));
+            .map(|(number, name)| (resources.principal_name(number), name.clone()));
         counts
             .into_iter()
             .map(|(name, count)| (name.to_owned(), count.to_string()))
@@ -96,6 +97,15 @@ impl Outline {
         resources: &mut BenchResources<'_>,
         stop: &StopSignal,
     ) -> Result<Vec<Arc<Target>>, Failure> {
+        if !call_action(operator, Request::new("ListApprovals")).await?["Rule"].is_null() {
+            return Err(Failure::usage(
+                "under the two-person rule, the bench cannot create its principals",
+            )
+            .next("use a Region without the rule, or a single load with --key-id"));
+        }
+        let mut id = [0; 4];
+        RealEnv.entropy().fill(&mut id);
+        resources.run_id = Some(hex::encode(id));
         let mut key_sets = Vec::new();
         for (kinds, count) in &self.key_sets {
             key_sets.push(resources.create_keys(kinds, *count, stop).await?);
