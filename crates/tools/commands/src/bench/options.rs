@@ -29,7 +29,11 @@ const SEARCH_START_RATE: f64 = 500.0;
 
 const AWS_HEADING: &str = "With --protocol aws";
 /// The options that describe a load, and so have no meaning in a comparison.
-const LOAD_OPTIONS: [&str; 27] = [
+const LOAD_OPTIONS: [&str; 31] = [
+    "scale",
+    "since",
+    "until",
+    "log_region",
     "logs",
     "workload",
     "context",
