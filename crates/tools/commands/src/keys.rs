@@ -581,6 +581,12 @@ pub async fn key(
         }
         _ => connect.client()?,
     };
+    if let KeyCommand::Enable { all_regions: true, .. }
+    | KeyCommand::Disable { all_regions: true, .. } = command
+    {
+        // A session must be refused before any call.
+        connect.config()?;
+    }
     by_alias::resolve(client, format, command.managed_key()).await?;
     match command {
         KeyCommand::Enable { key_id, all_regions: true } => {
