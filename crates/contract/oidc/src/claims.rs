@@ -45,7 +45,7 @@ pub struct Claims {
     pub source_identity: Option<String>,
     /// The ARNs of the only roles that the token is for, if the issuer restricts it.
     pub roles: Option<Vec<String>>,
-    /// The values of all claims as texts, with any characters. Only the token's size limits them.
+    /// The values of all claims but the tags, with any characters. Only the token's size limits them.
     pub all: BTreeMap<String, Vec<String>>,
 }
 
@@ -99,7 +99,7 @@ fn all(payload: &Object) -> BTreeMap<String, Vec<String>> {
         .map(|(name, value)| (name.as_str(), value))
         .chain(nested.map(|it| ("google/organization_number", it)));
     claims
-        .filter(|(_, value)| !value.is_null())
+        .filter(|(name, value)| !value.is_null() && !name.starts_with(TAGS))
         .map(|(name, value)| (name.to_owned(), one_or_many(Some(value)).iter().map(text).collect()))
         .collect()
 }
