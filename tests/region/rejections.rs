@@ -110,10 +110,15 @@ async fn key_states_aliases_tags_and_pagination_behave_as_documented() {
     expect_error(&["alias", "create", "alias/a", &key], "AlreadyExistsException");
     expect_error(&["alias", "create", "a", &key], "ValidationException");
     expect_error(&["alias", "create", "alias/aws/x", &key], "InvalidAliasNameException");
-    expect_error(&["alias", "create", "alias/b", "alias/a"], "NotFoundException");
+    // The commands would look the alias up first.
+    let request =
+        v1::CreateAliasRequest { alias_name: "alias/b".into(), target_key_id: "alias/a".into() };
+    let created =
+        client.key(Retry::IfUnsent, request, |mut c, r| async move { c.create_alias(r).await });
+    assert_eq!(code(created.await), "NotFoundException");
+    assert_eq!(code(set_enabled(&client, "alias/a", true).await), "NotFoundException");
     expect_error(&["alias", "update", "alias/nobody", &key], "NotFoundException");
     expect_error(&["alias", "delete", "alias/nobody"], "NotFoundException");
-    expect_error(&["key", "enable", "alias/a"], "NotFoundException");
     expect_error(&["key", "schedule-deletion", &key, "--days", "6"], "ValidationException");
     expect_error(&["key", "cancel-deletion", &key], "KMSInvalidStateException");
     expect_error(&["key", "enable-rotation", &key, "--days", "89"], "ValidationException");
