@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, USER_AGENT};
+use http::header::{AUTHORIZATION, CACHE_CONTROL, USER_AGENT};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, Method, Request, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use keyward_audit::{ConnectionInfo, Value};
@@ -231,6 +231,10 @@ impl Client {
             true => native::response(&self.services, protocol, result, request_id),
             false => protocol.response(head.headers, result, request_id, kms.node().wall_now()),
         };
+        if head.method == Method::GET {
+            // A cache could keep the credentials in this response.
+            response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        }
         if tells_needs && let Some(Ok(needs)) = kms.cluster.needs_header().map(|it| it.parse()) {
             response.headers_mut().insert(&NEEDS, needs);
         }

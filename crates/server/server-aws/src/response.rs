@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use http::header::{CACHE_CONTROL, CONTENT_TYPE, DATE};
+use http::header::{CONTENT_TYPE, DATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
 use keyward_api::{AwsError, AwsService, aws_error};
@@ -66,10 +66,6 @@ impl Protocol {
         *response.status_mut() = status;
         headers.clear();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-        if self != Self::Json {
-            // A cache could keep the credentials in the response to a GET.
-            headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        }
         if let Ok(request_id) = HeaderValue::from_str(request_id) {
             headers.insert(X_AMZN_REQUEST_ID, request_id);
         }
