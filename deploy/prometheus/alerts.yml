@@ -553,7 +553,7 @@ groups:
           summary: "A request waits for a second person in {{ $labels.kms_region }}"
           description: >-
             `keyward approval list` shows it. Approve it or deny it.
-          manual: govern/approvals.md#ask-approve-repeat
+          manual: govern/approvals.md
 
       - alert: KeywardPendingDeletionKeyUsed
         expr: sum by (kms_region) (increase(keyward_pending_deletion_uses_total[15m])) > 0
