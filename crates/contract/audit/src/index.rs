@@ -35,7 +35,8 @@ impl Names {
 }
 
 fn without_key_prefix(name: &str) -> &str {
-    name.rsplit_once(":key/").map_or(name, |(_, id)| id)
+    let mut slashes = memchr::memrchr_iter(b'/', name.as_bytes());
+    slashes.find(|at| name[..*at].ends_with(":key")).map_or(name, |at| &name[at + 1..])
 }
 
 /// Returns texts that the line of every matching record has, and the index of its segment too.
@@ -82,12 +83,8 @@ fn index_of(trail: &TrailInner, first: u64, next: u64) -> Option<Arc<SegmentInde
 
 /// Returns the rest of a JSON string, with its escapes.
 fn up_to_quote(text: &str) -> &str {
-    let mut is_escaped = false;
-    let end = text.bytes().position(|byte| {
-        let ends = byte == b'"' && !is_escaped;
-        is_escaped = byte == b'\\' && !is_escaped;
-        ends
-    });
+    let backslashes = |at: usize| text[..at].bytes().rev().take_while(|it| *it == b'\\').count();
+    let end = memchr::memchr_iter(b'"', text.as_bytes()).find(|at| backslashes(*at) % 2 == 0);
     &text[..end.unwrap_or(text.len())]
 }
 

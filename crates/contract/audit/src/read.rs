@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use keyward_model::Timestamp;
 use memchr::memmem::Finder;
@@ -307,7 +307,9 @@ pub(crate) fn time_of(line: &[u8]) -> Option<String> {
 #[must_use]
 pub fn event_time(line: &str) -> Option<&str> {
     // A caller's text cannot contain this pattern, because its quotes are escaped.
-    Some(line.split_once("},\"eventTime\":\"")?.1.split_once('"')?.0)
+    static BEFORE: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("},\"eventTime\":\""));
+    let start = BEFORE.find(line.as_bytes())? + BEFORE.needle().len();
+    Some(line[start..].split_once('"')?.0)
 }
 
 pub(crate) fn list(files: &dyn Files, dir: &Path) -> Result<Vec<u64>, ReadError> {

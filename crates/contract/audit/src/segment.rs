@@ -398,8 +398,11 @@ impl LineReader {
         self.buffer.copy_within(self.buffered.clone(), 0);
         self.buffered = 0..self.buffered.len();
         self.line = 0..0;
-        if self.buffer.len() < self.buffered.end + READ_BYTES {
-            self.buffer.resize(self.buffered.end + READ_BYTES, 0);
+        if self.buffer.len() < self.buffered.end + READ_BYTES / 2 {
+            // Without optimisation, `resize` writes byte by byte.
+            let mut larger = vec![0; self.buffered.end + READ_BYTES];
+            larger[self.buffered.clone()].copy_from_slice(&self.buffer[self.buffered.clone()]);
+            self.buffer = larger;
         }
         let at = self.offset + self.buffered.end as u64;
         let read = self.file.read_at(at, &mut self.buffer[self.buffered.end..])?;
