@@ -5,17 +5,14 @@
 //! at seed 0, and a bug that random faults rarely find has a scene.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_env::sabotage::{Bug, select};
-use parking_lot::Mutex;
 
 use crate::cli::replay;
 use crate::regions::RegionsScene;
 use crate::{Options, Scene, run, shrink};
 
-const THREADS: usize = 2;
 /// How many seeds are tried. The search stops at the first hit. It misses a bug that one seed in
 /// ten finds less than once in 30,000 times.
 const SEEDS_MAX: u64 = 100;
@@ -249,31 +246,16 @@ const NOT_FOUND: &[(Bug, &str)] = &[
 /// Returns the lowest seed that found the bug. If none did, returns the violations of other
 /// invariants.
 fn find(case: &Case) -> Result<u64, String> {
-    let next = AtomicU64::new(0);
-    let (found, other) = (AtomicU64::new(u64::MAX), Mutex::new(String::new()));
-    std::thread::scope(|scope| {
-        for _ in 0..THREADS {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= SEEDS_MAX || found.load(Ordering::Relaxed) != u64::MAX {
-                        return;
-                    }
-                    for violation in run(seed, &case.options()).violations {
-                        if violation.starts_with(case.violation) {
-                            found.fetch_min(seed, Ordering::Relaxed);
-                        } else {
-                            *other.lock() += &format!("\n  seed {seed}: {violation}");
-                        }
-                    }
-                }
-            });
+    let mut other = String::new();
+    for seed in 0..SEEDS_MAX {
+        for violation in run(seed, &case.options()).violations {
+            if violation.starts_with(case.violation) {
+                return Ok(seed);
+            }
+            other += &format!("\n  seed {seed}: {violation}");
         }
-    });
-    match found.into_inner() {
-        u64::MAX => Err(other.into_inner()),
-        seed => Ok(seed),
     }
+    Err(other)
 }
 
 #[test]
