@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import pathlib
 import shutil
 import subprocess
@@ -10,6 +9,7 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
+from environment import without_settings
 from support import ACCOUNT, REGION, TIMEOUT_SECONDS, Regions, run, wait_until
 
 SHIFTED_CLOCK = """
@@ -52,7 +52,7 @@ class Job:
 
     def variables(self, **env: str) -> dict[str, str]:
         """An empty variable is not set."""
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("KEYWARD_", "AWS_"))}
+        inherited = {name: value for name, value in without_settings().items() if not name.startswith("AWS_")}
         return {name: value for name, value in (inherited | self.env | env).items() if value}
 
     def call(self, *arguments: object, **env: str) -> subprocess.CompletedProcess[str]:

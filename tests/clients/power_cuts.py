@@ -1,11 +1,12 @@
 """Machines whose power can be cut. `tests/region/shims/recorded_syncs.c` records what their processes have synced."""
 
-import os
 import random
 import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+
+from environment import without_settings
 
 SHIM = Path(__file__).resolve().parents[1] / "region/shims/recorded_syncs.c"
 SECTOR = 512
@@ -50,7 +51,7 @@ class Machine:
     def __init__(self, directory: Path, shim: Path) -> None:
         self.directory = directory.resolve()
         self.disk, self.log = self.directory / "disk", self.directory / "log"
-        self.env = {name: value for name, value in os.environ.items() if not name.startswith("KEYWARD_")}
+        self.env = without_settings()
         self.env.update(LD_PRELOAD=str(shim), KEYWARD_TEST_MACHINE=str(self.directory))
         self.process: subprocess.Popen[bytes] | None = None
         self.disk.mkdir(parents=True)

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import re
 import shlex
 import socket
@@ -15,6 +14,7 @@ from typing import Any, Self
 
 import boto3
 import botocore.config
+from environment import without_settings
 from support import ACCOUNT, REGION, TIMEOUT_SECONDS, reserve_ports, wait_until
 
 USER = f"arn:aws:iam::{ACCOUNT}:user/app"
@@ -45,7 +45,7 @@ class Machine:
         (self.directory / "keyward.toml").write_text("\n".join(lines))
 
     def environment(self) -> dict[str, str]:
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("KEYWARD_", "AWS_"))}
+        inherited = {name: value for name, value in without_settings().items() if not name.startswith("AWS_")}
         own = {"KEYWARD_CONFIG": str(self.directory / "keyward.toml"), "AWS_EC2_METADATA_DISABLED": "true"}
         return inherited | own | self.variables
 

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import os
 import pathlib
 import shlex
 import shutil
@@ -16,6 +15,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from environment import without_settings
 from support import ACCOUNT, REGION, TIMEOUT_SECONDS, accepts_connections, reserve_ports, run, wait_until
 
 BACKUP = f"arn:aws:iam::{ACCOUNT}:user/backup"
@@ -92,7 +92,7 @@ class Site:
 
     def __init__(self, binary, directory, base):
         self.binary, self.directory, self.base = binary, directory, base
-        self.clean = {name: value for name, value in os.environ.items() if not name.startswith("KEYWARD_")}
+        self.clean = without_settings()
         self.files, self.nodes, self.operator, self.wrapper = directory / "files", [], {}, []
         self.succeeds("cluster prepare files")
 

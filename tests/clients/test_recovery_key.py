@@ -12,6 +12,7 @@ import subprocess
 import types
 
 import pytest
+from environment import without_settings
 from support import REGION, TIMEOUT_SECONDS, reserve_ports, wait_until
 from test_access_commands import FAILED, IAM, USAGE, Person, find
 
@@ -24,7 +25,7 @@ class Site:
     def __init__(self, binary, directory, first_port):
         self.binary, self.data = binary, directory
         self.ports = itertools.count(first_port)
-        env = {name: value for name, value in os.environ.items() if not name.startswith("KEYWARD_")}
+        env = without_settings()
         # Somebody on an empty machine.
         self.nobody = Person(self, {**env, "KEYWARD_CONFIG": str(directory / "absent.toml"), "KEYWARD_TIMEOUT": "60"})
 

@@ -9,6 +9,7 @@ import re
 import subprocess
 
 import pytest
+from environment import without_settings
 from support import AWS_CLI, REGION, ROOT, TIMEOUT_SECONDS, Regions, accepts_connections, reserve_ports, run
 from test_scenarios import assert_shows
 
@@ -37,7 +38,7 @@ def type_along(binary, tmp_path):
     programs = tmp_path / "bin"
     programs.mkdir()
     (programs / "keyward").symlink_to(binary)
-    env = {name: value for name, value in os.environ.items() if not name.startswith("KEYWARD_")}
+    env = without_settings()
     env["PATH"] = os.pathsep.join([str(programs), str(AWS_CLI.parent), env["PATH"]])
 
     def type_along(steps):

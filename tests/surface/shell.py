@@ -1,7 +1,6 @@
 """Runs commands with `--output json`, and collects the path and the type of each field that they print."""
 
 import json
-import os
 import pathlib
 import re
 import shlex
@@ -9,6 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from typing import Any
 
+from environment import without_settings
 from support import TIMEOUT_SECONDS
 
 TYPES = {str: "string", bool: "boolean", int: "number", float: "number", list: "array", dict: "object"}
@@ -33,7 +33,7 @@ class Shell:
         self.entries: set[str] = set()
 
     def run(self, line: str, stdin: str = "", **env: str) -> subprocess.CompletedProcess[str]:
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("KEYWARD_")}
+        inherited = without_settings()
         return subprocess.run(
             [self.binary, *shlex.split(line)],
             input=stdin,

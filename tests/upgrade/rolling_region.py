@@ -3,12 +3,12 @@
 import dataclasses
 import http.client
 import json
-import os
 import pathlib
 import signal
 import subprocess
 import time
 
+from environment import without_settings
 from support import ACCOUNT, TIMEOUT_SECONDS, wait_until
 
 HOST = "127.0.0.1"
@@ -36,7 +36,7 @@ class Binary:
     def __init__(self, name, path):
         self.name, self.path = name, path
         # The developer's variables could name another Region.
-        self.env = {name: value for name, value in os.environ.items() if not name.startswith("KEYWARD_")}
+        self.env = without_settings()
 
     def run(self, *arguments, stdin=""):
         command = [self.path, *map(str, arguments)]

@@ -49,6 +49,7 @@ class Clock:
             "LD_PRELOAD": libraries[0],
             "FAKETIME": f"@{self.now():%F %T.%f}",
             "DONT_FAKE_MONOTONIC": "1",
+            "KEYWARD_LAZY_RSA_STOCK": "1",
         }
 
 
