@@ -14,6 +14,8 @@ from support import ROOT, ignore_aws_configuration
 from tiers.selection import python_tier
 
 PARITY = "clients/parity/"
+# Each of these tests has Regions of its own, and together they would keep one worker longer than all others.
+STORED_DATA = "upgrade/test_stored_data.py"
 
 
 def pytest_addoption(parser):
@@ -39,6 +41,8 @@ class FilesInOrder(LoadScopeScheduling):
     """Gives each file to one worker, because its tests share Regions. The parity suite counts as one file."""
 
     def _split_scope(self, nodeid):
+        if nodeid.startswith(STORED_DATA):
+            return nodeid
         return PARITY if nodeid.startswith(PARITY) else nodeid.split("::")[0]
 
 
