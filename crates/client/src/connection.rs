@@ -473,13 +473,13 @@ impl Client {
         Fut: Future<Output = Result<Response<Out>, Status>> + Send,
         Out: Send,
     {
-        let (waiting, began) = (self.channels[node].backlog.enter()?, RealEnv.boot_now());
+        let waiting = self.channels[node].backlog.enter(RealEnv.boot_now(), self.timeout)?;
         let mut request = Request::new(message);
         request.set_timeout(self.timeout);
         let result = RealEnv.timeout(self.patience(), call(self.channel(node), request)).await;
         match result.unwrap_or_else(|| Err(Status::deadline_exceeded("the call timed out"))) {
             Ok(response) => {
-                waiting.served(RealEnv.boot_now().saturating_sub(began), self.timeout);
+                waiting.served(RealEnv.boot_now());
                 Ok(response.into_inner())
             }
             Err(status) => {
