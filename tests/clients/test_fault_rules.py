@@ -10,6 +10,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError, ConnectionClosedError, ReadTimeoutError
 from console_support import Console, as_operator
+from history_support import Site
 from support import ACCOUNT, REGION, Regions, wait_until
 
 
@@ -62,6 +63,43 @@ def test_a_rule_selects_its_calls_on_every_node_and_is_shown(k, key, boto_kms):
     k(f"fault clear {rule}")
     assert not is_injected(once().describe_key, KeyId=key)
     assert "no fault rule" in k(f"fault clear {rule}", status=3)
+
+
+@pytest.mark.parametrize(
+    ("code", "status", "message"),
+    [
+        (
+            "AccessDeniedException",
+            400,
+            (
+                f"User: arn:aws:iam::{ACCOUNT}:user/dev is not authorized to perform: kms:Encrypt on resource: KEY "
+                "because no identity-based policy allows the kms:Encrypt action (request id REQUEST)"
+            ),
+        ),
+        ("ExpiredTokenException", 400, "The security token included in the request is expired"),
+        ("InvalidKeyUsageException", 400, "KEY key usage is SIGN_VERIFY which is not valid for Encrypt."),
+        ("KMSInternalException", 500, ""),
+        ("DependencyTimeoutException", 503, ""),
+    ],
+)
+def test_an_error_has_the_form_of_aws(k, key, code, status, message):
+    k(f"fault add --error {code} --operation Encrypt")
+    with pytest.raises(ClientError) as raised:
+        once().encrypt(KeyId=key, Plaintext=b"x")
+    message = message.replace("KEY", key).replace("REQUEST", raised.value.response["ResponseMetadata"]["RequestId"])
+    assert raised.value.response["Error"] == {"Code": code, "Message": message}
+    assert raised.value.response["ResponseMetadata"]["HTTPStatusCode"] == status
+
+
+def test_a_restore_ends_all_rules(binary):
+    with Regions(binary, names=[REGION]) as regions:
+        site = Site(regions, REGION)
+        site("fault add --error DisabledException --operation ListKeys --for 1h")
+        site("snapshot save with-rule")
+        assert not site.works("key list")
+        site.restore("with-rule")
+        assert site("fault list") == {"FaultRules": []}
+        site("key list")
 
 
 def test_a_rule_applies_to_streams_and_the_console_shows_it(k, regions, key):

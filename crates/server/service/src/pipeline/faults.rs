@@ -4,14 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_api::Response;
+use keyward_api::{Operation, Response};
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyArn, KmsError};
-use keyward_state::{FaultEffect, FaultRule, State};
+use keyward_state::{FaultEffect, FaultRule};
 
 use super::kms_call::{Run, owned_key};
 use super::parameters::arns_of;
 use crate::access::authenticate::authenticate;
+use crate::access::authorize::Requester;
 use crate::access::call::Call;
 use crate::kms::Kms;
 
@@ -52,25 +53,62 @@ fn select<E: Env>(kms: &Kms<E>, call: &Call) -> Option<Arc<FaultRule>> {
 }
 
 /// Fails a selected call that must not be served. Where AWS's message is known, the error has it.
+/// The other errors have none, like many of AWS's.
 #[cold]
-pub(super) fn check(rule: &FaultRule, state: &State, call: &Call) -> Result<(), KmsError> {
+pub(super) fn check(rule: &FaultRule, caller: &Requester<'_>, call: &Call) -> Result<(), KmsError> {
+    use ErrorCode as C;
     let code = match rule.effect {
         FaultEffect::Delay(_) | FaultEffect::LoseResponse => return Ok(()),
         FaultEffect::Hang | FaultEffect::Reset => ErrorCode::DependencyTimeoutException,
         FaultEffect::Error(code) => code,
     };
     // No policy was asked, so the message names no key of another account.
-    let [arn, _] = arns_of(state, &call.caller, &call.request);
+    let [arn, _] = arns_of(caller.state, &call.caller, &call.request);
     let is_own = |arn: &&str| {
         owned_key(arn).is_some_and(|(_, account)| account == call.caller.principal.account())
     };
-    let message = match (code, arn.as_ref().map(KeyArn::as_str).filter(is_own)) {
-        (ErrorCode::ThrottlingException, _) => "You have exceeded the rate at which you may call KMS. Reduce the frequency of your calls.".to_owned(),
-        (ErrorCode::InvalidCiphertextException, _) => String::new(),
-        (ErrorCode::DisabledException, Some(arn)) => format!("{arn} is disabled."),
-        (ErrorCode::KMSInvalidStateException, Some(arn)) => format!("{arn} is pending deletion."),
-        (ErrorCode::NotFoundException, Some(arn)) => format!("Key '{arn}' does not exist"),
-        _ => format!("fault rule {} has injected this error", rule.id),
+    let (arn, operation) =
+        (arn.as_ref().map(KeyArn::as_str).filter(is_own), call.request.operation());
+    let message = match (code, arn) {
+        (C::AccessDeniedException, _) => {
+            let action = operation.action();
+            let reason = format!("because no identity-based policy allows the {action} action");
+            return Err(caller.denied(action, arn.unwrap_or("*"), &reason));
+        }
+        (C::DisabledException, Some(arn)) => format!("{arn} is disabled."),
+        (C::KMSInvalidStateException, Some(arn)) => format!("{arn} is pending deletion."),
+        (C::NotFoundException, Some(arn)) => format!("Key '{arn}' does not exist"),
+        (C::InvalidKeyUsageException, Some(arn)) => {
+            let signs = matches!(operation, Operation::Sign | Operation::Verify);
+            let usage = if signs { "ENCRYPT_DECRYPT" } else { "SIGN_VERIFY" };
+            format!("{arn} key usage is {usage} which is not valid for {}.", operation.name())
+        }
+        (C::UnsupportedOperationException, Some(arn)) => {
+            format!("{arn} origin is EXTERNAL which is not valid for this operation.")
+        }
+        _ => constant_message(code).to_owned(),
     };
     Err(KmsError::new(code, message))
+}
+
+const fn constant_message(code: ErrorCode) -> &'static str {
+    use ErrorCode as C;
+    match code {
+        C::ThrottlingException => {
+            "You have exceeded the rate at which you may call KMS. Reduce the frequency of your calls."
+        }
+        C::IncorrectKeyException => {
+            "The key ID in the request does not identify a CMK that can perform this operation."
+        }
+        C::DryRunOperationException => {
+            "The request would have succeeded, but the DryRun option is set."
+        }
+        C::UnrecognizedClientException => "The security token included in the request is invalid.",
+        C::ExpiredTokenException => "The security token included in the request is expired",
+        C::InvalidSignatureException => {
+            "The request signature we calculated does not match the signature you provided."
+        }
+        C::MissingAuthenticationTokenException => "Missing Authentication Token",
+        _ => "",
+    }
 }

@@ -171,7 +171,7 @@ impl<E: Env> Kind<E> for Call {
             attempt.state.version().require(since, operation.name())?;
         }
         if let Some(rule) = self.request.fault.get() {
-            super::faults::check(rule, attempt.state, self)?;
+            super::faults::check(rule, &attempt.requester()?, self)?;
         }
         if self.request.chosen_material.is_some() {
             attempt.kms.keys.check_chosen_material(operation)?;
