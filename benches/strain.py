@@ -80,7 +80,7 @@ def measure_overload(site: Any, name: str, load: str) -> bool:
 def weak_node(regions: Any) -> Iterator[None]:
     """Leaves the node a part of one core. Otherwise no client on this machine could overload it with cheap calls."""
     cores = sorted(os.sched_getaffinity(0))
-    node = support.run("pgrep", "-f", str(regions.data)).strip()
+    node = support.run("pgrep", "-f", f"dev node --config {regions.data}/").strip()
     with contextlib.ExitStack() as stack:
         tasks = [int(task) for task in os.listdir(f"/proc/{node}/task")]
         for _ in range(BUSY_LOOPS):

@@ -86,7 +86,7 @@ def reserve_range(base):
 
 
 class Regions:
-    """The Regions of one `keyward dev up`. A context manager. With `flag="--region"`, the one Region has no faults."""
+    """The Regions of one `keyward dev up`. A context manager."""
 
     def __init__(self, binary, *options, names=(REGION, OTHER_REGION), flag="--regions"):
         assert len(names) <= 3, "more Regions need more PORTS"

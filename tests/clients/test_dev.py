@@ -131,6 +131,15 @@ def test_fixed_credentials_work_only_in_the_run_that_asks_for_them(dev):
     assert "only with TLS" in dev.fails("config", "check", "--config", config)
 
 
+def test_a_region_without_options_has_faults(dev):
+    dev.up()
+    for _ in range(2):
+        dev.keyward("dev", "fault", "--data", dev.data, "down", REGION)
+        assert not accepts_connections(dev.base + 1)
+        dev.keyward("dev", "fault", "--data", dev.data, "heal", "--wait")
+        dev.keyward("key", "create")
+
+
 def test_a_port_of_a_node_cannot_be_published(dev):
     assert "a node uses that port" in dev.up_fails(dev.data, "--listen", f"127.0.0.1:{dev.base + 111}")
     assert "cannot listen on" in dev.up_fails(dev.data, "--listen", f"127.0.0.1:{dev.base}")

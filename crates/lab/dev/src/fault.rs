@@ -433,9 +433,6 @@ pub async fn run(directory: &Path, command: FaultCommand) -> Result<String, Fail
     if config.is_single {
         directory::wait_for_start(directory).await;
         directory::require_running(directory)?;
-        if !applied_path(directory).exists() {
-            return Err(Failure::usage("this Region's only node is no process of its own").next("start it with --nodes 3, --regions, --seed or --control; or use `keyward fault add`"));
-        }
     }
     let waits = matches!(command, FaultCommand::Heal { wait: true, .. });
     let lock = directory::lock(directory, LOCK).await?;

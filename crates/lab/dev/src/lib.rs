@@ -1,8 +1,8 @@
-//! `keyward dev`: Regions on this machine. A single node runs in this process. Several nodes run as
-//! processes of their own, under a supervisor. The data is kept for the next start.
+//! `keyward dev`: Regions on this machine. Nodes run as processes of their own, under a
+//! supervisor. The data is kept for the next start.
 //!
 //! # Files
-//! * `up.rs` prepares a start, and `start.rs` has its steps. `in_process.rs` or `supervisor.rs` runs it.
+//! * `up.rs` prepares a start, and `start.rs` has its steps. `supervisor.rs` runs it.
 //! * `seed.rs` creates chosen keys, and `baseline.rs` keeps the files for a reset.
 //! * `directory.rs` guards the directory. `region.rs` creates the files of a Region, and
 //!   `bootstrap.rs` the Region itself, with `retry.rs`. `allow.rs` says what its nodes may call.
@@ -26,7 +26,6 @@ mod fleet;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
-mod in_process;
 mod node;
 mod node_binary;
 mod proxy;

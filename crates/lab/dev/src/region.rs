@@ -583,11 +583,7 @@ impl DevRegion {
 
     fn not_ready(&self, why: &str) -> Failure {
         let log = self.node_directory(1).join("node.log");
-        // A single node runs in this process, and logs to standard error.
-        Failure::new(why).next(match log.exists() {
-            true => format!("see the logs: {}", log.display()),
-            false => "see the log above".to_owned(),
-        })
+        Failure::new(why).next(format!("see the logs: {}", log.display()))
     }
 
     /// Waits until every node holds a serving lease.

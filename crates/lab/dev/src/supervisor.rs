@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The interval between reads of the requested faults.
-const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 struct Supervisor {
     start: Start,

@@ -17,7 +17,7 @@ use crate::s3::{self, S3Servers};
 use crate::seed::Seed;
 use crate::start::Start;
 use crate::ui::ConsoleArgs;
-use crate::{DevRegion, DevRegions, NODES_MAX, in_process, io_failure, regions, supervisor};
+use crate::{DevRegion, DevRegions, NODES_MAX, io_failure, regions, supervisor};
 
 /// The options of `keyward dev up`.
 #[derive(Args)]
@@ -185,14 +185,8 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Failure> {
         regions.push(region);
         authorities.push(authority);
     }
-    let is_plain = config.is_single
-        && config.nodes == 1
-        && !(baseline.is_promised() || baseline.exists() || args.publish.control);
     let (ui, emulation) = (args.ui, args.emulation);
     let start =
         Start { began, claim, directory, config, regions, authorities, published, ui, emulation };
-    match is_plain {
-        true => in_process::run(start, s3, shutdown).await,
-        false => supervisor::run(start, s3, seed, shutdown).await,
-    }
+    supervisor::run(start, s3, seed, shutdown).await
 }
