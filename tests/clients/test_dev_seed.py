@@ -136,3 +136,22 @@ def test_a_production_region_refuses_a_link_with_a_development_region(dev):
     with open_site(dev.binary, directory) as site:
         production = site.machine().initialize()
         assert "is a development Region" in production.fails(f"region add {bundle}")
+        bundle.write_text(production.run("region peer-bundle --output=table").stdout)
+        with pytest.raises(AssertionError, match="links only with others"):
+            dev.keyward("region", "add", bundle)
+
+
+def test_a_region_with_a_link_to_the_outside_is_not_opened_to_everybody(dev):
+    up = dev.up("--region=ap-south-1")
+    (bundle := dev.directory / "bundle").write_text(dev.keyward("region", "peer-bundle"))
+    stop(up)
+    dev.data = dev.directory / "second"
+    up, _ = publish(dev, "--control")
+    assert post(dev, "clock", advance="400d") == 200
+    stop(up)
+    up, _ = publish(dev, "--control")
+    dev.keyward("region", "add", bundle)
+    stop(up)
+    for option in ["--any-credentials", "--control"]:
+        assert "has a link with ap-south-1" in dev.up_fails(dev.data, f"--listen=127.0.0.1:{dev.base + 10}", option)
+    dev.up()

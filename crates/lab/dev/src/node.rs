@@ -58,7 +58,7 @@ pub(crate) struct EmulationArgs {
     fixed_credentials: bool,
     /// Accept any unknown access key for the user `dev`, and any Region name, as emulators do
     #[arg(long, env = "KEYWARD_DEV_ANY_CREDENTIALS")]
-    any_credentials: bool,
+    pub any_credentials: bool,
     /// Describe each call in a file of its Region. Only `drill app` uses this
     #[arg(long, hide = true)]
     watch_calls: bool,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use keyward_authority::Authority;
-use keyward_commands::{add_region, peer_bundle};
+use keyward_commands::{add_region, peer_bundle, regions_status};
 use keyward_env::{Env, RealEnv};
 use keyward_terminal::Failure;
 
@@ -26,6 +26,8 @@ pub(crate) struct Start {
     pub published: Published,
     pub ui: ConsoleArgs,
     pub emulation: EmulationArgs,
+    /// Whether this start opens existing Regions to callers without credentials.
+    pub opens_existing: bool,
 }
 
 impl Start {
@@ -85,6 +87,26 @@ impl Start {
         }
         self.config.ready = true;
         self.config.save(&self.directory)
+    }
+
+    /// Fails if a Region has a link that leads out of this directory. Releases before 0.13.0 allowed
+    /// such a link with a production Region, and it cannot be told from others.
+    pub async fn reject_outside_links(&self) -> Result<(), Failure> {
+        for dev_region in &self.regions {
+            let status = retry::repeat(async || {
+                let client = dev_region.client("operator", &[], Duration::from_secs(20))?;
+                regions_status(&client, None).await
+            });
+            let links = status.await?.links;
+            if let Some(link) = links.iter().find(|it| !self.config.regions.contains(&it.region)) {
+                return Err(Failure::usage(format!(
+                    "{} has a link with {}, which could be a production Region",
+                    dev_region.config.region, link.region
+                ))
+                .next("omit --any-credentials and --control, or start both Regions with --regions in a new directory"));
+            }
+        }
+        Ok(())
     }
 
     /// Opens the consoles and the published port, and prints how to use the Regions.

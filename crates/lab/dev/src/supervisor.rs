@@ -59,6 +59,9 @@ impl Supervisor {
             RequestedFaults::after_resets(fault::requested(&self.start.directory).resets);
         self.listen().await?;
         self.start_processes(s3).await?;
+        if self.start.opens_existing {
+            self.start.reject_outside_links().await?;
+        }
         let baseline = Baseline::of(&self.start.directory);
         if baseline.is_promised() {
             self.wait_admitted().await?;

@@ -186,7 +186,18 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Failure> {
         authorities.push(authority);
     }
     let (ui, emulation) = (args.ui, args.emulation);
-    let start =
-        Start { began, claim, directory, config, regions, authorities, published, ui, emulation };
+    let opens_existing = config.ready && (emulation.any_credentials || args.publish.control);
+    let start = Start {
+        began,
+        claim,
+        directory,
+        config,
+        regions,
+        authorities,
+        published,
+        ui,
+        emulation,
+        opens_existing,
+    };
     supervisor::run(start, s3, seed, shutdown).await
 }

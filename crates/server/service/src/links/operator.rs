@@ -90,6 +90,17 @@ impl<E: Env> RegionLinks<E> {
                 attested.region
             )));
         }
+        // A production Region of a release before 0.13.0 would accept its side of the link.
+        let linked = call.state.peer_region(&attested.region).map(|peer| peer.region_id);
+        if !attested.is_for_development
+            && is_development(&call.state)
+            && linked != Some(attested.region_id)
+        {
+            return Err(KmsError::validation(format!(
+                "this development Region links only with others: if {} is one, get its peer bundle from keyward 0.13.0 or later",
+                attested.region
+            )));
+        }
         // An invalid key is rejected now, and not when material must be sealed to it.
         if attested.public_key.len() != 65 {
             return Err(KmsError::validation(
