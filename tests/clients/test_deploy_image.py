@@ -35,6 +35,36 @@ def get(target, **headers):
 assert get("/keys").status == 403
 print(get("/keys", Cookie=get(sys.argv[1]).headers["Set-Cookie"].split(";")[0]).read().decode())
 """
+# Uses the keys of the examples' seed in both Regions, and breaks and resets them twice. Prints a ciphertext.
+CHAOS = """
+import boto3, json, pytest, sys, urllib.request
+from botocore.config import Config
+URL = "http://192.0.2.2:4599"
+def post(route, **body):
+    urllib.request.urlopen(f"{URL}/_keyward/{route}", json.dumps(body).encode())
+def kms(region):
+    return boto3.Session("any", "thing", None, region).client("kms", endpoint_url=URL, config=Config(proxies={}))
+blob = kms("us-east-1").encrypt(KeyId="alias/orders", Plaintext=b"order")["CiphertextBlob"]
+for other in [blob, *map(bytes.fromhex, sys.argv[1:])] * 2:
+    assert kms("us-east-1").decrypt(CiphertextBlob=other)["Plaintext"] == b"order"
+    kms("us-east-1").create_alias(AliasName="alias/new", TargetKeyId="11111111-2222-4333-8444-555555555555")
+    post("rules/add", error="DisabledException")
+    with pytest.raises(Exception, match="DisabledException"):
+        kms("us-east-1").decrypt(CiphertextBlob=other)
+    post("faults/down", target="us-east-1")
+    assert kms("eu-west-1").decrypt(CiphertextBlob=other)["Plaintext"] == b"order"
+    post("reset")
+print(blob.hex())
+"""
+OBJECT = """
+import boto3, sys
+from botocore.config import Config
+session = boto3.Session("test", "test", None, "us-east-1")
+s3 = session.client("s3", endpoint_url="https://127.0.0.1:4599", verify=sys.argv[1], config=Config(proxies={}))
+s3.create_bucket(Bucket="orders")
+s3.put_object(Bucket="orders", Key="a", Body=b"order", ServerSideEncryption="aws:kms", SSEKMSKeyId="alias/orders")
+assert s3.get_object(Bucket="orders", Key="a")["Body"].read() == b"order"
+"""
 
 
 @pytest.fixture(scope="module")
@@ -129,6 +159,23 @@ def test_its_console_works_through_a_published_port(bundle, check, tmp_path):
         [sign_in] = re.findall(r"http://127.0.0.1:4600(/sign-in\S+)", container.log.read_text())
         page = run("ip", "netns", "exec", outside, sys.executable, "-c", BROWSER, sign_in)
         assert re.search(r'href="/keys/[0-9a-f-]{36}"', page), page
+
+
+def test_all_options_combine_and_a_fresh_container_opens_the_ciphertext_of_another(bundle, check, volume, tmp_path):
+    shutil.copy(ROOT / "examples/chaos/seed.toml", bundle / "rootfs")
+    options = ["SEED=/seed.toml", "REGIONS=us-east-1,eu-west-1", "ANY_CREDENTIALS=true", "CONTROL=true", "S3=true"]
+    env, blobs = {**os.environ, "no_proxy": "*"}, []
+    for data, nodes in [("tmpfs", 1), (volume, 3)]:
+        variables = [f"KEYWARD_DEV_{option}" for option in [*options, f"NODES={nodes}"]]
+        with (
+            linked_namespaces() as (outside, inside),
+            Container(bundle, tmp_path, data, namespace=inside, variables=variables) as container,
+        ):
+            container.wait_healthy(check)
+            blobs.append(run("ip", "netns", "exec", outside, sys.executable, "-c", CHAOS, *blobs, env=env).strip())
+            if data == volume:
+                run("ip", "netns", "exec", inside, sys.executable, "-c", OBJECT, volume / "s3/ca.pem")
+            assert container.stop() == 0
 
 
 def test_it_says_what_it_needs_and_refuses_a_production_volume(bundle, volume, tmp_path):
