@@ -136,7 +136,7 @@ def test_an_approver_first_sees_the_warnings_and_the_changed_lines(dev, web, key
     (dev.regions.data / "open.json").write_text(key_policy(statement("kms:Decrypt", Principal="*")))
     page = web.get(f"/approvals/{dev.asks('key policy put', key, 'open.json')}")
     changes = page.one("section", "What changes")
-    assert changes.all(".notice .muted") and "The changed lines need the present policy" in changes.text
+    assert changes.all(".notice .muted") and "kms:Decrypt" in changes.text.split("Changed lines")[1]
     assert page.text.index("What changes") < page.text.index("Who gains") < page.text.index("The exact request")
     with console_of(dev) as console:
         changes = console.client.get(page.path).one("section", "What changes")

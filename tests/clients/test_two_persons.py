@@ -124,7 +124,8 @@ def test_an_approver_sees_what_a_policy_changes_and_approves_only_that(first, ru
     places = [shown.index(text) for text in ['+       "Action": "kms:Decrypt"', "Warning", user.arn, "Requester"]]
     assert places == sorted(places)
     review = second(f"approval show {approval}")["Review"]
-    assert review["Warnings"] and review["Preview"]["Changes"] and len(review["NotShown"]) == 1
+    assert review["Warnings"] and review["Preview"]["Changes"] and not review["NotShown"]
+    assert '+       "Action": "kms:Decrypt",' in review["Lines"]
 
     second(f"approval approve {approval} --reason ticket-4711")
     first.records("ApproveRequest", "ticket-4711")

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyward_api::Request;
 use keyward_api::actions::{Action, Handler};
-use keyward_api::{Access, RPCS, Rpc, Value as Member};
+use keyward_api::{Access, Operation, RPCS, Rpc, Value as Member};
 use keyward_audit::Value;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
@@ -19,6 +19,7 @@ use serde_json::{Value as Json, json};
 use super::context::{ActionContext, date};
 use super::{Identities, request_digest};
 use crate::access::authenticate::Identity;
+use crate::access::authorize::principals;
 use crate::access::call::Caller;
 use crate::access::holders::{holders_of, holders_of_family};
 use crate::digest::sha256;
@@ -496,6 +497,20 @@ impl<'a> ActionContext<'a> {
         self.is_approver() && (is_of_account || self.requester.identity.is_operator())
     }
 
+    /// Returns the key policy that a request would replace. Its requester must call GetKeyPolicy.
+    fn present_policy(&self, approval: &Approval) -> Option<String> {
+        let is_own = approval.requester == self.requester.identity.reference();
+        if approval.operation != Operation::PutKeyPolicy.name()
+            || is_own
+            || !self.may_decide(approval)
+        {
+            return None;
+        }
+        let (_, arn) = approval.parameters.iter().find(|(name, _)| name == "keyArn")?;
+        let key = self.state.key(&arn.rsplit_once('/')?.1.parse().ok()?)?;
+        Some(principals::shown_text(self.state, self.state.key_policy(key)))
+    }
+
     pub(crate) fn list_approvals(&self) -> Result<Json, KmsError> {
         let identity = &self.requester.identity;
         let unused = self.state.approvals.values().filter(|one| one.used_by.is_none());
@@ -526,6 +541,7 @@ impl<'a> ActionContext<'a> {
                     "Status": status,
                     "DecidedBy": by,
                     "Expiration": date(one.expires),
+                    "PresentPolicy": self.present_policy(one),
                 })
             },
         )?;

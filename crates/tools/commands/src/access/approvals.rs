@@ -124,7 +124,7 @@ async fn show(connect: &ConnectArgs, actions: &Actions, id: &str) -> Result<(), 
             .next("see `keyward approval list`")
     })?;
     let review = match new_key_policy(approval) {
-        Some((key, policy)) => policy_review::fetch(connect, actions, key, policy).await,
+        Some((key, policy)) => policy_review::fetch(connect, actions, approval, key, policy).await,
         None => Value::Null,
     };
     if actions.format == Format::Json {

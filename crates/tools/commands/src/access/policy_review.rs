@@ -10,18 +10,29 @@ use super::key_access::{all_rows, print_preview};
 use super::{Actions, Request, items, text};
 use crate::diff::{Line, compare};
 
-/// Compares both policies in one layout, so that no change hides in a long line.
-async fn changed_lines(connect: &ConnectArgs, key: &str, policy: &str) -> Result<Value, Failure> {
+/// The Region shows the present policy to an approver. Others need the permission to read it.
+async fn present_policy(
+    connect: &ConnectArgs,
+    approval: &Value,
+    key: &str,
+) -> Result<String, Failure> {
+    if let Some(policy) = approval["PresentPolicy"].as_str() {
+        return Ok(policy.to_owned());
+    }
     let request = v1::GetKeyPolicyRequest { key_id: key.to_owned(), policy_name: None };
-    let present = connect
-        .client()?
+    let client = connect.client()?;
+    Ok(client
         .key(Retry::Safe, request, |mut c, r| async move { c.get_key_policy(r).await })
         .await?
-        .policy;
+        .policy)
+}
+
+/// Compares both policies in one layout, so that no change hides in a long line.
+fn changed_lines(present: &str, policy: &str) -> Result<Value, Failure> {
     let laid_out = |text| {
         serde_json::from_str::<Value>(text).map(|it| format!("{it:#}")).map_err(Failure::from_error)
     };
-    let (old, new) = (laid_out(&present)?, laid_out(policy)?);
+    let (old, new) = (laid_out(present)?, laid_out(policy)?);
     let lines = compare(&Vec::from_iter(old.lines()), &Vec::from_iter(new.lines()));
     Ok(lines
         .iter()
@@ -37,13 +48,15 @@ async fn changed_lines(connect: &ConnectArgs, key: &str, policy: &str) -> Result
 pub(super) async fn fetch(
     connect: &ConnectArgs,
     actions: &Actions,
+    approval: &Value,
     key: &str,
     policy: &str,
 ) -> Value {
     let about = |action| Request::new(action).with("PolicyDocument", policy);
     let (mut review, mut missing) = (json!({}), Vec::new());
+    let present = present_policy(connect, approval, key).await;
     for (name, part) in [
-        ("Lines", changed_lines(connect, key, policy).await),
+        ("Lines", present.and_then(|present| changed_lines(&present, policy))),
         ("Warnings", actions.list(about("LintPolicies"), "Warnings").await),
         (
             "Preview",

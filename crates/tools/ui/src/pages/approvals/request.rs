@@ -135,8 +135,9 @@ async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page
             card("Who used the key lately", "", or_why(recent_users(visit, key).await))
         }
         (Some(key), Some(policy)) if operation == "PutKeyPolicy" => {
+            let present = approval.json["PresentPolicy"].as_str();
             let (changes, effects) =
-                (changes(visit, key, policy).await, effects(visit, key, policy).await);
+                (changes(visit, key, present, policy).await, effects(visit, key, policy).await);
             html! {
                 (card("What changes", "", or_why(changes)))
                 (card("Who gains and who loses access", "Compared with the present policy", or_why(effects)))

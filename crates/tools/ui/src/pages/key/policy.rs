@@ -93,7 +93,12 @@ async fn may_analyze(visit: &Visit, key: &Key) -> (May, May) {
 }
 
 /// Shows an approver what the author saw: the warnings about a policy, and the lines that it changes.
-pub(crate) async fn changes(visit: &Visit, key_arn: &str, policy: &str) -> Result<Markup, Problem> {
+pub(crate) async fn changes(
+    visit: &Visit,
+    key_arn: &str,
+    present: Option<&str>,
+    policy: &str,
+) -> Result<Markup, Problem> {
     let key = Key::load(visit, key_arn).await;
     let (stored, may_lint) = match &key {
         Ok(key) => {
@@ -104,7 +109,7 @@ pub(crate) async fn changes(visit: &Visit, key_arn: &str, policy: &str) -> Resul
     let findings = Findings::of(&with_plain_breaks(policy), visit.analyst()?, may_lint).await;
     Ok(html! {
         @for finding in &findings.all { (notice(finding.tone(), finding.text())) }
-        @match stored {
+        @match present.map_or(stored, |present| Ok(present.to_owned())) {
             Ok(stored) => (form::changed_lines(&stored, policy)),
             Err(why) => (notice(Tone::Neutral, html! { "The changed lines need the present policy. " (why.message()) })),
         }
