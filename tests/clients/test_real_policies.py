@@ -19,6 +19,7 @@ from parity.access import (
     root,
     trust,
 )
+from parity.importer import external_key
 from parity.table import Evidence
 from s3_support import User, arn_of, fails
 from support import ACCOUNT, OTHER_REGION, REGION, TIMEOUT_SECONDS, wait_until
@@ -401,3 +402,10 @@ def test_what_aws_takes_is_accepted(dev, writers):
     ]:
         for action, parameter, request in writers[kind]:
             dev.call(action, **request, **{parameter: document})
+
+
+def test_an_import_without_an_expiration_model_has_no_such_condition_key(dev, regions):
+    only_default = deny("kms:ImportKeyMaterial", to=DEV, Null={"kms:ExpirationModel": False})
+    _, importer = external_key(dev, Policy=key_policy(allow("kms:*", to=DEV), only_default))
+    importer.fails("AccessDenied", os.urandom(32))
+    importer.imports(os.urandom(32), ValidTo=regions.time_in(days=1))

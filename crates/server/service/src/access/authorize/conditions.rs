@@ -432,9 +432,7 @@ impl Context for KmsParameters<'_> {
             (C::ScheduleKeyDeletionPendingWindowInDays, _) => {
                 ("pendingWindowInDays", Some(Value::Number(PENDING_WINDOW_DAYS_DEFAULT.into())))
             }
-            (C::ExpirationModel, _) => {
-                ("expirationModel", Some(Value::Text("KEY_MATERIAL_EXPIRES")))
-            }
+            (C::ExpirationModel, _) => ("expirationModel", None),
             (C::ValidTo, _) => ("validTo", None),
             (C::WrappingAlgorithm, _) => ("wrappingAlgorithm", None),
             (C::WrappingKeySpec, _) => ("wrappingKeySpec", None),
