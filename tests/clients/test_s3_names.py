@@ -283,3 +283,10 @@ def test_settings_that_never_change(dev, bucket):
     assert {operation: read(dev, operation, bucket) for operation in CONSTANTS} == CONSTANTS
     reader = dev.user(allow(["s3:GetObject", "s3:ListBucket"]))
     assert {read(reader, operation, bucket) for operation in CONSTANTS} == {"AccessDenied"}
+
+
+@pytest.mark.parametrize("headers", [{"Range": "bytes=2-1"}, {"Range": "bytes=0-1,3-4"}, {"If-Modified-Since": "0"}])
+def test_a_read_ignores_an_invalid_range_or_date(dev, bucket, headers):
+    exchange(dev, "PUT", f"{bucket}/a", b"whole")
+    response, body = exchange(dev, "GET", f"{bucket}/a", headers=headers)
+    assert (response.status, body) == (200, b"whole")

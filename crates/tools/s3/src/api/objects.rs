@@ -284,9 +284,8 @@ pub(super) fn requested_range(request: &Request, object: &Object) -> S3Result<Op
         (None, None) => Ok(None),
         (Some(_), Some(_)) => Err(s3_error!(InvalidRequest, "Give either Range or partNumber.")),
         (Some(range), None) => {
-            let range = dto::Range::parse(range).map_err(|_| {
-                s3_error!(InvalidArgument, "Range must be one range, such as bytes=0-99.")
-            })?;
+            // Like S3, this ignores an invalid range, and a list of ranges (RFC 9110, section 14.2).
+            let Ok(range) = dto::Range::parse(range) else { return Ok(None) };
             let size = object.size();
             range.check(size).map(Some).map_err(|_| {
                 s3_error!(InvalidRange, "The range is outside the object's {size} bytes.")

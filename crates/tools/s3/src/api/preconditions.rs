@@ -18,9 +18,12 @@ pub fn matches(etags: &str, object: &Object) -> bool {
 /// Checks the conditions whose headers begin with `prefix`. Returns `false` for "not modified".
 pub fn is_modified(request: &Request, prefix: &str, object: &Object) -> S3Result<bool> {
     let header = |name| request.header(&format!("{prefix}{name}"));
-    let date = |name| {
-        let invalid = || s3_error!(InvalidArgument, "{prefix}{name} must be an HTTP date.");
-        header(name).map(|text| parse_http_date(text).ok_or_else(invalid)).transpose()
+    let date = |name| match header(name).map(parse_http_date) {
+        // A read ignores an invalid date, as the RFC demands. A copy would write without its guard.
+        Some(None) if !prefix.is_empty() => {
+            Err(s3_error!(InvalidArgument, "{prefix}{name} must be an HTTP date."))
+        }
+        date => Ok(date.flatten()),
     };
     let holds = match header("if-match") {
         Some(etags) => matches(etags, object),
