@@ -131,7 +131,6 @@ impl Worker<'_> {
     ) -> Result<ObjectHandle> {
         let verifies = vec![
             Attribute::Token(true),
-            Attribute::Private(true),
             Attribute::Verify(true),
             Attribute::Encrypt(false),
             Attribute::Wrap(false),
@@ -144,8 +143,18 @@ impl Worker<'_> {
         ];
         let required = [protection(), signs, names(key)].concat();
         let public = [verifies, shape, names(key)].concat();
-        let (public, private) =
-            self.change(|session| session.generate_key_pair(mechanism, &public, &required))?;
+        let generate = |public: &[Attribute]| {
+            self.change(|session| session.generate_key_pair(mechanism, public, &required))
+        };
+        // CloudHSM needs `CKA_PRIVATE` on a public key, while YubiHSM 2 and nShield reject it.
+        let (public, private) = match generate(&[&public[..], &[Attribute::Private(true)]].concat())
+        {
+            Err(error) if error.fault == Fault::Unsupported => {
+                self.destroy(key.id)?;
+                generate(&public)?
+            }
+            generated => generated?,
+        };
         self.check_attributes(private, &required)?;
         Ok(public)
     }
