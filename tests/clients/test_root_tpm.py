@@ -156,6 +156,14 @@ def test_pcrs_bind_a_root_and_no_password_gets_around_them(node, tpm, tmp_path):
     node.wait_for("tpm:", "healthy")
 
 
+def test_pcrs_that_bind_nothing_get_a_warning(node, tpm, tmp_path):
+    tpm.extend(4)
+    printed = node.run(add(tmp_path / "root.tpm", tpm.socket, "--pcrs 4,5,10,17,23")).stderr
+    assert "PCR 10 changes" in printed and "PCR 23 binds nothing" in printed
+    wait_until(lambda: all(f"PCR {pcr} binds nothing" in node.log.read_text() for pcr in [5, 17]))
+    assert "PCR 4 " not in printed + node.log.read_text()
+
+
 def test_a_damaged_file_is_noticed_before_the_next_start(node, tpm, tmp_path):
     path = tmp_path / "root.tpm"
     node(add(path, tpm.socket))

@@ -142,6 +142,9 @@ fn warn_of_cycle(listed: &v1::ListRootsResponse) {
 
 /// Adds a root to a node. All paths are those of the node.
 async fn add(client: &Client, node: u64, mut spec: RootSpec) -> Result<String, Failure> {
+    if let RootSpec::Tpm(root) = &spec {
+        root.warnings().for_each(|why| keyward_terminal::output::errln!("warning: {why}"));
+    }
     let keepers = match &mut spec {
         RootSpec::Shamir(root) => {
             root.shares = Some(u8::try_from(root.keepers.len()).unwrap_or(u8::MAX));

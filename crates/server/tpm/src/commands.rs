@@ -71,18 +71,22 @@ fn selection(pcrs: &[u8]) -> Result<Vec<u8>, TpmError> {
     Ok([&1u32.to_be_bytes()[..], &SHA_256, &[3], &bits].concat())
 }
 
+pub(crate) fn read_pcr(link: &mut Link, pcr: u8) -> Result<Vec<u8>, TpmError> {
+    let one = selection(&[pcr])?;
+    let response = link.run(PCR_READ, false, &[&one])?;
+    let mut response = Reader(&response);
+    let _updates = response.u32()?;
+    // A TPM silently leaves out what it lacks, and the policy would then bind nothing.
+    let mut digests = Reader(response.0.strip_prefix(&*one).ok_or(TpmError::NoSuchPcr(pcr))?);
+    let _count = digests.u32()?;
+    Ok(digests.sized()?.to_vec())
+}
+
 /// Returns the digest of the policy that these PCRs have their present values.
 fn pcr_policy(link: &mut Link, pcrs: &[u8]) -> Result<Vec<u8>, TpmError> {
     let (selected, mut values) = (selection(pcrs)?, Vec::new());
     for pcr in (0..24).filter(|pcr| pcrs.contains(pcr)) {
-        let one = selection(&[pcr])?;
-        let response = link.run(PCR_READ, false, &[&one])?;
-        let mut response = Reader(&response);
-        let _updates = response.u32()?;
-        // A TPM silently leaves out what it lacks, and the policy would then bind nothing.
-        let mut digests = Reader(response.0.strip_prefix(&*one).ok_or(TpmError::NoSuchPcr(pcr))?);
-        let _count = digests.u32()?;
-        values.extend_from_slice(digests.sized()?);
+        values.extend(read_pcr(link, pcr)?);
     }
     Ok(sha256(&[&[0; 32], &POLICY_PCR.1.to_be_bytes(), &selected, &sha256(&[&values])]))
 }

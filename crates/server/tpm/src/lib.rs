@@ -88,6 +88,12 @@ impl Tpm {
         self.run(|link| commands::unseal(link, &self.owner_password, sealed))
     }
 
+    /// Returns whether anything was measured into a PCR. Each begins as all zeros or all ones.
+    pub fn is_measured(&self, pcr: u8) -> Result<bool, TpmError> {
+        let value = self.run(|link| commands::read_pcr(link, pcr))?;
+        Ok(value != [0; 32] && value != [0xff; 32])
+    }
+
     fn run<T>(&self, work: impl Fn(&mut Link) -> Result<T, TpmError>) -> Result<T, TpmError> {
         let mut link = Link::open(&self.address, self.timeout)?;
         for _ in 1..ATTEMPTS {

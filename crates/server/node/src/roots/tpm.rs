@@ -50,6 +50,15 @@ pub struct TpmOptions {
 }
 
 impl TpmOptions {
+    /// Returns a warning for each PCR that binds nothing, or does not last, on any machine.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.pcrs.iter().filter_map(|pcr| match pcr {
+            10 => Some(format!("PCR {pcr} changes while Linux runs with IMA, and the root then stays closed: leave it out")),
+            16 | 23 => Some(format!("PCR {pcr} binds nothing, because software can reset it: use others, such as 0 and 7")),
+            _ => None,
+        })
+    }
+
     fn address(&self) -> Address {
         let device = || Address::Path(self.device.clone().unwrap_or_else(|| DEVICE.into()));
         self.port.map_or_else(device, Address::Port)
@@ -64,6 +73,7 @@ impl RootOptions for TpmOptions {
         let mut options = self.clone();
         options.pcrs.sort_unstable();
         options.pcrs.dedup();
+        options.warnings().for_each(|warning| tracing::warn!("{warning}"));
         let timeout = blocking::timeout(self.timeout_seconds)?;
         let tpm = Box::new(TpmSealer { options, timeout, unsealing: Mutex::new(None) });
         let (path, entropy) = (&self.path, RealEnv.entropy());
@@ -179,7 +189,14 @@ impl Sealer for TpmSealer {
     fn seal(&self, secret: SecretVec) -> RootFuture<'_, RootBinding> {
         Box::pin(async move {
             let pcrs = self.options.pcrs.clone();
-            let mut call = self.start(move |tpm| tpm.seal(secret.expose(), &pcrs))?;
+            let mut call = self.start(move |tpm| {
+                for &pcr in &pcrs {
+                    if !tpm.is_measured(pcr)? {
+                        tracing::warn!("PCR {pcr} binds nothing: this machine does not use it");
+                    }
+                }
+                tpm.seal(secret.expose(), &pcrs)
+            })?;
             let sealed = self.wait(&mut call).await??;
             Ok(RootBinding::from([
                 ("pcrs".to_owned(), self.pcrs()),
