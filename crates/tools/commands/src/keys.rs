@@ -1,4 +1,4 @@
-//! `keyward key` and `keyward alias`: manage and use keys, and manage aliases.
+//! `keyward key`: manage and use keys.
 
 /// Calls an operation that changes something. The client only retries if the request was certainly
 /// not sent.
@@ -23,6 +23,7 @@ macro_rules! query {
     };
 }
 
+mod aliases;
 pub(crate) mod by_alias;
 mod encryption;
 mod grants;
@@ -30,6 +31,7 @@ mod import;
 pub(crate) mod input;
 mod policy;
 mod shared_secrets;
+mod show;
 mod signatures;
 mod stores;
 
@@ -39,20 +41,23 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
 use keyward_client::{Client, Retry};
-use keyward_model::{AliasName, KeySpec, KeyUsage, Origin};
+use keyward_model::{KeySpec, KeyUsage, Origin};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, outln, print_done, print_fields, print_list};
-use keyward_terminal::{ConnectArgs, Exit, Failure};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::{Value, json};
 
 use super::access::{KeyAccessArgs, KeySearchArgs, WhoCanArgs};
 use super::all_regions;
+use aliases::{check_alias_is_free, parse_new_alias};
 use encryption::EncryptionCommand;
 use import::ImportCommand;
 use policy::KeyPolicyArgs;
 use shared_secrets::SharedSecretCommand;
+use show::{show_deletion, show_key, show_replication};
 use signatures::SignatureCommand;
 
+pub use aliases::{AliasCommand, alias};
 pub use grants::GrantCommand;
 pub use policy::{print_policy, read_policy};
 pub use stores::KeyStoreCommand;
@@ -64,15 +69,6 @@ pub fn parse_pair(text: &str) -> Result<(String, String), String> {
         return Err("the name before = is empty".to_owned());
     }
     Ok((name.to_owned(), value.to_owned()))
-}
-
-/// Parses the alias of a new key. An invalid alias is rejected here, before the key is created.
-fn parse_new_alias(text: &str) -> Result<String, String> {
-    let name: AliasName = text.parse().map_err(|e| format!("it is {e}"))?;
-    if name.is_reserved() {
-        return Err("names that start with alias/aws/ are reserved".to_owned());
-    }
-    Ok(text.to_owned())
 }
 
 /// The commands of `keyward key`.
@@ -318,38 +314,6 @@ pub enum DeletionCommand {
     },
 }
 
-/// The commands of `keyward alias`.
-#[derive(Subcommand)]
-pub enum AliasCommand {
-    /// Create an alias for a key
-    #[command(after_help = "Example:\n  keyward alias create alias/app \
-                            1234abcd-12ab-34cd-56ef-1234567890ab")]
-    Create {
-        /// Name of the alias: alias/NAME
-        name: String,
-        /// Id, ARN or alias of the key
-        key_id: String,
-    },
-    /// Point an alias to another key
-    Update {
-        /// Name of the alias: alias/NAME
-        name: String,
-        /// Id, ARN or alias of the key
-        key_id: String,
-    },
-    /// Delete an alias
-    Delete {
-        /// Name of the alias: alias/NAME
-        name: String,
-    },
-    /// List aliases
-    List {
-        /// Only list the aliases of this key
-        #[arg(long)]
-        key_id: Option<String>,
-    },
-}
-
 /// Returns the encryption context from the command line as a map.
 pub fn context_map(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>, Failure> {
     let mut context = BTreeMap::new();
@@ -365,197 +329,6 @@ pub fn context_map(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, Stri
 
 fn tags(pairs: Vec<(String, String)>) -> Vec<v1::Tag> {
     pairs.into_iter().map(|(tag_key, tag_value)| v1::Tag { tag_key, tag_value }).collect()
-}
-
-fn show_key(format: Format, key: Option<v1::KeyMetadata>) {
-    let key = key.unwrap_or_default();
-    let mut fields = vec![
-        ("KeyId", json!(key.key_id)),
-        ("Arn", json!(key.arn)),
-        ("KeyState", json!(key.key_state)),
-        ("Enabled", json!(key.enabled)),
-        ("Description", json!(key.description)),
-        ("CreationDate", json!(date(key.creation_date.as_ref()))),
-        ("KeySpec", json!(key.key_spec)),
-        ("KeyUsage", json!(key.key_usage)),
-        ("Origin", json!(key.origin)),
-        ("MultiRegion", json!(key.multi_region)),
-    ];
-    fields.extend(key.custom_key_store_id.map(|id| ("CustomKeyStoreId", json!(id))));
-    fields.extend(key.cloud_hsm_cluster_id.map(|id| ("CloudHsmClusterId", json!(id))));
-    fields
-        .extend(key.xks_key_configuration.map(|it| ("XksKeyConfiguration", json!({"Id": it.id}))));
-    if !key.current_key_material_id.is_empty() {
-        fields.push(("CurrentKeyMaterialId", json!(key.current_key_material_id)));
-    }
-    let algorithms = [
-        ("EncryptionAlgorithms", key.encryption_algorithms),
-        ("SigningAlgorithms", key.signing_algorithms),
-        ("MacAlgorithms", key.mac_algorithms),
-        ("KeyAgreementAlgorithms", key.key_agreement_algorithms),
-        ("EncapsulationAlgorithms", key.encapsulation_algorithms),
-    ];
-    let algorithms = algorithms.into_iter().filter(|(_, names)| !names.is_empty());
-    fields.extend(algorithms.map(|(field, names)| (field, json!(names))));
-    fields.extend(key.expiration_model.map(|model| ("ExpirationModel", json!(model))));
-    fields.extend(key.valid_to.map(|at| ("ValidTo", json!(date(Some(&at))))));
-    if key.deletion_date.is_some() {
-        fields.push(("DeletionDate", json!(date(key.deletion_date.as_ref()))));
-    }
-    if let Some(days) = key.pending_deletion_window_in_days {
-        fields.push(("PendingDeletionWindowInDays", json!(days)));
-    }
-    if let Some(configuration) = key.multi_region_configuration {
-        let one = |key: v1::MultiRegionKey| json!({"Arn": key.arn, "Region": key.region});
-        let regions = |keys: Vec<v1::MultiRegionKey>| match format {
-            Format::Json => json!(keys.into_iter().map(one).collect::<Vec<_>>()),
-            Format::Table => json!(keys.into_iter().map(|key| key.region).collect::<Vec<_>>()),
-        };
-        if format == Format::Table {
-            fields.push(("Type", json!(configuration.multi_region_key_type)));
-            fields.push(("Primary", json!(configuration.primary_key.unwrap_or_default().region)));
-            fields.push(("Replicas", regions(configuration.replica_keys)));
-        } else {
-            fields.push((
-                "MultiRegionConfiguration",
-                json!({
-                    "MultiRegionKeyType": configuration.multi_region_key_type,
-                    "PrimaryKey": one(configuration.primary_key.unwrap_or_default()),
-                    "ReplicaKeys": regions(configuration.replica_keys),
-                }),
-            ));
-        }
-    }
-    print_fields(format, &fields);
-}
-
-fn show_replication(format: Format, status: &v1::GetKeyReplicationStatusResponse) {
-    if format == Format::Json {
-        let regions: Vec<Value> = status
-            .regions
-            .iter()
-            .map(|one| {
-                json!({
-                    "Region": one.region,
-                    "Arn": one.arn,
-                    "Primary": one.primary,
-                    "Creating": one.creating,
-                    "UpToDate": one.up_to_date,
-                    "BehindMilliseconds": one.behind_milliseconds,
-                })
-            })
-            .collect();
-        print_fields(
-            format,
-            &[
-                ("KeyId", json!(status.key_id)),
-                ("Epoch", json!(status.epoch)),
-                ("PrimaryRegion", json!(status.primary_region)),
-                ("OfferedTo", json!(status.offered_to)),
-                ("RotationWaits", json!(status.rotation_waits)),
-                ("Regions", json!(regions)),
-                ("Change", json!(status.change)),
-            ],
-        );
-        return;
-    }
-    let mut fields = vec![
-        ("KeyId", json!(status.key_id)),
-        ("Primary", json!(format!("{} (epoch {})", status.primary_region, status.epoch))),
-    ];
-    if let Some(to) = &status.offered_to {
-        fields.push(("OfferedTo", json!(to)));
-    }
-    if status.rotation_waits {
-        fields.push((
-            "Rotation",
-            json!(
-                "waits until every Region has the new material. To continue without an unreachable \
-                 Region: keyward key rotate KEY --without-region REGION"
-            ),
-        ));
-    }
-    fields.push(("Change", json!(status.change)));
-    print_fields(format, &fields);
-    outln!("");
-    let rows: Vec<Vec<Value>> = status
-        .regions
-        .iter()
-        .map(|one| {
-            let state = match (one.up_to_date, one.creating, one.behind_milliseconds) {
-                (true, _, _) => "up to date".to_owned(),
-                (_, true, _) => "being created".to_owned(),
-                (_, _, Some(ms)) => format!("behind by {:.1} s", ms as f64 / 1000.0),
-                _ => "behind".to_owned(),
-            };
-            vec![
-                json!(one.region),
-                json!(if one.primary { "primary" } else { "replica" }),
-                json!(state),
-            ]
-        })
-        .collect();
-    print_list(format, "Regions", &["Region", "Role", "State"], &rows);
-}
-
-fn show_deletion(format: Format, status: v1::GetKeyDeletionStatusResponse) {
-    let deleted = status.deleted_date.is_some();
-    let until = status.in_backups_until.map(|at| date(Some(&at)));
-    if format == Format::Json {
-        let nodes: Vec<Value> = status
-            .nodes
-            .iter()
-            .map(|n| json!({"Node": n.node_id, "Address": n.address, "Reachable": n.reachable, "Purged": n.purged}))
-            .collect();
-        print_fields(
-            format,
-            &[
-                ("KeyId", json!(status.key_id)),
-                ("KeyState", json!(status.key_state)),
-                ("DeletionDate", json!(date(status.deletion_date.as_ref()))),
-                ("DeletedDate", json!(date(status.deleted_date.as_ref()))),
-                ("InBackups", json!(status.in_backups)),
-                ("InBackupsUntil", json!(until)),
-                ("Nodes", json!(nodes)),
-            ],
-        );
-        return;
-    }
-    let mut fields = vec![("KeyId", json!(status.key_id)), ("KeyState", json!(status.key_state))];
-    if status.deletion_date.is_some() {
-        fields.push(("DeletionDate", json!(date(status.deletion_date.as_ref()))));
-    }
-    if deleted {
-        fields.push(("DeletedDate", json!(date(status.deleted_date.as_ref()))));
-    }
-    let held = match (status.in_backups, until) {
-        (None, _) => "unknown: no backup job has reported its retention".to_owned(),
-        (Some(false), _) => "no store of a backup job has it any more".to_owned(),
-        (Some(true), Some(until)) => format!("until about {until}"),
-        (Some(true), None) => "yes, and no retention is known to remove it".to_owned(),
-    };
-    fields.extend(status.deletion_date.map(|_| ("InBackups", json!(held))));
-    print_fields(format, &fields);
-    if !deleted {
-        return;
-    }
-    outln!("");
-    let rows: Vec<Vec<Value>> = status
-        .nodes
-        .into_iter()
-        .map(|node| {
-            let state = match (node.purged, node.reachable) {
-                (true, _) => "deleted from every file",
-                (false, true) => "still being purged",
-                (false, false) => "not reachable: unknown",
-            };
-            vec![json!(node.node_id), json!(node.address), json!(state)]
-        })
-        .collect();
-    print_list(format, "Nodes", &["Node", "Address", "Material"], &rows);
-    outln!(
-        "\nBackups taken before the deletion still hold the key. InBackups counts neither copies nor the old versions in a bucket."
-    );
 }
 
 impl KeyCommand {
@@ -853,28 +626,6 @@ fn print_result(format: Format, fields: &[(&str, Value)]) {
     }
 }
 
-/// Fails if the alias exists. Otherwise, a key would be created and then left without an alias.
-async fn check_alias_is_free(client: &Client, alias: &str) -> Result<(), Failure> {
-    let request = v1::DescribeKeyRequest { key_id: alias.to_owned(), ..Default::default() };
-    let described =
-        client.key(Retry::Safe, request, |mut c, r| async move { c.describe_key(r).await });
-    match described.await {
-        Ok(response) => {
-            let key = response.key_metadata.unwrap_or_default().key_id;
-            Err(Failure::new(format!(
-                "{alias} already exists, as an alias of {key}. No key was created"
-            ))
-            .with_exit(Exit::Rejected)
-            .next(format!(
-                "choose another name, or point the alias to another key: keyward alias update \
-                 {alias} KEY"
-            )))
-        }
-        Err(error) if error.code.as_deref() == Some("NotFoundException") => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
 async fn last_usage(client: &Client, format: Format, key_id: String) -> Result<(), Failure> {
     let response = query!(client, get_key_last_usage, v1::GetKeyLastUsageRequest { key_id });
     let last = response.key_last_usage.unwrap_or_default();
@@ -951,58 +702,5 @@ async fn rotations(client: &Client, format: Format, key_id: String) -> Result<()
             ("Rotations", json!(rotations)),
         ],
     );
-    Ok(())
-}
-
-pub async fn alias(
-    client: &Client,
-    format: Format,
-    mut command: AliasCommand,
-) -> Result<(), Failure> {
-    let key = match &mut command {
-        AliasCommand::Create { key_id, .. } | AliasCommand::Update { key_id, .. } => Some(key_id),
-        AliasCommand::List { key_id } => key_id.as_mut(),
-        AliasCommand::Delete { .. } => None,
-    };
-    by_alias::resolve(client, format, key).await?;
-    match command {
-        AliasCommand::Create { name, key_id } => {
-            let request = v1::CreateAliasRequest { alias_name: name, target_key_id: key_id };
-            change!(client, create_alias, request);
-            print_done(format, "created");
-        }
-        AliasCommand::Update { name, key_id } => {
-            let request = v1::UpdateAliasRequest { alias_name: name, target_key_id: key_id };
-            change!(client, update_alias, request);
-            print_done(format, "updated, on every node");
-        }
-        AliasCommand::Delete { name } => {
-            change!(client, delete_alias, v1::DeleteAliasRequest { alias_name: name });
-            print_done(format, "deleted");
-        }
-        AliasCommand::List { key_id } => {
-            let mut rows = Vec::new();
-            let mut marker = None;
-            loop {
-                let request =
-                    v1::ListAliasesRequest { key_id: key_id.clone(), limit: Some(100), marker };
-                let page = query!(client, list_aliases, request);
-                rows.extend(page.aliases.into_iter().map(|a| {
-                    vec![
-                        json!(a.alias_name),
-                        json!(a.target_key_id),
-                        json!(date(a.last_updated_date.as_ref())),
-                        json!(a.alias_arn),
-                    ]
-                }));
-                marker = page.next_marker;
-                if marker.is_none() {
-                    break;
-                }
-            }
-            let columns = ["AliasName", "TargetKeyId", "LastUpdatedDate", "AliasArn"];
-            print_list(format, "Aliases", &columns, &rows);
-        }
-    }
     Ok(())
 }
