@@ -146,6 +146,17 @@ impl Fleet {
         Ok(())
     }
 
+    /// Fails if a node has exited that its Region has not excluded.
+    pub(crate) fn check_running(&mut self) -> Result<(), Failure> {
+        for node in 1..=self.region.config.nodes {
+            if let Some(status) = self.exit_status(node).filter(|_| !self.region.is_excluded(node))
+            {
+                return Err(exit_failure(&format!("node {node}"), status, &self.log_file(node)));
+            }
+        }
+        Ok(())
+    }
+
     fn log_file(&self, node: u16) -> PathBuf {
         self.region.node_directory(node).join("node.log")
     }

@@ -90,7 +90,16 @@ impl Supervisor {
             .await
             .into_iter()
             .collect::<Result<(), _>>()?;
-        self.start.create().await?;
+        let exited = async {
+            loop {
+                self.fleets.iter_mut().try_for_each(Fleet::check_running)?;
+                RealEnv.sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            created = self.start.create() => created,
+            failed = exited => failed,
+        }?;
         s3.start(&self.start.regions).await
     }
 
