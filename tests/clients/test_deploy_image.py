@@ -165,7 +165,8 @@ def test_all_options_combine_and_a_fresh_container_opens_the_ciphertext_of_anoth
     shutil.copy(ROOT / "examples/chaos/seed.toml", bundle / "rootfs")
     options = ["SEED=/seed.toml", "REGIONS=us-east-1,eu-west-1", "ANY_CREDENTIALS=true", "CONTROL=true", "S3=true"]
     env, blobs = {**os.environ, "no_proxy": "*"}, []
-    for data, nodes in [("tmpfs", 1), (volume, 3)]:
+    run("cp", "-a", volume, tmp_path / "other")
+    for data, nodes in [(tmp_path / "other", 1), (volume, 3)]:
         variables = [f"KEYWARD_DEV_{option}" for option in [*options, f"NODES={nodes}"]]
         with (
             linked_namespaces() as (outside, inside),
@@ -173,8 +174,7 @@ def test_all_options_combine_and_a_fresh_container_opens_the_ciphertext_of_anoth
         ):
             container.wait_healthy(check)
             blobs.append(run("ip", "netns", "exec", outside, sys.executable, "-c", CHAOS, *blobs, env=env).strip())
-            if data == volume:
-                run("ip", "netns", "exec", inside, sys.executable, "-c", OBJECT, volume / "s3/ca.pem")
+            run("ip", "netns", "exec", inside, sys.executable, "-c", OBJECT, data / "s3/ca.pem")
             assert container.stop() == 0
 
 

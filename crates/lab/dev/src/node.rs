@@ -25,6 +25,8 @@ use crate::{DevRegion, io_failure};
 
 /// How often the node reads the files with its faults.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The usual reserve would keep a node from serving on a small tmpfs, or on a laptop's full disk.
+const RESERVE_BYTES: u64 = 1024 * 1024;
 
 /// Returns the clock offset in milliseconds, or 0 if the file does not exist.
 fn read_clock_offset(file: &Path) -> i64 {
@@ -107,7 +109,10 @@ pub(super) async fn run(args: NodeArgs) -> Result<(), Failure> {
     let stop = keyward_node::shutdown_signal();
     let directory = args.config.parent().unwrap_or(Path::new("."));
     let region = DevRegion::read(&directory.join(".."))?;
-    let config = Config::load_file(&args.config, &args.overrides).map_err(Failure::from_error)?;
+    let mut config =
+        Config::load_file(&args.config, &args.overrides).map_err(Failure::from_error)?;
+    // Not in the file, because a drill can give that to an earlier release.
+    config.audit.reserve_bytes.get_or_insert(RESERVE_BYTES);
     keyward_node::start_log(&config.observe);
     follow_clock_offset(args.clock_offset);
     let wrap = |node, transport| isolating_transport(node, transport, args.isolated_nodes);
