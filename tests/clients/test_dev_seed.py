@@ -82,6 +82,22 @@ def test_a_reset_returns_to_the_seed_each_time(dev):
         assert dev.variables() == variables and ID in dev.keyward("key", "list")
 
 
+@pytest.mark.parametrize(("option", "access_key"), [("--fixed-credentials", "test"), ("--any-credentials", "any")])
+def test_public_credentials_encrypt_objects(dev, option, access_key):
+    dev.up(f"--listen=127.0.0.1:{dev.base + 10}", option, "--s3")
+
+    def s3(access_key):
+        session = boto3.Session(access_key, "test", region_name="eu-west-1")
+        return session.client("s3", endpoint_url=f"https://127.0.0.1:{dev.base + 10}", verify=f"{dev.data}/s3/ca.pem")
+
+    public = s3(access_key)
+    public.create_bucket(Bucket="files", CreateBucketConfiguration={"LocationConstraint": "eu-west-1"})
+    public.put_object(Bucket="files", Key="a", Body=b"order", ServerSideEncryption="aws:kms")
+    assert public.get_object(Bucket="files", Key="a")["Body"].read() == b"order"
+    with pytest.raises(ClientError, match="SignatureDoesNotMatch"):
+        s3(dev.variables()["AWS_ACCESS_KEY_ID"]).list_buckets()
+
+
 def test_the_seed_of_local_kms(dev):
     pairs = {"Ecc": ec.generate_private_key(ec.SECP384R1()), "Rsa": rsa.generate_private_key(65537, 2048)}
     ids = {"Ecc": "2" + ID[1:], "Rsa": "3" + ID[1:]}

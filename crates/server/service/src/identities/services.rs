@@ -146,6 +146,12 @@ impl<E: Env> Identities<E> {
     ) -> Result<Result<(Arc<Caller>, Identity<'a>), Rejection>, KmsError> {
         let request = ctx.request;
         let (id, token) = (request.text("AccessKeyId"), request.get("SessionToken"));
+        if let Some(caller) = self.caller_of_any_key(id).await? {
+            return Ok(match authenticate(ctx.state, &caller, self.host.now()) {
+                Ok(signer) => Ok((caller, signer)),
+                Err(error) => Err(Rejection("InvalidAccessKey", error)),
+            });
+        }
         let key = self.find_access_key(id, token.map(str::as_bytes)).await?;
         let scope = current_scope(request, short_name(ctx.service()), self.host.now());
         let signing_key = match (&scope, &key) {
@@ -255,8 +261,9 @@ impl<E: Env> Identities<E> {
                  another service. Register a name such as s3.amazonaws.com or backup.example."
             ))
         })?;
-        let (service, access_key) =
-            (ctx.requester.identity.reference(), ctx.request.text("AccessKeyId").to_owned());
+        // In a development Region, the id in the request can stand for another access key.
+        let access_key = caller.access_key_id().unwrap_or_default().to_owned();
+        let service = ctx.requester.identity.reference();
         let new = ctx.session(
             SessionKind::Forwarded { service, via, access_key },
             &signer,
