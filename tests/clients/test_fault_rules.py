@@ -89,6 +89,7 @@ def test_an_error_has_the_form_of_aws(k, key, code, status, message):
     message = message.replace("KEY", key).replace("REQUEST", raised.value.response["ResponseMetadata"]["RequestId"])
     assert raised.value.response["Error"] == {"Code": code, "Message": message}
     assert raised.value.response["ResponseMetadata"]["HTTPStatusCode"] == status
+    assert "The fault rule" in k(f"explain {raised.value.response['ResponseMetadata']['RequestId']}")
 
 
 def test_a_restore_ends_all_rules(binary):

@@ -169,6 +169,10 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
         findings.push("The call needs no policy.".to_owned());
         remedy = "To prevent such calls, disable the principal.";
     }
+    if let Some(rule) = data["faultRuleId"].as_str() {
+        findings.insert(0, format!("The fault rule {rule} selected this call."));
+        remedy = "End the fault rule with `keyward fault clear`, and repeat the call.";
+    }
     if let Some(service) = record["userIdentity"]["invokedBy"].as_str() {
         findings.push(format!("The service {service} made this call for the principal."));
     }
