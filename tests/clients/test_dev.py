@@ -140,6 +140,16 @@ def test_a_region_without_options_has_faults(dev):
         dev.keyward("key", "create")
 
 
+def test_faults_end_with_a_supervisor_that_is_killed(dev):
+    up = dev.up()
+    dev.keyward("dev", "fault", "--data", dev.data, "down", REGION)
+    up.kill()
+    up.wait()
+    dev.up()
+    assert REGION not in dev.keyward("dev", "fault", "--data", dev.data, "list")
+    dev.keyward("key", "create")
+
+
 def test_a_port_of_a_node_cannot_be_published(dev):
     assert "a node uses that port" in dev.up_fails(dev.data, "--listen", f"127.0.0.1:{dev.base + 111}")
     assert "cannot listen on" in dev.up_fails(dev.data, "--listen", f"127.0.0.1:{dev.base}")

@@ -331,6 +331,13 @@ pub fn clear(directory: &Path) {
     let _ = [path(directory), applied_path(directory)].map(fs::remove_file);
 }
 
+/// Ends the faults of a supervisor that was killed. Those that were requested after a stop stay.
+pub(crate) fn clear_leftovers(directory: &Path) {
+    if applied_path(directory).exists() {
+        clear(directory);
+    }
+}
+
 /// Returns the nodes that an argument names.
 fn target_nodes(config: &DevRegions, target: &str) -> Result<Vec<String>, Failure> {
     let (region, node) = match target.split_once('/') {

@@ -54,7 +54,8 @@ pub(crate) async fn run(
 
 impl Supervisor {
     async fn serve(&mut self, s3: &mut S3Servers, seed: Option<Seed>) -> Result<(), Failure> {
-        // A reset that a killed supervisor has left undone must not happen now.
+        fault::clear_leftovers(&self.start.directory);
+        // A reset that the last supervisor has left undone must not happen now.
         let mut active =
             RequestedFaults::after_resets(fault::requested(&self.start.directory).resets);
         self.listen().await?;
