@@ -153,7 +153,7 @@ def test_a_production_region_refuses_a_link_with_a_development_region(dev):
         production = site.machine().initialize()
         assert "is a development Region" in production.fails(f"region add {bundle}")
         bundle.write_text(production.run("region peer-bundle --output=table").stdout)
-        with pytest.raises(AssertionError, match="links only with others"):
+        with pytest.raises(AssertionError, match="cannot link with a production Region"):
             dev.keyward("region", "add", bundle)
 
 

@@ -97,7 +97,7 @@ impl<E: Env> RegionLinks<E> {
             && linked != Some(attested.region_id)
         {
             return Err(KmsError::validation(format!(
-                "this development Region links only with others: if {} is one, get its peer bundle from keyward 0.13.0 or later",
+                "a development Region cannot link with a production Region: if {} is for development, get its peer bundle from keyward 0.13.0 or later",
                 attested.region
             )));
         }
