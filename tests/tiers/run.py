@@ -6,6 +6,7 @@ A skip fails the run if the variable CI is set. Nothing is retried.
 import argparse
 import dataclasses
 import itertools
+import json
 import os
 import pathlib
 import resource
@@ -16,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from xml.etree import ElementTree
 
 from tiers.selection import QUICK_PYTHON, RUNS_IGNORED, RUST
+from tiers.simulated import Simulated
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 REPORTS = ROOT / "target/nextest"
@@ -26,6 +28,7 @@ PYTEST = [sys.executable, "-m", "pytest"]
 COSTS = "binary_id(keyward::costs)"
 # Only computes, so it runs beside the other tests, and uses the time in which they wait.
 SIMULATOR = "package(keyward-sim)"
+SIMULATOR_ID = "keyward-sim::bin/keyward-sim"
 
 # The name of a runner, its exit status, and its JUnit report.
 Outcome = tuple[str, int, pathlib.Path]
@@ -42,7 +45,7 @@ class Tier:
 
 
 LONG_TARGETS = {
-    "keyward-sim::bin/keyward-sim": ["--bin", "keyward-sim"],
+    SIMULATOR_ID: ["--bin", "keyward-sim"],
     "keyward::region": ["--test", "region"],
     "keyward::costs": ["--test", "costs"],
 }
@@ -57,7 +60,7 @@ TIMING_TARGETS = {
 }
 TIERS = {
     "quick": Tier("test", "debug", {}, workers=3),
-    "long": Tier("long", "long", LONG_TARGETS, workers=3),
+    "long": Tier("long", "long", LONG_TARGETS, workers=4),
     "timing": Tier("release", "release", TIMING_TARGETS, workers=0),
 }
 
@@ -67,6 +70,7 @@ class Results:
     passed: list[str] = dataclasses.field(default_factory=list)
     failed: list[str] = dataclasses.field(default_factory=list)
     skipped: list[str] = dataclasses.field(default_factory=list)
+    not_repeated: list[str] = dataclasses.field(default_factory=list)
 
     def add_run(self, name: str, status: int, report: pathlib.Path) -> None:
         """Adds the tests of a JUnit report. A run that fails without a failed test, or has no test, counts as one."""
@@ -94,7 +98,8 @@ class Results:
         return not self.failed and not (in_ci and self.skipped)
 
     def summary(self) -> str:
-        lines = [f"skipped: {test}" for test in self.skipped] + [f"FAILED: {test}" for test in self.failed]
+        lines = [f"not repeated, because this executable has passed it: {test}" for test in self.not_repeated]
+        lines += [f"skipped: {test}" for test in self.skipped] + [f"FAILED: {test}" for test in self.failed]
         return "\n".join([*lines, f"{len(self.passed)} passed, {len(self.failed)} failed, {len(self.skipped)} skipped"])
 
 
@@ -133,6 +138,18 @@ class Run:
         command = [*prefix, *nextest("run", self.name, among), "--profile", profile, *self.build]
         return f"cargo-nextest ({profile})", stream(command, self.env), report
 
+    def simulator(self) -> Outcome:
+        """Runs the simulator's tests, except those that have passed with the very same executable."""
+        command = [*nextest("list", self.name, SIMULATOR), *self.build, "--message-format=json"]
+        suite = json.loads(subprocess.check_output(command, cwd=ROOT, env=self.env))["rust-suites"][SIMULATOR_ID]
+        earlier = Simulated(self.reports / "simulated.json", pathlib.Path(suite["binary-path"]), self.env)
+        self.results.not_repeated = earlier.passed
+        among = " - ".join([SIMULATOR, *(f"test(={name})" for name in earlier.passed)])
+        outcome, results = self.rust(among, "simulator", ("nice", "-n", "10")), Results()
+        results.add_run(*outcome)
+        earlier.remember([test.removeprefix(f"{SIMULATOR_ID} ") for test in results.passed])
+        return outcome
+
     def library(self, package: str) -> Outcome:
         """Builds and runs the tests of one library alone."""
         report = REPORTS / package / "rust.xml"
@@ -156,7 +173,7 @@ class Run:
             return [self.rust("all()", self.name), self.python()]
         costs = self.rust(COSTS, "costs")
         with ThreadPoolExecutor(1) as pool:
-            simulator = pool.submit(self.rust, SIMULATOR, "simulator", ("nice", "-n", "10"))
+            simulator = pool.submit(self.simulator)
             return [costs, self.rust(f"not ({COSTS} | {SIMULATOR})", "long"), self.python(), simulator.result()]
 
     def finish(self) -> Results:
