@@ -3,8 +3,7 @@
  *   CLOUDHSM  read-write sessions only; GCM wants a vector of zeros and overwrites it; no key wrap;
  *             no flags about wrong PINs
  *   LUNA      FIPS mode: GCM wants no vector, and appends one of 16 bytes; no standard key wrap
- *   YUBIHSM   no GCM, no key wrap, no CKA_WRAP on AES keys, no session keys, no CKA_PRIVATE on
- *             public keys
+ *   YUBIHSM   no GCM, no key wrap, no CKA_WRAP on AES keys, no session keys
  *   NETHSM    no GCM, no key wrap; stores every key, under its CKA_ID if it has one; names of
  *             letters and digits
  *   TPM2      no GCM, no key wrap, no C_GenerateKey; stores every key; RSA up to 2048 bits; no
@@ -51,7 +50,6 @@ enum {
     CKM_AES_KEY_WRAP = 0x2109, CKM_AES_KEY_WRAP_PAD = 0x210a,
 };
 enum { CKA_TOKEN = 1, CKA_LABEL = 3, CKA_ID = 0x102, CKA_DECRYPT = 0x105, CKA_WRAP = 0x106, CKA_MODULUS_BITS = 0x121 };
-enum { CKA_PRIVATE = 2 };
 enum { CKF_RW_SESSION = 2, CKF_USER_PIN_FLAGS = 0x70000 };
 enum { HASH = 32, LUNA_IV = 16, TEMPLATE_MAX = 32, RSA_BYTES_MAX = 512 };
 
@@ -212,8 +210,6 @@ static ul generate_key(ul session, struct mechanism *mechanism, struct attribute
 static ul generate_key_pair(ul session, struct mechanism *mechanism, struct attribute *public, ul public_count,
                             struct attribute *private, ul private_count, ul *public_key, ul *private_key) {
     struct attribute copies[2][TEMPLATE_MAX];
-    for (struct attribute *one = public; DEVICE == YUBIHSM && one < public + public_count; one++)
-        if (one->type == CKA_PRIVATE && *(byte *)one->value) return CKR_ATTRIBUTE_VALUE_INVALID;
     ul result = adapt(public, public_count, copies[0], 0);
     if (result == 0) result = adapt(private, private_count, copies[1], 0);
     if (result != 0) return result;
