@@ -21,7 +21,7 @@ from web_identity_support import aws_ports
 
 MESSAGE = b"a message"
 CONTEXT = {"purpose": "test"}
-DEVICES = ("cloudhsm", "luna")
+DEVICES = ("cloudhsm", "luna", "nshield", "nethsm")
 # The errors of a call whose token is gone, hangs or answers wrongly.
 UNAVAILABLE = {"KeyUnavailableException", "DependencyTimeoutException"}
 
@@ -282,7 +282,7 @@ def test_wrong_answers_of_the_token_are_never_returned(hsm):
     assert decrypt(hsm.kms, blob) == MESSAGE
 
 
-@pytest.mark.parametrize("device", DEVICES)
+@pytest.mark.parametrize("device", ["cloudhsm", "luna"])
 def test_tokens_that_make_the_iv_themselves(hsm, device):
     with hsm.other_store(device, hsm.devices[device]) as store:
         assert connection(connect(hsm.kms, store)) == ("CONNECTED", None)
@@ -293,6 +293,21 @@ def test_tokens_that_make_the_iv_themselves(hsm, device):
         # The length of the IV, and its start.
         assert {blob[66] for blob in blobs} == {16 if device == "luna" else 12}
         assert len({blob[68:80] for blob in blobs}) == 3
+
+
+def test_a_token_whose_public_keys_cannot_be_private_holds_signing_keys(hsm):
+    with hsm.other_store("nshield", hsm.devices["nshield"]) as store:
+        assert connection(connect(hsm.kms, store)) == ("CONNECTED", None)
+        key = create_key(hsm.kms, store, "ECC_NIST_P256")
+        public = serialization.load_der_public_key(hsm.kms.get_public_key(KeyId=key)["PublicKey"])
+        public.verify(sign(hsm.kms, key), MESSAGE, ec.ECDSA(hashes.SHA256()))
+
+
+def test_a_token_that_changes_the_label_holds_no_keys(hsm):
+    with hsm.other_store("nethsm", hsm.devices["nethsm"]) as store:
+        assert connection(connect(hsm.kms, store)) == ("CONNECTED", None)
+        with pytest.raises(hsm.kms.exceptions.UnsupportedOperationException, match="No key was created"):
+            create_key(hsm.kms, store, "ECC_NIST_P256")
 
 
 def test_policies_and_grants_apply_and_calls_are_recorded(hsm):

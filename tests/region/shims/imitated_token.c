@@ -8,6 +8,7 @@
  *             letters and digits
  *   TPM2      no GCM, no key wrap, no C_GenerateKey; stores every key; RSA up to 2048 bits; no
  *             key pair that may only sign
+ *   NSHIELD   no CKA_PRIVATE on public keys; none of its other limits is imitated
  *   SOFTHSM   changes nothing
  *
  * YUBIHSM, NETHSM and TPM2 do no public-key operations, and have OAEP with SHA-256, which SoftHSM lacks.
@@ -23,7 +24,7 @@
 #include <string.h>
 #include <sys/random.h>
 
-enum { SOFTHSM, CLOUDHSM, LUNA, YUBIHSM, NETHSM, TPM2, KEEPS_ZEROS, IGNORES_AAD };
+enum { SOFTHSM, CLOUDHSM, LUNA, YUBIHSM, NETHSM, TPM2, NSHIELD, KEEPS_ZEROS, IGNORES_AAD };
 #define IS_SMALL (DEVICE == YUBIHSM || DEVICE == NETHSM || DEVICE == TPM2)
 
 typedef unsigned long ul;
@@ -50,6 +51,7 @@ enum {
     CKM_AES_KEY_WRAP = 0x2109, CKM_AES_KEY_WRAP_PAD = 0x210a,
 };
 enum { CKA_TOKEN = 1, CKA_LABEL = 3, CKA_ID = 0x102, CKA_DECRYPT = 0x105, CKA_WRAP = 0x106, CKA_MODULUS_BITS = 0x121 };
+enum { CKA_PRIVATE = 2 };
 enum { CKF_RW_SESSION = 2, CKF_USER_PIN_FLAGS = 0x70000 };
 enum { HASH = 32, LUNA_IV = 16, TEMPLATE_MAX = 32, RSA_BYTES_MAX = 512 };
 
@@ -210,6 +212,8 @@ static ul generate_key(ul session, struct mechanism *mechanism, struct attribute
 static ul generate_key_pair(ul session, struct mechanism *mechanism, struct attribute *public, ul public_count,
                             struct attribute *private, ul private_count, ul *public_key, ul *private_key) {
     struct attribute copies[2][TEMPLATE_MAX];
+    for (struct attribute *one = public; DEVICE == NSHIELD && one < public + public_count; one++)
+        if (one->type == CKA_PRIVATE && *(byte *)one->value) return CKR_ATTRIBUTE_VALUE_INVALID;
     ul result = adapt(public, public_count, copies[0], 0);
     if (result == 0) result = adapt(private, private_count, copies[1], 0);
     if (result != 0) return result;
