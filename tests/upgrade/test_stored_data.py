@@ -30,6 +30,7 @@ VERSIONS = {
     "0ffb1e5": 11,
     "03f3f68": 12,
     "a73fa9f": 13,
+    "d21a691": 14,
 }
 NEWEST_VERSION = 14
 LATER_SCHEMA = 100
