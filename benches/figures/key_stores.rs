@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use keyward_client::Client;
 use keyward_env::{AsyncRuntime, Env, RealEnv};
-use keyward_hsm::STORE_TOKEN_THREADS;
 use keyward_load::{Target, percentile};
+use keyward_pkcs11::STORE_TOKEN_THREADS;
 use keyward_proto::v1;
 
 use crate::loads::{count_calls, load_target, measure, measure_window, open_loop};

@@ -14,9 +14,9 @@ use cryptoki::object::Attribute;
 use cryptoki::session::UserType;
 use cryptoki::types::AuthPin;
 use keyward_env::{AsyncRuntime, Entropy, Env, OsEntropy, RealEnv};
-use keyward_hsm::{STORE_TOKEN_THREADS, finalize_pkcs11_modules, open_store_token};
 use keyward_key_store::TokenTarget;
 use keyward_model::KeyId;
+use keyward_pkcs11::{STORE_TOKEN_THREADS, finalize_pkcs11_modules, open_store_token};
 
 use crate::loads::IN_FLIGHT;
 
@@ -40,6 +40,7 @@ pub fn measure(way: &str, module: &Path, configuration: &Path, key: &str, window
 
 /// Prints the rate and returns true if [`measure`] has started this process.
 pub async fn call_if_requested() -> bool {
+    keyward_pkcs11::serve_if_child();
     let arguments: Vec<String> = std::env::args().skip_while(|word| word != FLAG).collect();
     let [_, way, module, key, window] = &arguments[..] else { return false };
     let key = key.parse().expect("a key id");

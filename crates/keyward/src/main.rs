@@ -30,6 +30,7 @@ use keyward_terminal::{Exit, Failure};
 use cli::{Cli, Command, ConfigCommand};
 
 fn main() -> ExitCode {
+    keyward_pkcs11::serve_if_child();
     match Cli::try_parse() {
         Ok(cli) => {
             output::print_errors_as(cli.format());
@@ -72,7 +73,7 @@ fn start(cli: Cli) -> ExitCode {
         }
         Err(why) => return output::report(&Failure::new(why)).into(),
     }
-    output::clean_up_before_exit(keyward_hsm::finalize_pkcs11_modules);
+    output::clean_up_before_exit(keyward_pkcs11::finalize_pkcs11_modules);
     // rustls needs a process-wide crypto provider. A second call fails, which is harmless.
     drop(keyward_tls::provider().install_default());
     let workers = match cli.command {
@@ -86,7 +87,7 @@ fn start(cli: Cli) -> ExitCode {
         Ok(runtime) => runtime.block_on(run(cli)),
         Err(error) => Err(Failure::new(format!("cannot start the async runtime: {error}"))),
     };
-    keyward_hsm::finalize_pkcs11_modules();
+    keyward_pkcs11::finalize_pkcs11_modules();
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => output::report(&failure).into(),

@@ -1,11 +1,11 @@
 /* A PKCS#11 module around SoftHSM that imitates the limits of a device. Compile it with -DDEVICE=NAME:
  *
  *   CLOUDHSM  read-write sessions only; GCM wants a vector of zeros and overwrites it; no key wrap;
- *             no flags about wrong PINs
+ *             no flags about wrong PINs; public keys need CKA_PRIVATE
  *   LUNA      FIPS mode: GCM wants no vector, and appends one of 16 bytes; no standard key wrap
- *   YUBIHSM   no GCM, no key wrap, no CKA_WRAP on AES keys, no session keys
+ *   YUBIHSM   no GCM, no key wrap, no CKA_WRAP on AES keys, no session keys, no CKA_PRIVATE on public keys
  *   NETHSM    no GCM, no key wrap; stores every key, under its CKA_ID if it has one; names of
- *             letters and digits
+ *             letters and digits; a key may always decrypt
  *   TPM2      no GCM, no key wrap, no C_GenerateKey; stores every key; RSA up to 2048 bits; no
  *             key pair that may only sign
  *   NSHIELD   no CKA_PRIVATE on public keys; none of its other limits is imitated
@@ -194,6 +194,7 @@ static ul adapt(const struct attribute *given, ul count, struct attribute *copy,
         if (one->type == CKA_MODULUS_BITS && DEVICE == TPM2 && *(ul *)one->value > 2048)
             return CKR_ATTRIBUTE_VALUE_INVALID;
         if (one->type == CKA_DECRYPT && DEVICE == TPM2 && !*(byte *)one->value) return CKR_GENERAL_ERROR;
+        if (one->type == CKA_DECRYPT && DEVICE == NETHSM) one->value = &yes;
         if (one->type == CKA_LABEL) label = one;
         if (one->type == CKA_ID) id = one;
     }
@@ -212,8 +213,10 @@ static ul generate_key(ul session, struct mechanism *mechanism, struct attribute
 static ul generate_key_pair(ul session, struct mechanism *mechanism, struct attribute *public, ul public_count,
                             struct attribute *private, ul private_count, ul *public_key, ul *private_key) {
     struct attribute copies[2][TEMPLATE_MAX];
-    for (struct attribute *one = public; DEVICE == NSHIELD && one < public + public_count; one++)
-        if (one->type == CKA_PRIVATE && *(byte *)one->value) return CKR_ATTRIBUTE_VALUE_INVALID;
+    int is_private = 0;
+    for (struct attribute *one = public; one < public + public_count; one++)
+        is_private |= one->type == CKA_PRIVATE && *(byte *)one->value;
+    if (is_private ? DEVICE == NSHIELD || DEVICE == YUBIHSM : DEVICE == CLOUDHSM) return CKR_ATTRIBUTE_VALUE_INVALID;
     ul result = adapt(public, public_count, copies[0], 0);
     if (result == 0) result = adapt(private, private_count, copies[1], 0);
     if (result != 0) return result;

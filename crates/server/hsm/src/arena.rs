@@ -262,14 +262,14 @@ impl Arena {
     }
 
     /// Allocates a secret with a copy of `bytes`. The caller wipes the original.
-    pub(crate) fn copy_in(self: &Arc<Self>, bytes: &[u8]) -> Result<Secret, ArenaError> {
+    pub fn copy_in(self: &Arc<Self>, bytes: &[u8]) -> Result<Secret, ArenaError> {
         let mut secret = self.zeroed(bytes.len())?;
         secret.expose_mut().copy_from_slice(bytes);
         Ok(secret)
     }
 
     /// Allocates a secret of `len` random bytes, which are written nowhere else.
-    pub(crate) fn random(
+    pub fn random(
         self: &Arc<Self>,
         entropy: &dyn Entropy,
         len: usize,
@@ -332,7 +332,9 @@ impl Secret {
         usize::from(self.len)
     }
 
-    pub(crate) fn expose(&self) -> &[u8] {
+    /// Returns the bytes. The HSM passes a secret only to its roots.
+    #[must_use]
+    pub fn expose(&self) -> &[u8] {
         let start = self.arena.slot_start(self.slot);
         // SAFETY: the slot belongs to this secret alone until the secret is dropped. Its bytes are
         // initialized (the kernel maps zeros), and `&self` excludes writers.

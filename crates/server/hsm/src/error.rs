@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use thiserror::Error;
 
 use crate::arena::SLOT_BYTES;
-use crate::root::{Pkcs11Error, RootId, SHARE_CHARS, SHARES_MAX};
+use crate::root::{RootId, SHARE_CHARS, SHARES_MAX};
 
 /// An error of [`Hsm`](crate::Hsm).
 #[derive(Debug, Error)]
@@ -257,9 +257,9 @@ pub enum RootError {
         /// The timeout.
         limit: Duration,
     },
-    /// A PKCS#11 token or module failed.
+    /// The error of a provider in another crate.
     #[error(transparent)]
-    Pkcs11(#[from] Pkcs11Error),
+    Driver(Box<dyn std::error::Error + Send + Sync>),
     /// The root is temporarily unavailable.
     #[error("the root is unavailable: {0}")]
     Unavailable(String),

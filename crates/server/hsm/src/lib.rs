@@ -11,7 +11,7 @@
 //! # Where to start
 //! * [`Hsm`] is the entry point for callers.
 //! * [`Arena`] is the locked memory.
-//! * [`FileRoot`], [`PassphraseRoot`], [`ShamirRoot`] and [`Pkcs11Root`] are the roots.
+//! * [`FileRoot`], [`PassphraseRoot`] and [`ShamirRoot`] are roots.
 //!   So are [`TpmRoot`] and [`RemoteRoot`], for which the caller reaches the device or the service.
 //!   [`Hsm::watch_roots`] probes them.
 //! * [`ParsedCiphertext`] is the part of the ciphertext format that needs no key.
@@ -24,14 +24,13 @@
 //!   `sealing.rs`. `store_ciphertext.rs` is the format for keys in custom key stores.
 //! * `root/`: one file or directory for each root provider. `watch.rs` stops the use of keys if no
 //!   root responds for too long.
-//! * `store_token/`: the PKCS#11 token of a custom key store ([`open_store_token`]).
 //! * `reseal.rs` sends domain keys to another node, and `transfer.rs` key material to another
 //!   Region. `recovery.rs` seals domain keys to a recovery key.
 //!
 //! # Scope
 //! This crate has no network, consensus, authorization or account code. It reads and writes only
 //! the files of roots: a key or a part of it, a passphrase's parameters, the public data of shares.
-//! It also reads credential files, and loads the library of a PKCS#11 module if one is configured.
+//! It also reads credential files. The drivers for PKCS#11 are in the crate `pkcs11`.
 //!
 //! # Invariants
 //! * Two kinds of plaintext leave this crate: results for callers, such as decrypted messages and
@@ -70,7 +69,6 @@ mod root;
 mod sealing;
 mod secret_vec;
 mod store_ciphertext;
-mod store_token;
 mod token;
 mod transfer;
 mod watch;
@@ -102,14 +100,11 @@ pub use provider::{
 pub use recovery::{RecoverySecret, check_recovery_key};
 pub use reseal::{ResealRequest, ResealSecret};
 pub use root::{
-    ArgonParams, FileRoot, MemoryRoot, PASSPHRASE_BYTES_MIN, PKCS11_TIMEOUT_DEFAULT,
-    PassphraseRoot, PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root, RootFuture,
-    RootId, RootKind, RootProvider, SHARE_CHARS, SHARES_MAX, ShamirRoot, Share, ShareProgress,
-    ShareText, Shares, Sharing, TokenName, finalize_pkcs11_modules,
+    ArgonParams, FileRoot, MemoryRoot, PASSPHRASE_BYTES_MIN, PassphraseRoot, RootFuture, RootId,
+    RootKind, RootProvider, SHARE_CHARS, SHARES_MAX, ShamirRoot, Share, ShareProgress, ShareText,
+    Shares, Sharing, root_arena,
 };
 pub use root::{RemoteCall, RemoteKey, RemoteRoot, RootBinding, Sealer, TpmRoot};
-pub use root::{TokenFinding, TokenNotes, TokenReport, probe_token};
 pub use secret_vec::SecretVec;
 pub use store_ciphertext::{InnerCiphertext, OuterCiphertext};
-pub use store_token::{STORE_TOKEN_THREADS, open_store_token};
-pub use watch::{EnvClock, RootClock, RootHealth, RootStatus, RootWatchConfig};
+pub use watch::{EnvClock, RootClock, RootHealth, RootStatus, RootWatchConfig, with_timeout};

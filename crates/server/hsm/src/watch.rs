@@ -128,7 +128,7 @@ pub struct RootStatus {
 
 /// Runs an operation on a root for at most `limit`, then drops it and returns
 /// [`RootError::Timeout`].
-pub(crate) async fn with_timeout<T>(
+pub async fn with_timeout<T>(
     clock: &dyn RootClock,
     limit: Duration,
     future: impl Future<Output = Result<T, RootError>>,

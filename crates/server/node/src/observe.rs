@@ -63,12 +63,7 @@ impl std::io::Write for StderrWriter {
 static LOG_FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 fn log_filter(section: &ObserveSection) -> EnvFilter {
-    let filter = EnvFilter::try_new(&section.log).unwrap_or_else(|_| EnvFilter::new("info"));
-    // For every call, cryptoki logs a line for each mechanism of the token that it does not know.
-    match "cryptoki::mechanism=off".parse() {
-        Ok(quiet) if !section.log.contains("cryptoki") => filter.add_directive(quiet),
-        _ => filter,
-    }
+    EnvFilter::try_new(&section.log).unwrap_or_else(|_| EnvFilter::new("info"))
 }
 
 /// Starts the log. Lines go to standard error.

@@ -126,7 +126,7 @@ impl Connector for StoreConnector {
                 let why = format!("key_stores.allowed_modules does not list {}", target.module);
                 return Err(StoreError::new(Fault::NotAllowed, why));
             }
-            keyward_hsm::open_store_token(target.clone(), RealEnv.entropy()).await
+            keyward_pkcs11::open_store_token(target.clone(), RealEnv.entropy()).await
         })
     }
 

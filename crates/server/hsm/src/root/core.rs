@@ -36,7 +36,7 @@ pub(super) struct RootCore {
 }
 
 /// Creates the locked memory of one root: an arena of the smallest size.
-pub(super) fn root_arena(allow_unlocked: bool) -> Result<Arc<Arena>, RootError> {
+pub fn root_arena(allow_unlocked: bool) -> Result<Arc<Arena>, RootError> {
     Ok(Arena::new(&ArenaConfig { bytes: ARENA_BYTES_MIN, grows: false, allow_unlocked })?)
 }
 

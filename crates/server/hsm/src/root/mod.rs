@@ -5,7 +5,6 @@ mod file;
 mod memory;
 mod params;
 mod passphrase;
-pub(crate) mod pkcs11;
 mod remote;
 mod shamir;
 mod shares;
@@ -20,16 +19,11 @@ use std::sync::Arc;
 pub use keyward_sealed::RootId;
 use serde::{Deserialize, Serialize};
 
+pub use self::core::root_arena;
 pub use self::file::FileRoot;
 pub use self::memory::MemoryRoot;
 pub use self::params::ArgonParams;
 pub use self::passphrase::{PASSPHRASE_BYTES_MIN, PassphraseRoot};
-pub use self::pkcs11::finalize_pkcs11_modules;
-pub use self::pkcs11::{
-    PKCS11_TIMEOUT_DEFAULT, PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root,
-    TokenName,
-};
-pub use self::pkcs11::{TokenFinding, TokenNotes, TokenReport, probe_token};
 pub use self::remote::{RemoteCall, RemoteKey, RemoteRoot};
 pub use self::shamir::{ShamirRoot, ShareProgress};
 pub use self::shares::SHARE_CHARS;
@@ -95,7 +89,7 @@ pub enum RootKind {
     Memory,
     /// [`ShamirRoot`].
     Shamir,
-    /// [`Pkcs11Root`].
+    /// A key in a PKCS#11 token.
     Pkcs11,
     /// [`TpmRoot`].
     Tpm,

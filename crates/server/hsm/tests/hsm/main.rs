@@ -6,6 +6,9 @@
 mod common;
 #[path = "../../../../../tests/support/fuzz.rs"]
 mod fuzz;
+#[macro_use]
+#[path = "../../../../../tests/support/secret_types.rs"]
+mod secret_types;
 #[path = "../../../../../tests/support/timing.rs"]
 mod timing;
 

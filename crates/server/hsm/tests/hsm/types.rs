@@ -1,36 +1,10 @@
 //! Compile-time tests that secret types do not implement traits that could leak them.
 
-use std::fmt::{Debug, Display};
-
 use keyward_hsm::testing::FaultyRoot;
 use keyward_hsm::{
-    BackingKey, FileRoot, Hsm, MemoryRoot, PassphraseRoot, PinSource, Pkcs11Config, Pkcs11Root,
-    ReadableSecret, ResealSecret, Secret, SecretVec, ShamirRoot, ShareText, Shares,
+    BackingKey, FileRoot, Hsm, MemoryRoot, PassphraseRoot, ReadableSecret, ResealSecret, Secret,
+    SecretVec, ShamirRoot, ShareText, Shares,
 };
-
-/// Fails to compile when the type implements the trait: the path below is ambiguous then.
-macro_rules! never_implements {
-    ($type:ty: $($bound:tt)+) => {
-        const _: fn() = || {
-            struct Implemented;
-            trait AmbiguousIfImplemented<A> {
-                fn probe() {}
-            }
-            impl<T: ?Sized> AmbiguousIfImplemented<()> for T {}
-            impl<T: ?Sized + $($bound)+> AmbiguousIfImplemented<Implemented> for T {}
-            let _ = <$type as AmbiguousIfImplemented<_>>::probe;
-        };
-    };
-}
-
-macro_rules! secret_types {
-    ($($type:ty),+) => {$(
-        never_implements!($type: Debug);
-        never_implements!($type: Display);
-        never_implements!($type: Clone);
-        never_implements!($type: serde::Serialize);
-    )+};
-}
 
 secret_types!(
     Secret,
@@ -43,9 +17,6 @@ secret_types!(
     MemoryRoot,
     ShamirRoot,
     ShareText,
-    Pkcs11Root,
-    Pkcs11Config,
-    PinSource,
     FaultyRoot,
     Shares,
     Hsm

@@ -10,10 +10,11 @@ use std::time::Duration;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
     Hsm, HsmError, ROOTS_MAX, RootError, RootId, RootProvider, SecretVec, ShamirRoot, Shares,
-    Sharing, TokenNotes,
+    Sharing,
 };
 use keyward_input::{Input, InputError, Kind};
 use keyward_model::PrincipalArn;
+use keyward_pkcs11::TokenNotes;
 use keyward_raft::BoxFuture;
 use keyward_service::{RootShare, RootStore, ShareState, StoredRoot};
 use keyward_state::RegionVersion;

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use clap::Args;
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::{
-    EnvClock, PKCS11_TIMEOUT_DEFAULT, PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism,
-    Pkcs11Root, RootError, RootId, TokenName, TokenNotes, TokenReport, probe_token,
+use keyward_hsm::{EnvClock, RootError, RootId};
+use keyward_pkcs11::{
+    PKCS11_TIMEOUT_DEFAULT, PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root,
+    TokenName, TokenNotes, TokenReport, probe_token,
 };
 use keyward_state::RegionVersion;
 use keyward_terminal::Failure;
@@ -120,7 +121,11 @@ impl Pkcs11Options {
 
     fn failure(&self, error: RootError) -> Failure {
         match error {
-            RootError::Pkcs11(Pkcs11Error::PinRejected | Pkcs11Error::PinLength { .. }) => {
+            _ if matches!(
+                Pkcs11Error::within(&error),
+                Some(Pkcs11Error::PinRejected | Pkcs11Error::PinLength { .. })
+            ) =>
+            {
                 Failure::from_error(error).about(self.pin_file.display())
             }
             // Without a recorded root, nothing is sealed yet that could be lost.
@@ -134,13 +139,11 @@ impl Pkcs11Options {
 
     /// Like [`Self::failure`], but with advice for a command instead of a node.
     fn probe_failure(&self, error: RootError) -> Failure {
-        match error {
-            RootError::Pkcs11(Pkcs11Error::PinRejected) => {
-                Failure::new("the token rejected this PIN")
-                    .about(self.pin_file.display())
-                    .next("write the right PIN to the file, and probe again with --pin-retry")
-            }
-            RootError::Pkcs11(Pkcs11Error::PinCountLow) => Failure::new(
+        match Pkcs11Error::within(&error) {
+            Some(Pkcs11Error::PinRejected) => Failure::new("the token rejected this PIN")
+                .about(self.pin_file.display())
+                .next("write the right PIN to the file, and probe again with --pin-retry"),
+            Some(Pkcs11Error::PinCountLow) => Failure::new(
                 "a wrong PIN was entered since the last login, so this PIN is not tried",
             )
             .next("check the PIN, and probe again with --pin-retry"),
@@ -166,7 +169,10 @@ impl RootOptions for Pkcs11Options {
         let opened =
             Pkcs11Root::open(config, Arc::clone(&clock), Arc::clone(&entropy), allow_unlocked);
         let root = match opened {
-            Err(RootError::Pkcs11(Pkcs11Error::KeyMissing(_))) if create => {
+            Err(error)
+                if create
+                    && matches!(Pkcs11Error::within(&error), Some(Pkcs11Error::KeyMissing(_))) =>
+            {
                 Pkcs11Root::create(self.config(None)?, clock, entropy, allow_unlocked)
             }
             opened => opened,

@@ -1,19 +1,16 @@
 //! The threads that call into the module, and the reconnecting of their sessions.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_channel::oneshot;
+use keyward_hsm::{RootClock, RootError, RootId};
 use parking_lot::Mutex;
 
 use super::error::{Pkcs11Error, SessionError};
 use super::token::{RootSession, TokenConnector};
-use crate::error::RootError;
-use crate::root::RootId;
-use crate::watch::RootClock;
 
 /// Number of threads. One can work while the other one hangs or reconnects. More are not needed: a
 /// node seldom calls its root, apart from a probe every few seconds.
@@ -25,22 +22,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Minimum time between two restarts of a module that custom key stores use too.
 const SHARED_RESTART_INTERVAL: Duration = Duration::from_secs(60);
 
-/// All threads that may be inside a module.
-static MODULE_THREADS: Mutex<Vec<ModuleThread>> = Mutex::new(Vec::new());
-
-/// A thread that calls into a module.
-struct ModuleThread {
-    handle: JoinHandle<()>,
-    ending: Arc<AtomicBool>,
-}
-
-impl ModuleThread {
-    /// Returns whether the thread has made its last call into a module and is about to end.
-    fn is_ending(&self) -> bool {
-        self.ending.load(Ordering::Acquire) || self.handle.is_finished()
-    }
-}
-
 /// Work in a session. It may run twice: once more after a session broke.
 pub(super) type SessionWork<T> = Box<dyn FnMut(&RootSession) -> Result<T, SessionError> + Send>;
 
@@ -51,38 +32,13 @@ struct QueuedCall {
     run: Box<dyn FnOnce(&mut SessionWorker) + Send>,
 }
 
-/// Starts a thread that blocks in a foreign library. `work` sets the flag after its last call into
-/// the library.
+/// Starts a thread that waits for a module. Nobody joins it.
 pub(crate) fn start_thread(
     name: &str,
-    work: impl FnOnce(&AtomicBool) + Send + 'static,
+    work: impl FnOnce() + Send + 'static,
 ) -> Result<(), RootError> {
-    let thread = std::thread::Builder::new().name(name.to_owned());
-    let ending = Arc::new(AtomicBool::new(false));
-    let thread_ending = Arc::clone(&ending);
-    let handle = thread
-        .spawn(move || work(&thread_ending))
-        .map_err(|error| Pkcs11Error::Failed(format!("cannot start a thread for it ({error})")))?;
-    let mut threads = MODULE_THREADS.lock();
-    join_all(&mut threads, |thread| thread.handle.is_finished());
-    threads.push(ModuleThread { handle, ending });
-    Ok(())
-}
-
-/// Joins threads instead of detaching them: a thread whose function has returned may still be
-/// freeing its thread-local part of a module's memory.
-fn join_all(threads: &mut Vec<ModuleThread>, which: impl Fn(&ModuleThread) -> bool) {
-    for thread in threads.extract_if(.., |thread| which(thread)) {
-        // A panic in the thread was reported when it happened.
-        let _ = thread.handle.join();
-    }
-}
-
-/// Waits until all threads that are about to end have ended, however busy the machine is. The other
-/// threads hang inside a module, and are left alone, since no call can enter a module any more.
-pub(super) fn join_ending_threads() {
-    let mut threads = std::mem::take(&mut *MODULE_THREADS.lock());
-    join_all(&mut threads, ModuleThread::is_ending);
+    let failed = |error| Pkcs11Error::Failed(format!("cannot start a thread for it ({error})"));
+    Ok(std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop).map_err(failed)?)
 }
 
 /// Runs `work`, which may hang, in a thread of its own, and stops waiting for it after `limit`.
@@ -91,11 +47,9 @@ pub(super) fn run_with_timeout<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, RootError> {
     let (sender, receiver) = sync_channel(1);
-    start_thread("keyward-pkcs11-load", move |ending| {
-        let result = work();
-        ending.store(true, Ordering::Release);
+    start_thread("keyward-pkcs11-load", move || {
         // The caller may have stopped waiting.
-        drop(sender.send(result));
+        drop(sender.send(work()));
     })?;
     receiver.recv_timeout(limit).map_err(|_| RootError::Timeout { limit })
 }
@@ -138,8 +92,8 @@ impl SessionPool {
         let queue = Arc::new(Mutex::new(queue));
         for number in 1..=THREADS {
             let (inner, queue) = (Arc::clone(&inner), Arc::clone(&queue));
-            start_thread(&format!("keyward-pkcs11-{number}"), move |ending| {
-                SessionWorker { inner, session: None }.run(&queue, ending);
+            start_thread(&format!("keyward-pkcs11-{number}"), move || {
+                SessionWorker { inner, session: None }.run(&queue);
             })?;
         }
         Ok(Self { calls })
@@ -199,7 +153,7 @@ struct SessionWorker {
 
 impl SessionWorker {
     /// Processes queued calls until the root is dropped.
-    fn run(mut self, queue: &Mutex<Receiver<QueuedCall>>, ending: &AtomicBool) {
+    fn run(mut self, queue: &Mutex<Receiver<QueuedCall>>) {
         loop {
             // A statement of its own, so that the lock is free again while the call runs.
             let call = queue.lock().recv();
@@ -208,17 +162,12 @@ impl SessionWorker {
                 (call.run)(&mut self);
             }
         }
-        let inner = Arc::clone(&self.inner);
-        let epoch = inner.connector.module.enter();
-        self.end_session(*epoch);
-        // Set while this thread still holds the module's guard. `finalize_pkcs11_modules` waits for
-        // the guard, and then sees that this thread is ending.
-        ending.store(true, Ordering::Release);
+        self.end_session();
     }
 
-    fn end_session(&mut self, epoch: u64) {
+    fn end_session(&mut self) {
         if let Some((_, session)) = self.session.take() {
-            session.end(epoch);
+            session.end();
         }
     }
 
@@ -287,7 +236,7 @@ impl SessionWorker {
                 {
                     return Ok(generation);
                 }
-                _ => self.end_session(*epoch),
+                _ => self.end_session(),
             }
         }
         let mut backoff = inner.backoff.lock();
@@ -343,49 +292,5 @@ impl PoolInner {
             None => self.connector.was_open() || !matches!(error, Pkcs11Error::KeyMissing(_)),
         };
         is_due || !self.connector.module.has_stores()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Counts threads that have dropped their thread-local values, which takes a while.
-    struct SlowDrop(Arc<AtomicU64>);
-
-    impl Drop for SlowDrop {
-        fn drop(&mut self) {
-            std::thread::park_timeout(Duration::from_millis(100));
-            self.0.fetch_add(1, Ordering::SeqCst);
-        }
-    }
-
-    thread_local! {
-        static OWN: std::cell::RefCell<Option<SlowDrop>> = const { std::cell::RefCell::new(None) };
-    }
-
-    #[test]
-    fn join_waits_for_ending_threads_and_not_for_blocked_ones() {
-        let ended = Arc::new(AtomicU64::new(0));
-        let begin = |pause: Duration| {
-            let (ended, (sender, receiver)) = (Arc::clone(&ended), sync_channel(1));
-            start_thread("test", move |ending| {
-                OWN.set(Some(SlowDrop(ended)));
-                ending.store(true, Ordering::Release);
-                sender.send(()).unwrap();
-                std::thread::park_timeout(pause);
-            })
-            .unwrap();
-            receiver.recv().unwrap();
-        };
-        // The function of this thread has returned when the next thread starts.
-        begin(Duration::ZERO);
-        std::thread::park_timeout(Duration::from_millis(20));
-        // This thread takes as long to end as on a busy machine.
-        begin(Duration::from_millis(300));
-        let (_keep, never) = sync_channel::<()>(1);
-        start_thread("test", move |_| assert!(never.recv().is_err())).unwrap();
-        join_ending_threads();
-        assert_eq!(ended.load(Ordering::SeqCst), 2);
     }
 }

@@ -2,16 +2,14 @@
 
 use std::sync::Arc;
 
-use cryptoki::error::Error;
-use cryptoki::object::{Attribute, ObjectHandle};
-use cryptoki::session::Session;
+use cryptoki::object::Attribute;
 use keyward_key_store::{Fault, SecretBytes, StoreError};
 
 use super::error::{logged_out, store_error};
 use super::login::{Login, is_logged_in};
 use super::queue::{Queue, Reply};
-use super::threads::{self, Ending};
-use super::{Place, Result, STORE_TOKEN_THREADS};
+use super::{Place, Result, STORE_TOKEN_THREADS, threads};
+use crate::module::{Error, ObjectHandle, Session};
 
 /// What a job may use. It exists only while its thread is inside the module.
 pub(super) struct Worker<'a> {
@@ -25,13 +23,11 @@ pub(super) fn log_in_and_work(
     queue: &Arc<Queue>,
     pin: SecretBytes,
     reply: Reply<()>,
-    ending: Ending<'_>,
 ) {
     let (login, session) = match place.log_in(queue, pin, || !reply.is_canceled()) {
         Ok(logged_in) => logged_in,
         Err(error) => {
             queue.close();
-            ending.announce();
             return drop(reply.send(Err(error)));
         }
     };
@@ -41,17 +37,16 @@ pub(super) fn log_in_and_work(
     for _ in 1..STORE_TOKEN_THREADS {
         let login = Arc::clone(&login);
         // With too few threads or sessions, the login works with those that it gets.
-        let _ = threads::start(&place.target, move |ending| {
-            match login.enter().and_then(|_inside| login.open_session()) {
-                Ok(session) => work(&login, session, ending),
-                Err(_) => ending.announce(),
+        let _ = threads::start(&place.target, move || {
+            if let Ok(session) = login.enter().and_then(|_inside| login.open_session()) {
+                work(&login, session);
             }
         });
     }
-    work(&login, session, ending);
+    work(&login, session);
 }
 
-fn work(login: &Login, session: Session, ending: Ending<'_>) {
+fn work(login: &Login, session: Session) {
     let thread = login.queue.add_thread();
     while let Some(job) = login.queue.next(thread) {
         match login.enter() {
@@ -59,12 +54,7 @@ fn work(login: &Login, session: Session, ending: Ending<'_>) {
             Err(_) => login.queue.close(),
         }
     }
-    let inside = login.enter();
-    if inside.is_ok() {
-        // The token may have closed it already.
-        let _ = session.close();
-    }
-    ending.announce();
+    session.close();
 }
 
 impl Worker<'_> {
@@ -95,7 +85,7 @@ impl Worker<'_> {
     /// Checks that the token is present and the user logged in. Otherwise a search finds nothing,
     /// without an error.
     pub(super) fn check_login(&self) -> Result<()> {
-        self.checked(self.login.place.module.context().get_token_info(self.login.slot))?;
+        self.checked(self.login.slot.token_info())?;
         let logged_in =
             is_logged_in(self.session).and_then(|is| is.then_some(()).ok_or_else(logged_out));
         logged_in.map_err(|error| self.noted(error))
@@ -104,7 +94,7 @@ impl Worker<'_> {
     pub(super) fn check_health(&self) -> Result<()> {
         self.check_login()?;
         // A module may answer the calls above without asking its device.
-        match self.checked(self.session.generate_random_slice(&mut [0])) {
+        match self.checked(self.session.random(1).map(drop)) {
             Err(error) if error.fault == Fault::Unsupported => Ok(()),
             result => result,
         }

@@ -22,8 +22,9 @@ mod worker;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use cryptoki::object::{ObjectClass, ObjectHandle};
+use cryptoki::object::ObjectClass;
 use futures_channel::oneshot;
 use keyward_env::Entropy;
 use keyward_key_store::{
@@ -32,9 +33,11 @@ use keyward_key_store::{
 use keyward_model::{Algorithm, KeyId, KeySpec};
 use parking_lot::Mutex;
 
+pub(crate) use self::error::fault;
 use self::queue::{Lane, Queue, Reply};
 use self::worker::Worker;
-use crate::root::pkcs11::Module;
+use crate::Pkcs11Error;
+use crate::module::{Error, Module, ObjectHandle};
 
 /// Number of threads, and of sessions, that a node uses for each connected store.
 pub const STORE_TOKEN_THREADS: usize = 8;
@@ -49,17 +52,19 @@ pub fn open_store_token(
 ) -> StoreFuture<'static, Arc<dyn Token>> {
     Box::pin(async move {
         let (reply, result) = oneshot::channel();
-        threads::start(&target.clone(), move |ending| {
-            let module = Module::load_or(
-                Path::new(&target.module),
-                |error| StoreError::new(Fault::Configuration, error.to_string()),
-                |error| login::not_initialized(&error),
-            );
+        threads::start(&target.clone(), move || {
+            let path = Path::new(&target.module);
+            let module = Module::load(path, Duration::ZERO).map_err(|error| {
+                let cause = Pkcs11Error::of_module(path, &error);
+                match error {
+                    Error::NotLoaded(_) => StoreError::new(Fault::Configuration, cause.to_string()),
+                    _ => login::not_initialized(&cause),
+                }
+            });
             let place = module.and_then(|module| {
                 let place = Place { module, target, entropy };
                 place.look_for_token().map(|()| place)
             });
-            ending.announce();
             // The caller may have stopped waiting.
             let _ = reply.send(place);
         })?;
@@ -134,8 +139,8 @@ impl Token for StoreToken {
             let (place, queue) = (Arc::clone(&self.place), Arc::new(Queue::default()));
             self.replace_queue(Some(Arc::clone(&queue)));
             let (reply, result) = oneshot::channel();
-            threads::start(&self.place.target, move |ending| {
-                worker::log_in_and_work(&place, &queue, pin, reply, ending);
+            threads::start(&self.place.target, move || {
+                worker::log_in_and_work(&place, &queue, pin, reply);
             })
             .inspect_err(|_| self.replace_queue(None))?;
             receive(result).await
@@ -199,10 +204,6 @@ impl Token for StoreToken {
     }
 
     fn random(&self, bytes: usize) -> StoreFuture<'_, SecretBytes> {
-        self.run(Lane::Use, move |worker| {
-            let mut random = SecretBytes::new(vec![0; bytes]);
-            worker.checked(worker.session.generate_random_slice(&mut random))?;
-            Ok(random)
-        })
+        self.run(Lane::Use, move |worker| worker.checked(worker.session.random(bytes)))
     }
 }

@@ -8,27 +8,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cryptoki::error::{Error, RvError};
-use cryptoki::session::{Session, SessionState, UserType};
-use cryptoki::slot::{Slot, TokenInfo};
-use cryptoki::types::RawAuthPin;
 use keyward_env::Entropy;
+use keyward_hsm::{Arena, RootError, RootId, Secret, root_arena};
 use parking_lot::Mutex;
 
 use super::error::{Pkcs11Error, SessionError};
 use super::key::{KeyMaker, RootKey};
 use super::mechanism::Pkcs11Mechanism;
-use super::module::{Module, RootUse, TokenClaim, TokenUser};
 use super::notes::TokenNotes;
-use super::pin::{Login, Pin, PinFlags};
+use super::pin::{Login, Pin};
 use super::pool::run_with_timeout;
 use super::sealer::Sealer;
 use super::trial::Trial;
 use super::{Pkcs11Config, TokenName};
-use crate::arena::{Arena, Secret};
-use crate::error::RootError;
-use crate::root::RootId;
-use crate::root::core::root_arena;
+use crate::module::{
+    Error, Module, RootUse, RvError, Session, Slot, TokenClaim, TokenInfo, TokenUser,
+};
 
 /// The least time that generating keys may take. Small devices need a minute for an RSA key.
 pub(super) const GENERATION_TIME: Duration = Duration::from_secs(300);
@@ -68,8 +63,9 @@ impl TokenConnector {
     ) -> Result<Self, RootError> {
         let arena = root_arena(allow_unlocked)?;
         let pin = Pin::new(config.pin, &arena)?;
-        let path = config.module;
-        let module = run_with_timeout(config.timeout, move || Module::load(&path))??;
+        let (path, timeout) = (config.module.clone(), config.timeout);
+        let module = run_with_timeout(timeout, move || Module::load(&path, timeout))?
+            .map_err(|error| Pkcs11Error::of_module(&config.module, &error))?;
         Ok(Self {
             _use: module.use_for_root(),
             module,
@@ -103,7 +99,7 @@ impl TokenConnector {
             TokenName::Label(label) => (Some(label), None),
             TokenName::LabelAndSerial(label, serial) => (Some(label), Some(serial)),
             TokenName::Serial(serial) => {
-                let has_serial = |(_, info): &(Slot, TokenInfo)| info.serial_number() == serial;
+                let has_serial = |(_, info): &(Slot, TokenInfo)| info.serial.as_str() == serial;
                 if learned.label.is_none() || tokens.iter().filter(|t| has_serial(t)).count() == 1 {
                     tokens.retain(has_serial);
                     (None, Some(serial))
@@ -112,20 +108,20 @@ impl TokenConnector {
                 }
             }
         };
-        tokens.retain(|(_, info)| label.is_none_or(|label| info.label() == label));
+        tokens.retain(|(_, info)| label.is_none_or(|label| info.label.as_str() == label));
         if self.must_be_reversible() && tokens.len() > 1 && serial.is_some() {
             return Err(
                 Pkcs11Error::Irreversible("several tokens have its label".to_owned()).into()
             );
         }
         let known: Vec<&String> = serial.into_iter().chain(&learned.serial).collect();
-        let is_present = |serial: &str| tokens.iter().any(|(_, i)| i.serial_number() == serial);
+        let is_present = |serial: &str| tokens.iter().any(|(_, i)| i.serial.as_str() == serial);
         let home = known.iter().find(|serial| is_present(serial));
         let is_only_one = known.is_empty() && tokens.len() == 1;
         let mut candidates: Vec<Candidate> = tokens
             .into_iter()
             .map(|(slot, info)| {
-                let is_home = home.is_some_and(|serial| info.serial_number() == *serial);
+                let is_home = home.is_some_and(|serial| info.serial.as_str() == *serial);
                 Candidate { slot, info, is_stranger: !is_home && !is_only_one }
             })
             .collect();
@@ -149,13 +145,13 @@ impl TokenConnector {
         }
     }
 
-    /// Opens a session and logs in. The session is not closed on drop: see [`Module`].
+    /// Opens a session and logs in.
     pub(super) fn log_in(
         &self,
         token: &Candidate,
         writes: bool,
     ) -> Result<(Session, TokenClaim), SessionError> {
-        let serial = token.info.serial_number().to_owned();
+        let serial = token.info.serial.clone();
         let refused = || SessionError::Broken(Pkcs11Error::TokenRefused(serial.clone()));
         if token.is_stranger && self.notes.get().refused.contains(&serial) {
             return Err(refused());
@@ -163,19 +159,21 @@ impl TokenConnector {
         let claim = self
             .module
             .claim(&token.info, TokenUser::Root)
-            .map_err(|_| Pkcs11Error::TokenOfStore(token.info.label().to_owned()))?;
-        let session = self.module.open_session(token.slot, writes)?;
-        let Err(error) = self.log_in_session(&session, token.slot, &token.info) else {
+            .map_err(|_| Pkcs11Error::TokenOfStore(token.info.label.clone()))?;
+        let session = token.slot.open_session(writes)?;
+        let Err(error) = self.log_in_session(&session, &token.slot, &token.info) else {
             return Ok((session, claim));
         };
-        let _ = session.close();
+        session.close();
         match error {
             // `Broken` restarts the module, which may then see the right token again.
-            SessionError::Permanent(RootError::Pkcs11(error))
-                if token.is_stranger && self.id.lock().is_some() =>
+            SessionError::Permanent(ref error)
+                if let Some(error) = Pkcs11Error::within(error)
+                    && token.is_stranger
+                    && self.id.lock().is_some() =>
             {
                 if !matches!(error, Pkcs11Error::PinRejected) {
-                    return Err(SessionError::Broken(error));
+                    return Err(SessionError::Broken(error.clone()));
                 }
                 self.notes.update(|learned| learned.refused.push(serial.clone()));
                 Err(refused())
@@ -187,39 +185,26 @@ impl TokenConnector {
     fn log_in_session(
         &self,
         session: &Session,
-        slot: Slot,
+        slot: &Slot,
         info: &TokenInfo,
     ) -> Result<(), SessionError> {
-        let state = session.get_session_info()?.session_state();
-        let logged_in = matches!(state, SessionState::RoUser | SessionState::RwUser);
-        if logged_in || !info.login_required() {
+        if session.info()?.is_logged_in || !info.login_required {
             return Ok(());
         }
         let pin = self.pin.read(&self.arena)?;
-        let flags = || {
-            let info = self.module.context().get_token_info(slot)?;
-            Ok(PinFlags {
-                count_low: info.user_pin_count_low(),
-                final_try: info.user_pin_final_try(),
-                locked: info.user_pin_locked(),
-            })
-        };
-        let try_pin = |pin: &Secret| {
-            // The `cryptoki` crate wipes this copy on drop.
-            let raw = RawAuthPin::new(Box::new(pin.expose().to_vec()));
-            match session.login_with_raw(UserType::User, &raw) {
-                Ok(()) => Ok(Login::Accepted),
-                Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Ok(Login::NotNeeded),
-                Err(Error::Pkcs11(RvError::PinLocked, _)) => Err(Pkcs11Error::PinLocked.into()),
-                Err(Error::Pkcs11(
-                    RvError::PinIncorrect
-                    | RvError::PinInvalid
-                    | RvError::PinLenRange
-                    | RvError::PinExpired,
-                    _,
-                )) => Ok(Login::Rejected),
-                Err(error) => Err(error.into()),
-            }
+        let flags = || Ok(slot.token_info()?.pin);
+        let try_pin = |pin: &Secret| match session.login(pin.expose()) {
+            Ok(()) => Ok(Login::Accepted),
+            Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Ok(Login::NotNeeded),
+            Err(Error::Pkcs11(RvError::PinLocked, _)) => Err(Pkcs11Error::PinLocked.into()),
+            Err(Error::Pkcs11(
+                RvError::PinIncorrect
+                | RvError::PinInvalid
+                | RvError::PinLenRange
+                | RvError::PinExpired,
+                _,
+            )) => Ok(Login::Rejected),
+            Err(error) => Err(error.into()),
         };
         // The guard is held during the login, since two threads must not try the same PIN at once.
         self.module.with_pins(info, |guard| guard.log_in(pin, self.pin_retry, flags, try_pin))
@@ -229,17 +214,17 @@ impl TokenConnector {
     pub(super) fn create_key(&self) -> Result<(), SessionError> {
         let token = self.only_token()?;
         let (session, _claim) = self.log_in(&token, true)?;
-        let created = self.create_in(&session, token.slot);
-        let _ = session.close();
+        let created = self.create_in(&session, &token.slot);
+        session.close();
         created
     }
 
-    fn trial<'a>(&'a self, session: &'a Session, slot: Slot) -> Result<Trial<'a>, SessionError> {
-        let offered = self.module.context().get_mechanism_list(slot)?;
+    fn trial<'a>(&'a self, session: &'a Session, slot: &Slot) -> Result<Trial<'a>, SessionError> {
+        let offered = slot.mechanisms()?;
         Ok(Trial::new(session, &*self.entropy, &self.arena, &offered, self.mechanism))
     }
 
-    fn create_in(&self, session: &Session, slot: Slot) -> Result<(), SessionError> {
+    fn create_in(&self, session: &Session, slot: &Slot) -> Result<(), SessionError> {
         let label = &self.key_label;
         let exists = || SessionError::from(Pkcs11Error::KeyExists(label.clone()));
         match RootKey::find(session, label, None) {
@@ -295,7 +280,7 @@ impl TokenConnector {
         let (key, mechanism) = match self.key_and_mechanism(&session, token) {
             Ok(found) => found,
             Err(error) => {
-                let _ = session.close();
+                session.close();
                 return Err(error);
             }
         };
@@ -303,8 +288,8 @@ impl TokenConnector {
         *self.claim.lock() = Some(claim);
         self.notes.update(|learned| {
             learned.mechanism = Some(mechanism);
-            learned.label = Some(token.info.label().to_owned());
-            learned.serial = Some(token.info.serial_number().to_owned());
+            learned.label = Some(token.info.label.clone());
+            learned.serial = Some(token.info.serial.clone());
         });
         Ok(RootSession { session, key, mechanism, epoch, entropy: Arc::clone(&self.entropy) })
     }
@@ -315,7 +300,7 @@ impl TokenConnector {
         token: &Candidate,
     ) -> Result<(RootKey, Pkcs11Mechanism), SessionError> {
         let irreversible = |why: String| Err(Pkcs11Error::Irreversible(why).into());
-        if self.must_be_reversible() && session.get_session_info()?.read_write() {
+        if self.must_be_reversible() && session.info()?.writes {
             return irreversible("it has only read-write sessions".to_owned());
         }
         let (label, expected) = (self.key_label.clone(), self.id.lock().clone());
@@ -334,11 +319,11 @@ impl TokenConnector {
         }
         let learned = self.notes.get();
         let is_same_token =
-            self.was_open() && learned.serial.as_deref() == Some(token.info.serial_number());
+            self.was_open() && learned.serial.as_deref() == Some(token.info.serial.as_str());
         if let Some(mechanism) = learned.mechanism.filter(|_| is_same_token) {
             return Ok((key, mechanism));
         }
-        let mut trial = self.trial(session, token.slot)?;
+        let mut trial = self.trial(session, &token.slot)?;
         trial.candidates.sort_by_key(|mechanism| Some(*mechanism) != learned.mechanism);
         match trial.with_key(&key, false) {
             None => Err(SessionError::Broken(trial.error(&label))),
@@ -361,12 +346,8 @@ pub(super) struct RootSession {
 }
 
 impl RootSession {
-    /// Closes the session. If its epoch is over, the session is already closed, and its number may
-    /// belong to another session.
-    pub(super) fn end(self, epoch: u64) {
-        if self.epoch == epoch {
-            let _ = self.session.close();
-        }
+    pub(super) fn end(self) {
+        self.session.close();
     }
 
     pub(super) fn sealer(&self) -> Sealer<'_> {

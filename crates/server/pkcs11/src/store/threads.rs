@@ -1,14 +1,13 @@
-//! The limit on the threads of a token. A thread that hangs in a module cannot be ended, so it
-//! counts against all later connections to that token.
+//! The limit on the threads of a token. One whose call hangs counts against later connections to that
+//! token, until the module's process ends.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyward_key_store::{Fault, StoreError, TokenTarget};
 use parking_lot::Mutex;
 
 use super::{Result, STORE_TOKEN_THREADS};
-use crate::root::pkcs11::start_thread;
+use crate::root::start_thread;
 
 const THREADS_MAX: usize = 4 * STORE_TOKEN_THREADS;
 
@@ -27,8 +26,8 @@ impl Permit {
         let count = threads.entry(name.clone()).or_default();
         if *count >= THREADS_MAX {
             let detail = format!(
-                "{THREADS_MAX} calls hang in the token's module: check the token, and restart the \
-                 node if they never return"
+                "{THREADS_MAX} calls hang in the token's module: check the token, and kill the \
+                 process keyward-pkcs11 if they never return"
             );
             return Err(StoreError::new(Fault::Unreachable, detail));
         }
@@ -46,23 +45,10 @@ impl Drop for Permit {
     }
 }
 
-/// Tells the exiting process to wait for a thread.
-pub(super) struct Ending<'a>(&'a AtomicBool);
-
-impl Ending<'_> {
-    /// Call this after the thread's last call into the module.
-    pub(super) fn announce(self) {
-        self.0.store(true, Ordering::Release);
-    }
-}
-
-pub(super) fn start(
-    target: &TokenTarget,
-    work: impl FnOnce(Ending<'_>) + Send + 'static,
-) -> Result<()> {
+pub(super) fn start(target: &TokenTarget, work: impl FnOnce() + Send + 'static) -> Result<()> {
     let permit = Permit::take(target)?;
-    start_thread("keyward-store", move |ending| {
-        work(Ending(ending));
+    start_thread("keyward-store", move || {
+        work();
         drop(permit);
     })
     .map_err(|error| StoreError::new(Fault::Internal, error.to_string()))

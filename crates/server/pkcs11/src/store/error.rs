@@ -1,7 +1,8 @@
 //! The fault behind each error of a module (PKCS#11 3.1, section 5.1).
 
-use cryptoki::error::{Error, RvError};
 use keyward_key_store::{Fault, StoreError};
+
+use crate::module::{Error, RvError};
 
 pub(super) fn logged_out() -> StoreError {
     StoreError::new(Fault::LoggedOut, "the login to the token has ended")
@@ -13,19 +14,20 @@ pub(super) fn invalid_response(what: &str) -> StoreError {
 
 pub(super) fn store_error(error: Error) -> StoreError {
     let detail = match &error {
-        // The library's own text is a paragraph of the standard.
-        Error::Pkcs11(code, function) => format!("C_{function:?} failed with {code:?}"),
+        Error::Pkcs11(_, names) => format!("C_{} failed with {}", names.function, names.code),
         other => format!("the call to the token failed: {other}"),
     };
     StoreError::new(fault(&error), detail)
 }
 
-fn fault(error: &Error) -> Fault {
+pub(crate) fn fault(error: &Error) -> Fault {
     use RvError as E;
     let code = match error {
         Error::Pkcs11(code, _) => code,
-        Error::NotSupported | Error::NullFunctionPointer => return Fault::Unsupported,
-        _ => return Fault::InvalidResponse,
+        Error::NotSupported => return Fault::Unsupported,
+        Error::InvalidValue => return Fault::InvalidResponse,
+        Error::NotLoaded(_) => return Fault::Configuration,
+        Error::NotInitialized(_) | Error::Ended(_) => return Fault::LoggedOut,
     };
     match code {
         E::DeviceRemoved | E::TokenNotPresent | E::TokenNotRecognized | E::SlotIdInvalid => {

@@ -1,15 +1,14 @@
 //! The errors of a PKCS#11 root. No text contains a PIN.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use thiserror::Error;
+use keyward_hsm::{RootError, RootId};
 
-use crate::error::RootError;
-use crate::root::RootId;
+use crate::module::Error;
 
 /// A PKCS#11 token or module rejected a request, is unavailable or is misconfigured.
-#[derive(Debug, Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Pkcs11Error {
     /// The module's library cannot be loaded or initialized.
@@ -148,6 +147,27 @@ pub enum Pkcs11Error {
     },
 }
 
+impl Pkcs11Error {
+    /// Returns the cause of a root's error, if that is a token or its module.
+    #[must_use]
+    pub fn within(error: &RootError) -> Option<&Self> {
+        match error {
+            RootError::Driver(error) => error.downcast_ref(),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn of_module(module: &Path, error: &Error) -> Self {
+        Self::Module { module: module.to_owned(), reason: error.to_string() }
+    }
+}
+
+impl From<Pkcs11Error> for RootError {
+    fn from(error: Pkcs11Error) -> Self {
+        Self::Driver(Box::new(error))
+    }
+}
+
 /// An error in a session.
 pub(super) enum SessionError {
     /// The session, the token or the module failed. A new session may work.
@@ -163,8 +183,8 @@ impl SessionError {
 
     pub(super) fn of_token(&self) -> Option<&Pkcs11Error> {
         match self {
-            Self::Broken(error) | Self::Permanent(RootError::Pkcs11(error)) => Some(error),
-            Self::Permanent(_) => None,
+            Self::Broken(error) => Some(error),
+            Self::Permanent(error) => Pkcs11Error::within(error),
         }
     }
 
@@ -181,15 +201,9 @@ impl SessionError {
     }
 }
 
-impl From<cryptoki::error::Error> for SessionError {
-    fn from(error: cryptoki::error::Error) -> Self {
-        Self::Broken(Pkcs11Error::Failed(match error {
-            // The crate's own text for a code is a paragraph of the standard.
-            cryptoki::error::Error::Pkcs11(code, function) => {
-                format!("C_{function:?} returned {code:?}")
-            }
-            error => error.to_string(),
-        }))
+impl From<Error> for SessionError {
+    fn from(error: Error) -> Self {
+        Self::Broken(Pkcs11Error::Failed(error.to_string()))
     }
 }
 

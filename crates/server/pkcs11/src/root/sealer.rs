@@ -18,22 +18,19 @@
 
 use std::sync::Arc;
 
-use cryptoki::error::{Error, RvError};
-use cryptoki::mechanism::Mechanism;
-use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass, ObjectHandle};
-use cryptoki::session::Session;
+use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass};
 use keyward_env::Entropy;
+use keyward_hsm::{
+    AES_256_KEY_BYTES, Arena, CryptoProvider, GCM_NONCE_BYTES, RingProvider, RootError,
+    SHA_256_BYTES, SLOT_BYTES, Secret,
+};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::error::{Pkcs11Error, SessionError};
-use super::gcm;
 use super::key::{KeyParts, RootKey};
 use super::mechanism::Pkcs11Mechanism;
-use crate::arena::{Arena, SLOT_BYTES, Secret};
-use crate::error::RootError;
-use crate::provider::{
-    AES_256_KEY_BYTES, CryptoProvider, GCM_NONCE_BYTES, RingProvider, SHA_256_BYTES,
-};
+use crate::gcm;
+use crate::module::{Error, Mechanism, ObjectHandle, RvError, Session};
 
 const VERSION: u8 = 1;
 const BINDING_LABEL: &[u8] = b"keyward pkcs11 v1";

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use cryptoki::mechanism::MechanismType;
-use cryptoki::session::Session;
 use keyward_env::Entropy;
+use keyward_hsm::Arena;
 
 use super::error::{Pkcs11Error, SessionError};
 use super::key::{KeyMaker, RootKey};
 use super::mechanism::Pkcs11Mechanism;
 use super::sealer::Sealer;
-use crate::arena::Arena;
+use crate::module::Session;
 
 /// Tries mechanisms one after the other.
 pub(super) struct Trial<'a> {

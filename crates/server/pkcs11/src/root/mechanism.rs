@@ -6,7 +6,7 @@ use std::str::FromStr;
 use cryptoki::mechanism::MechanismType;
 use serde::{Deserialize, Serialize};
 
-use super::gcm::Iv;
+use crate::gcm::Iv;
 
 /// The mechanism that a token wraps with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cryptoki::object::{Attribute, AttributeType, ObjectClass, ObjectHandle};
+use cryptoki::object::{Attribute, AttributeType, ObjectClass};
 use keyward_key_store::{Fault, StoreError};
 use keyward_model::KeyId;
 use parking_lot::{Mutex, RwLock};
@@ -16,6 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use super::Result;
 use super::queue::{Reply, now};
 use super::worker::Worker;
+use crate::module::ObjectHandle;
 
 const HANDLES_MAX: usize = 100_000;
 /// After this time, uses no longer rely on the thread that confirms, since it may hang.

@@ -1,13 +1,13 @@
 //! AES-256-GCM in the token.
 
-use cryptoki::object::ObjectHandle;
+use keyward_hsm::GCM_NONCE_BYTES;
 use keyward_key_store::{Fault, StoreCiphertext, StoreError};
 
 use super::Result;
 use super::error::invalid_response;
 use super::worker::Worker;
-use crate::provider::GCM_NONCE_BYTES;
-use crate::root::pkcs11::gcm;
+use crate::gcm;
+use crate::module::ObjectHandle;
 
 /// A ciphertext is invalid if it fails this often, while the key passes a test after each failure.
 const DECRYPT_ATTEMPTS: usize = 3;

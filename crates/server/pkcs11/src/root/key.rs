@@ -4,16 +4,14 @@
 //! and one that signs. Then the id is a marker and a digest of both public keys, so nobody can
 //! substitute one of them, or an AES key for both.
 
-use cryptoki::mechanism::Mechanism;
-use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass, ObjectHandle};
-use cryptoki::session::Session;
+use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass};
 use keyward_env::Entropy;
+use keyward_hsm::{AES_256_KEY_BYTES, CryptoProvider, RingProvider, RootId, RootKind};
 
 use super::error::{Pkcs11Error, SessionError};
 use super::mechanism::{KeyKind, Pkcs11Mechanism};
 use super::rsa::{self, RsaKey, RsaUse};
-use crate::provider::{AES_256_KEY_BYTES, CryptoProvider, RingProvider};
-use crate::root::{RootId, RootKind};
+use crate::module::{Mechanism, ObjectHandle, Session};
 
 const ID_BYTES: usize = 16;
 /// Begins the id of each RSA root. An AES key can be given any id, so it must not have such a one.
@@ -260,7 +258,7 @@ impl<'a> KeyMaker<'a> {
                 Attribute::Private(true),
                 Attribute::Sensitive(true),
                 Attribute::Extractable(false),
-                Attribute::ValueLen(AES_256_KEY_BYTES.try_into()?),
+                Attribute::ValueLen((AES_256_KEY_BYTES as u64).into()),
                 Attribute::Label(label.into()),
                 Attribute::Id(id.to_vec()),
                 Attribute::Encrypt(encrypts),

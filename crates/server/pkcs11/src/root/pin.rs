@@ -4,13 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use keyward_hsm::{Arena, CryptoProvider, RingProvider, RootError, SLOT_BYTES, Secret, SecretVec};
 use keyward_input::{Input, Kind};
 
 use super::error::Pkcs11Error;
-use crate::arena::{Arena, SLOT_BYTES, Secret};
-use crate::error::RootError;
-use crate::provider::{CryptoProvider, RingProvider};
-use crate::secret_vec::SecretVec;
+use crate::module::PinFlags;
 
 /// Maximum number of different PINs that are tried in a row. Most tokens lock earlier.
 const REJECTED_MAX: usize = 8;
@@ -93,18 +91,10 @@ pub(super) enum Login {
     NotNeeded,
 }
 
-/// The flags of a token about its failed logins (PKCS#11 3.1, section 3.2, `CK_TOKEN_INFO`).
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PinFlags {
-    pub(super) count_low: bool,
-    pub(super) final_try: bool,
-    pub(super) locked: bool,
-}
-
 /// The results of earlier logins at a token. There is one for each token, for the lifetime of the
 /// process.
 #[derive(Default)]
-pub(super) struct PinGuard {
+pub(crate) struct PinGuard {
     /// The last PIN that worked.
     last_accepted: Option<Secret>,
     /// The PINs that the token rejected since.
@@ -183,8 +173,9 @@ impl PinGuard {
 
 #[cfg(test)]
 mod tests {
+    use keyward_hsm::root_arena;
+
     use super::*;
-    use crate::testing::small_arena;
 
     const LOW: PinFlags = PinFlags { count_low: true, final_try: false, locked: false };
 
@@ -211,7 +202,7 @@ mod tests {
             pin: &str,
             retry: bool,
         ) -> Result<(), Pkcs11Error> {
-            let secret = |pin: &str| small_arena().copy_in(pin.as_bytes()).unwrap();
+            let secret = |pin: &str| root_arena(true).unwrap().copy_in(pin.as_bytes()).unwrap();
             let line = pin.strip_suffix('\r');
             let spellings =
                 Spellings { pin: secret(line.unwrap_or(pin)), earlier: line.map(|_| secret(pin)) };
@@ -253,7 +244,7 @@ mod tests {
         }
         // Tokens that report no count, or not the final try, get one spelling.
         for (flags, retry) in [(PinFlags::default(), false), (LOW, true)] {
-            let secret = |pin: &[u8]| small_arena().copy_in(pin).unwrap();
+            let secret = |pin: &[u8]| root_arena(true).unwrap().copy_in(pin).unwrap();
             let spellings = Spellings { pin: secret(b"9"), earlier: Some(secret(b"9\r")) };
             let result = PinGuard::default().log_in(
                 spellings,
@@ -311,7 +302,7 @@ mod tests {
 
     #[test]
     fn the_last_accepted_pin_is_tried_after_another_user_entered_a_wrong_one() {
-        let arena = small_arena();
+        let arena = root_arena(true).unwrap();
         let pin = |text: &str| arena.copy_in(text.as_bytes()).unwrap();
         let mut guard = PinGuard::default();
         guard.record_accepted(pin("1234"));
@@ -334,7 +325,7 @@ mod tests {
 
     #[test]
     fn pins_come_from_a_file_that_can_be_corrected_or_from_memory() {
-        let (arena, dir) = (small_arena(), tempfile::tempdir().unwrap());
+        let (arena, dir) = (root_arena(true).unwrap(), tempfile::tempdir().unwrap());
         let path = dir.path().join("pin");
         let from_file = Pin::new(PinSource::File(path.clone()), &arena).unwrap();
         assert!(matches!(from_file.read(&arena), Err(RootError::Missing { .. })));
@@ -347,12 +338,14 @@ mod tests {
         std::fs::write(&path, "x".repeat(65)).unwrap();
         assert!(matches!(
             from_file.read(&arena),
-            Err(RootError::Pkcs11(Pkcs11Error::PinLength { bytes: 65 }))
+            Err(error) if matches!(Pkcs11Error::within(&error), Some(Pkcs11Error::PinLength { bytes: 65 }))
         ));
         let bytes = PinSource::Bytes(SecretVec::new(b"1234".to_vec()));
         let kept = Pin::new(bytes, &arena).unwrap();
         assert_eq!(kept.read(&arena).unwrap().pin.expose(), b"1234");
         let empty = Pin::new(PinSource::Bytes(SecretVec::new(Vec::new())), &arena);
-        assert!(matches!(empty, Err(RootError::Pkcs11(Pkcs11Error::PinLength { bytes: 0 }))));
+        assert!(
+            matches!(empty, Err(error) if matches!(Pkcs11Error::within(&error), Some(Pkcs11Error::PinLength { bytes: 0 })))
+        );
     }
 }

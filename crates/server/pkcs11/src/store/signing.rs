@@ -1,8 +1,5 @@
 //! RSA and ECDSA signatures in the token, and their encodings.
 
-use cryptoki::mechanism::rsa::{PkcsMgfType, PkcsPssParams};
-use cryptoki::mechanism::{Mechanism, MechanismType};
-use cryptoki::object::ObjectHandle;
 use keyward_key_store::{Fault, StoreError};
 use keyward_model::{Algorithm, KeySpec};
 use pkcs8::der::asn1::{AnyRef, BitStringRef, OctetStringRef, UintRef};
@@ -12,6 +9,7 @@ use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, SubjectPublicKeyInfoRef};
 use super::Result;
 use super::error::invalid_response;
 use super::worker::Worker;
+use crate::module::{Digest, Mechanism, ObjectHandle};
 
 /// 65537.
 pub(super) const RSA_EXPONENT: [u8; 3] = [1, 0, 1];
@@ -60,25 +58,12 @@ impl Curve {
 
 struct Hash {
     name: ObjectIdentifier,
-    mechanism: MechanismType,
-    mask: PkcsMgfType,
+    digest: Digest,
 }
 
-const SHA_256: Hash = Hash {
-    name: oid("2.16.840.1.101.3.4.2.1"),
-    mechanism: MechanismType::SHA256,
-    mask: PkcsMgfType::MGF1_SHA256,
-};
-const SHA_384: Hash = Hash {
-    name: oid("2.16.840.1.101.3.4.2.2"),
-    mechanism: MechanismType::SHA384,
-    mask: PkcsMgfType::MGF1_SHA384,
-};
-const SHA_512: Hash = Hash {
-    name: oid("2.16.840.1.101.3.4.2.3"),
-    mechanism: MechanismType::SHA512,
-    mask: PkcsMgfType::MGF1_SHA512,
-};
+const SHA_256: Hash = Hash { name: oid("2.16.840.1.101.3.4.2.1"), digest: Digest::Sha256 };
+const SHA_384: Hash = Hash { name: oid("2.16.840.1.101.3.4.2.2"), digest: Digest::Sha384 };
+const SHA_512: Hash = Hash { name: oid("2.16.840.1.101.3.4.2.3"), digest: Digest::Sha512 };
 
 /// Returns the DigestInfo of RFC 8017, section 9.2.
 fn digest_info(hash: &Hash, digest: &[u8]) -> pkcs8::der::Result<Vec<u8>> {
@@ -108,11 +93,7 @@ impl Worker<'_> {
             Ok(info) => sign(Mechanism::RsaPkcs, &info),
             Err(error) => Err(StoreError::new(Fault::Internal, error.to_string())),
         };
-        let pss = |hash: &Hash| {
-            let s_len = (digest.len() as u64).into();
-            let parameters = PkcsPssParams { hash_alg: hash.mechanism, mgf: hash.mask, s_len };
-            sign(Mechanism::RsaPkcsPss(parameters), digest)
-        };
+        let pss = |hash: &Hash| sign(Mechanism::RsaPkcsPss(hash.digest), digest);
         match algorithm {
             Algorithm::RsaPkcs1Sha256 => pkcs1(&SHA_256),
             Algorithm::RsaPkcs1Sha384 => pkcs1(&SHA_384),

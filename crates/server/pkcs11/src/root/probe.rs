@@ -8,12 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cryptoki::mechanism::{Mechanism, MechanismType};
-use cryptoki::object::{Attribute, AttributeType, ObjectHandle};
-use cryptoki::session::Session;
+use cryptoki::mechanism::MechanismType;
+use cryptoki::object::{Attribute, AttributeType};
 use keyward_env::Entropy;
+use keyward_hsm::{CryptoProvider, GCM_NONCE_BYTES, RingProvider, RootClock, RootError, RootId};
 use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 
+use super::Pkcs11Config;
 use super::error::SessionError;
 use super::key::{KeyMaker, RootKey, read_rsa};
 use super::mechanism::{KeyKind, Pkcs11Mechanism};
@@ -22,11 +23,8 @@ use super::rsa::RsaUse;
 use super::sealer::Sealer;
 use super::token::{GENERATION_TIME, TokenConnector};
 use super::trial::Trial;
-use super::{Pkcs11Config, gcm};
-use crate::error::RootError;
-use crate::provider::{CryptoProvider, GCM_NONCE_BYTES, RingProvider};
-use crate::root::RootId;
-use crate::watch::RootClock;
+use crate::module::{Mechanism, ObjectHandle, Session};
+use crate::{gcm, signing_pair};
 
 /// A measurement ends after this many rounds, or after this time.
 const ROUNDS_MAX: usize = 200;
@@ -92,12 +90,12 @@ pub fn probe_token(
     })??;
     run_with_timeout(timeout.max(GENERATION_TIME), move || {
         let _epoch = connector.module.enter();
-        let offered = connector.module.context().get_mechanism_list(token.slot);
+        let offered = token.slot.mechanisms();
         let mut report = TokenReport {
-            label: token.info.label().to_owned(),
-            manufacturer: unpadded(token.info.manufacturer_id()),
-            model: unpadded(token.info.model()),
-            serial: token.info.serial_number().to_owned(),
+            label: token.info.label.clone(),
+            manufacturer: unpadded(token.info.manufacturer.as_str()),
+            model: unpadded(token.info.model.as_str()),
+            serial: token.info.serial.clone(),
             latency: None,
             root: None,
             mechanisms: Vec::new(),
@@ -110,7 +108,7 @@ pub fn probe_token(
             let (connector, session, clock) = (&connector, &session, &*clock);
             Probe { connector, session, clock, offered, label }.fill(&mut report, temporary_keys)
         });
-        let _ = session.close();
+        session.close();
         filled?;
         Ok(report)
     })?
@@ -134,7 +132,7 @@ type Measured = Result<Duration, SessionError>;
 
 impl Probe<'_> {
     fn fill(&self, report: &mut TokenReport, temporary_keys: bool) -> Result<(), SessionError> {
-        report.latency = self.measure(|| Ok(self.session.generate_random_vec(16)?)).ok();
+        report.latency = self.measure(|| Ok(self.session.random(16)?)).ok();
         let has_session_keys = self.has_session_keys()?;
         let mut maker = (has_session_keys || temporary_keys)
             .then(|| KeyMaker::new(self.session, &*self.connector.entropy, !has_session_keys));
@@ -238,22 +236,11 @@ impl Probe<'_> {
         self.connector.entropy.fill(&mut id);
         let both = [
             Attribute::Token(maker.permanent),
-            Attribute::Private(true),
             Attribute::Id(id),
             Attribute::Label(self.label.clone().into()),
         ];
-        let verifies = [Attribute::Verify(true), Attribute::Encrypt(false), Attribute::Wrap(false)];
-        let signs = [
-            Attribute::Sensitive(true),
-            Attribute::Extractable(false),
-            Attribute::Sign(true),
-            Attribute::Decrypt(false),
-            Attribute::Unwrap(false),
-            Attribute::Derive(false),
-        ];
-        let (public, required) =
-            ([&both[..], shape, &verifies].concat(), [&both[..], &signs].concat());
-        let (public, private) = self.session.generate_key_pair(mechanism, &public, &required)?;
+        let required = signing_pair::private_template(&both);
+        let (public, private) = signing_pair::generate(self.session, mechanism, shape, &both)?;
         maker.keep_pair([private, public]);
         let types: Vec<_> = required.iter().map(Attribute::attribute_type).collect();
         let actual = self.session.get_attributes(private, &types)?;

@@ -7,9 +7,6 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use cryptoki::session::{Session, SessionState, UserType};
-use cryptoki::slot::{Slot, TokenInfo};
-use cryptoki::types::RawAuthPin;
 use keyward_key_store::{Fault, SecretBytes, StoreError};
 use parking_lot::{Mutex, RwLock};
 
@@ -17,7 +14,8 @@ use super::error::{logged_out, store_error};
 use super::handles::Handles;
 use super::queue::{Queue, now};
 use super::{Place, Result};
-use crate::root::pkcs11::{TokenClaim, TokenUser, gcm};
+use crate::gcm;
+use crate::module::{Session, Slot, TokenClaim, TokenInfo, TokenUser};
 
 /// Maximum time that a login waits for an earlier one to end. Calls that are in flight keep a
 /// connection for a while after its store was disconnected.
@@ -60,8 +58,7 @@ pub(super) fn not_initialized(cause: &dyn std::fmt::Display) -> StoreError {
 }
 
 pub(super) fn is_logged_in(session: &Session) -> Result<bool> {
-    let state = session.get_session_info().map_err(store_error)?.session_state();
-    Ok(matches!(state, SessionState::RoUser | SessionState::RwUser))
+    Ok(session.info().map_err(store_error)?.is_logged_in)
 }
 
 impl Place {
@@ -73,7 +70,7 @@ impl Place {
             error if error.fault == Fault::LoggedOut => not_initialized(&error),
             error => error,
         })?;
-        tokens.retain(|(_, info)| info.label() == label);
+        tokens.retain(|(_, info)| info.label.as_str() == label);
         if tokens.is_empty() {
             let detail = format!(
                 "no token with the label {label:?} is present: connect it, or restart the node if \
@@ -82,7 +79,7 @@ impl Place {
             return Err(StoreError::new(Fault::Unreachable, detail));
         }
         if tokens.len() > 1 {
-            tokens.retain(|(_, info)| Some(info.serial_number()) == self.target.serial.as_deref());
+            tokens.retain(|(_, info)| Some(info.serial.as_str()) == self.target.serial.as_deref());
         }
         tokens.pop().filter(|_| tokens.is_empty()).ok_or_else(|| {
             let detail = format!(
@@ -145,7 +142,7 @@ impl Place {
             epoch: *epoch,
             handles: Handles::default(),
             iv: OnceLock::new(),
-            objects: info.manufacturer_id().starts_with("SoftHSM").then(RwLock::default),
+            objects: info.manufacturer.starts_with("SoftHSM").then(RwLock::default),
             _claim: claim,
         });
         logins.retain(|login| login.strong_count() > 0);
@@ -173,7 +170,7 @@ impl Place {
         match try_pin(&session, &pin, is_awaited) {
             Ok(()) => Ok((Arc::clone(&login), session)),
             Err(error) => {
-                let _ = session.close();
+                session.close();
                 Err(error)
             }
         }
@@ -189,19 +186,17 @@ fn try_pin(session: &Session, pin: &[u8], is_awaited: impl Fn() -> bool) -> Resu
     if !is_awaited() {
         return Err(logged_out());
     }
-    // The `cryptoki` crate wipes this copy on drop.
-    let pin = RawAuthPin::new(Box::new(pin.to_vec()));
-    session.login_with_raw(UserType::User, &pin).map_err(store_error)
+    session.login(pin).map_err(store_error)
 }
 
 impl Login {
-    /// Enters the module. Fails if it was restarted, since the handles then mean something else.
+    /// Enters the module. Fails if it was restarted.
     pub(super) fn enter(&self) -> Result<impl Sized + '_> {
         Some(self.place.module.enter()).filter(|epoch| **epoch == self.epoch).ok_or_else(logged_out)
     }
 
     /// The caller must have entered the module.
     pub(super) fn open_session(&self) -> Result<Session> {
-        self.place.module.open_session(self.slot, true).map_err(store_error)
+        self.slot.open_session(true).map_err(store_error)
     }
 }

@@ -1,18 +1,15 @@
 //! RSA keys in a token. The token does the private operations. This process does the public ones,
 //! since several tokens cannot.
 
-use cryptoki::error::Error;
-use cryptoki::mechanism::rsa::{PkcsMgfType, PkcsOaepParams, PkcsOaepSource};
-use cryptoki::mechanism::{Mechanism, MechanismType};
-use cryptoki::object::{Attribute, AttributeType, ObjectHandle};
-use cryptoki::session::Session;
+use cryptoki::object::{Attribute, AttributeType};
 use keyward_crypto::PublicKey;
+use keyward_hsm::{CryptoProvider, RingProvider};
 use keyward_model::{Algorithm, KeySpec, MessageType};
 use zeroize::Zeroizing;
 
 use super::error::{Pkcs11Error, SessionError};
 use super::mechanism::Pkcs11Mechanism;
-use crate::provider::{CryptoProvider, RingProvider};
+use crate::module::{Digest, Error, Mechanism, ObjectHandle, Session};
 
 /// What precedes a SHA-256 digest in a signature (RFC 8017, section 9.2, note 1).
 const SHA_256_INFO: [u8; 19] = [
@@ -154,14 +151,11 @@ impl RsaKey {
         mechanism: Pkcs11Mechanism,
         ciphertext: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>, Error> {
-        let (hash, mask) = match mechanism {
-            Pkcs11Mechanism::RsaOaepSha1 => (MechanismType::SHA1, PkcsMgfType::MGF1_SHA1),
-            _ => (MechanismType::SHA256, PkcsMgfType::MGF1_SHA256),
+        let digest = match mechanism {
+            Pkcs11Mechanism::RsaOaepSha1 => Digest::Sha1,
+            _ => Digest::Sha256,
         };
-        let params = PkcsOaepParams::new(hash, mask, PkcsOaepSource::empty());
-        session
-            .decrypt(&Mechanism::RsaPkcsOaep(params), self.private, ciphertext)
-            .map(Zeroizing::new)
+        session.decrypt(&Mechanism::RsaPkcsOaep(digest), self.private, ciphertext)
     }
 
     /// Signs with RSASSA-PKCS1-v1_5 and SHA-256. A wrong signature is never returned, since it can

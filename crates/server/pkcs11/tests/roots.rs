@@ -4,7 +4,9 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of a test")]
 
-mod common;
+#[macro_use]
+#[path = "../../../../tests/support/secret_types.rs"]
+mod secret_types;
 #[path = "../../../../tests/support/skip.rs"]
 mod skip;
 
@@ -19,22 +21,31 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
 
-use common::SeededEntropy;
 use keyward_crypto::PublicKey;
 use keyward_env::{Entropy, Env, OsEntropy, RealEnv};
 use keyward_hsm::{
-    ARENA_BYTES_MIN, Arena, ArenaConfig, CryptoProvider, Hsm, HsmConfig, HsmError, PinSource,
-    Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root, RingProvider, RootClock, RootError,
-    RootKind, RootProvider, SealedDomainKey, SecretVec, TokenName, TokenNotes,
-    finalize_pkcs11_modules,
+    ARENA_BYTES_MIN, Arena, ArenaConfig, CryptoProvider, Hsm, HsmConfig, HsmError, RingProvider,
+    RootClock, RootError, RootKind, RootProvider, SealedDomainKey, SecretVec,
 };
 use keyward_model::{Algorithm, KeySpec};
+use keyward_pkcs11::{
+    PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root, TokenName, TokenNotes,
+    finalize_pkcs11_modules,
+};
 use parking_lot::Mutex;
 
 const CHILD: &str = "KEYWARD_TEST_SOFTHSM_DIR";
 const STEP: &str = "KEYWARD_TEST_STEP";
 const PIN: &str = "271828";
 const KEY: &str = "keyward-root";
+
+secret_types!(Pkcs11Root, Pkcs11Config, PinSource);
+
+/// Stands in for `main`: the arguments of a module's process select this function.
+#[test]
+fn pkcs11_module() {
+    keyward_pkcs11::serve_if_child();
+}
 
 /// Real time, plus an offset that the test sets.
 #[derive(Clone, Default)]
@@ -105,8 +116,6 @@ fn with_token(test: &str, steps: u32, body: impl FnOnce(&TestToken, u32)) {
     if let Some(dir) = std::env::var_os(CHILD) {
         let step = std::env::var(STEP).unwrap().parse().unwrap();
         body(&TestToken { dir: dir.into(), clock: TestClock::default() }, step);
-        // Every process must call this before it exits: the threads of a dropped root may still be
-        // inside the module.
         finalize_pkcs11_modules();
         return;
     }
@@ -211,7 +220,7 @@ impl TestToken {
 
 fn hsm(root: Arc<dyn RootProvider>) -> Arc<Hsm> {
     let arena = ArenaConfig { bytes: ARENA_BYTES_MIN, grows: false, allow_unlocked: true };
-    let entropy: Arc<dyn Entropy> = SeededEntropy::shared(1);
+    let entropy: Arc<dyn Entropy> = Arc::new(OsEntropy);
     Hsm::new(root, entropy, &HsmConfig { cache_max_entries: 16, arena }).unwrap()
 }
 
@@ -222,8 +231,9 @@ fn reopens(hsm: &Hsm, sealed: &SealedDomainKey) -> Result<(), HsmError> {
 
 fn pkcs11_error<T>(outcome: Result<T, RootError>) -> Pkcs11Error {
     match outcome {
-        Err(RootError::Pkcs11(error)) => error,
-        Err(error) => panic!("another error: {error}"),
+        Err(error) => {
+            Pkcs11Error::within(&error).unwrap_or_else(|| panic!("another error: {error}")).clone()
+        }
         Ok(_) => panic!("no error"),
     }
 }
@@ -666,8 +676,7 @@ fn calls_to_a_hanging_token_time_out_and_start_no_more_threads() {
         for result in results {
             match result {
                 Err(RootError::Timeout { limit }) if limit == timeout => timed_out += 1,
-                Err(RootError::Pkcs11(Pkcs11Error::Busy { queued: 16 })) => {}
-                other => panic!("{other:?}"),
+                other => assert!(matches!(pkcs11_error(other), Pkcs11Error::Busy { queued: 16 })),
             }
         }
         assert!((16..=18).contains(&timed_out), "{timed_out} calls waited");

@@ -3,17 +3,14 @@
 //! ciphertext and the tag.
 
 use cryptoki::context::Function;
-use cryptoki::error::{Error, RvError};
-use cryptoki::mechanism::Mechanism;
-use cryptoki::mechanism::aead::GcmParams;
-use cryptoki::object::ObjectHandle;
-use cryptoki::session::Session;
+use cryptoki::error::Error::Pkcs11;
+use cryptoki::error::RvError;
 use keyward_env::Entropy;
+use keyward_hsm::{GCM_NONCE_BYTES, GCM_TAG_BYTES};
 use zeroize::Zeroizing;
 
-use crate::provider::{GCM_NONCE_BYTES, GCM_TAG_BYTES};
+use crate::module::{Error, Mechanism, ObjectHandle, Session};
 
-const TAG_BITS: u64 = 128;
 const APPENDED_BYTES: usize = 16;
 
 /// Where the initialization vector comes from.
@@ -48,23 +45,23 @@ pub(crate) fn encrypt(
     aad: &[u8],
     plaintext: &[u8],
 ) -> Result<Vec<u8>, Error> {
-    let mut buffer = [0; APPENDED_BYTES];
-    if source == Iv::Given {
-        buffer[..GCM_NONCE_BYTES].copy_from_slice(&fresh);
-    }
-    let passed = if source == Iv::Appended { 0 } else { GCM_NONCE_BYTES };
-    let params = GcmParams::new(&mut buffer[..passed], aad, TAG_BITS.into())?;
-    let output = session.encrypt(&Mechanism::AesGcm(params), key, plaintext)?;
+    let iv: &[u8] = match source {
+        Iv::Given => &fresh,
+        Iv::Overwritten => &[0; GCM_NONCE_BYTES],
+        Iv::Appended => &[],
+    };
+    let (buffer, output) = session.encrypt(&Mechanism::AesGcm { iv, aad }, key, plaintext)?;
+    let passed = buffer.get(..iv.len()).ok_or(Error::InvalidValue)?;
     let (encrypted, appended) =
         output.split_at_checked(plaintext.len() + GCM_TAG_BYTES).ok_or(Error::InvalidValue)?;
-    let iv = if source == Iv::Appended { appended } else { &buffer[..passed] };
+    let iv = if source == Iv::Appended { appended } else { passed };
     let fits = match source {
         Iv::Given => iv == fresh,
         // A token that has used the zeros would use them again, which breaks GCM. So this
         // ciphertext must not leave the process.
         Iv::Overwritten | Iv::Appended => iv.iter().any(|byte| *byte != 0),
     };
-    if !fits || passed + appended.len() != source.bytes() {
+    if !fits || passed.len() + appended.len() != source.bytes() {
         return Err(Error::InvalidValue);
     }
     Ok([iv, encrypted].concat())
@@ -79,13 +76,10 @@ pub(crate) fn decrypt(
     sealed: &[u8],
 ) -> Result<Zeroizing<Vec<u8>>, Error> {
     if sealed.len() < source.bytes() + GCM_TAG_BYTES {
-        return Err(Error::Pkcs11(RvError::EncryptedDataLenRange, Function::Decrypt));
+        return Err(Pkcs11(RvError::EncryptedDataLenRange, Function::Decrypt).into());
     }
     let (iv, encrypted) = sealed.split_at(source.bytes());
-    let mut buffer = [0; APPENDED_BYTES];
-    buffer[..iv.len()].copy_from_slice(iv);
-    let params = GcmParams::new(&mut buffer[..iv.len()], aad, TAG_BITS.into())?;
-    session.decrypt(&Mechanism::AesGcm(params), key, encrypted).map(Zeroizing::new)
+    session.decrypt(&Mechanism::AesGcm { iv, aad }, key, encrypted)
 }
 
 /// Returns the first variant with which the token decrypts what it encrypted, and rejects other

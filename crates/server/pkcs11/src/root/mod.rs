@@ -12,10 +12,8 @@
 //! mechanism, and `sealer.rs` wraps with it. `probe.rs` reports what a token can do.
 
 mod error;
-pub(crate) mod gcm;
 mod key;
 mod mechanism;
-mod module;
 mod notes;
 mod pin;
 mod pool;
@@ -31,23 +29,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::Entropy;
+use keyward_hsm::{
+    Arena, RootClock, RootError, RootFuture, RootId, RootKind, RootProvider, Secret, with_timeout,
+};
 
 pub use self::error::Pkcs11Error;
 use self::error::SessionError;
 pub use self::mechanism::Pkcs11Mechanism;
-pub use self::module::finalize_pkcs11_modules;
-pub(crate) use self::module::{Module, TokenClaim, TokenUser};
 pub use self::notes::TokenNotes;
+pub(crate) use self::pin::PinGuard;
 pub use self::pin::PinSource;
 pub(crate) use self::pool::start_thread;
 use self::pool::{SessionPool, SessionWork};
 pub use self::probe::{TokenFinding, TokenReport, probe_token};
 pub(crate) use self::rsa::rsa_spki;
 use self::token::{GENERATION_TIME, TokenConnector};
-use super::{RootFuture, RootId, RootKind, RootProvider};
-use crate::arena::{Arena, Secret};
-use crate::error::RootError;
-use crate::watch::{RootClock, with_timeout};
 
 /// Selects a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,10 +115,10 @@ pub struct Pkcs11Root {
 impl Pkcs11Root {
     /// Opens the root whose key is in the token. Blocks for at most `config.timeout`, or twice that
     /// if the module must be loaded, so do not call it on async threads. `allow_unlocked` is as in
-    /// [`crate::ArenaConfig`].
+    /// [`keyward_hsm::ArenaConfig`].
     ///
     /// # Errors
-    /// [`RootError::Pkcs11`], [`RootError::Timeout`], and [`RootError::Input`] for the PIN file.
+    /// [`RootError::Driver`], [`RootError::Timeout`], and [`RootError::Input`] for the PIN file.
     pub fn open(
         config: Pkcs11Config,
         clock: Arc<dyn RootClock>,

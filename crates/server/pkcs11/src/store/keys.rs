@@ -1,8 +1,9 @@
 //! Generates, lists and destroys keys. The objects of a key have its id as `CKA_ID`, and its ARN as
 //! `CKA_LABEL`.
 
-use cryptoki::mechanism::{Mechanism, MechanismType};
-use cryptoki::object::{Attribute, AttributeType, ObjectClass, ObjectHandle};
+use cryptoki::mechanism::MechanismType;
+use cryptoki::object::{Attribute, AttributeType, ObjectClass};
+use keyward_hsm::AES_256_KEY_BYTES;
 use keyward_key_store::{Fault, StoreError, TokenKey};
 use keyward_model::{AccountId, KeyId, KeySpec, Region, key_arn};
 
@@ -10,8 +11,9 @@ use super::Result;
 use super::error::invalid_response;
 use super::signing::{Curve, RSA_EXPONENT};
 use super::worker::Worker;
-use crate::provider::AES_256_KEY_BYTES;
-use crate::root::pkcs11::rsa_spki;
+use crate::module::{Mechanism, ObjectHandle};
+use crate::root::rsa_spki;
+use crate::signing_pair;
 
 /// What keeps a secret or private key inside the token.
 fn protection() -> Vec<Attribute> {
@@ -129,39 +131,16 @@ impl Worker<'_> {
         mechanism: &Mechanism<'_>,
         shape: Vec<Attribute>,
     ) -> Result<ObjectHandle> {
-        let verifies = vec![
-            Attribute::Token(true),
-            Attribute::Verify(true),
-            Attribute::Encrypt(false),
-            Attribute::Wrap(false),
-        ];
-        let signs = vec![
-            Attribute::Sign(true),
-            Attribute::Decrypt(false),
-            Attribute::Unwrap(false),
-            Attribute::Derive(false),
-        ];
-        let required = [protection(), signs, names(key)].concat();
-        let public = [verifies, shape, names(key)].concat();
-        let generate = |public: &[Attribute]| {
-            self.change(|session| session.generate_key_pair(mechanism, public, &required))
-        };
-        // CloudHSM needs `CKA_PRIVATE` on a public key, while YubiHSM 2 and nShield reject it.
-        let (public, private) = match generate(&[&public[..], &[Attribute::Private(true)]].concat())
-        {
-            Err(error) if error.fault == Fault::Unsupported => {
-                self.destroy(key.id)?;
-                generate(&public)?
-            }
-            generated => generated?,
-        };
+        let both = [vec![Attribute::Token(true)], names(key)].concat();
+        let (public, private) =
+            self.change(|session| signing_pair::generate(session, mechanism, &shape, &both))?;
+        let required = signing_pair::private_template(&both);
         self.check_attributes(private, &required)?;
         Ok(public)
     }
 
     fn require_any(&self, mechanisms: &[MechanismType]) -> Result<()> {
-        let context = self.login.place.module.context();
-        let offered = self.checked(context.get_mechanism_list(self.login.slot))?;
+        let offered = self.checked(self.login.slot.mechanisms())?;
         match mechanisms.iter().any(|mechanism| offered.contains(mechanism)) {
             true => Ok(()),
             false => Err(unsupported(format!("the token lacks the mechanism {}", mechanisms[0]))),
