@@ -33,7 +33,7 @@ fn pem(label: &str, der: &[u8]) -> String {
 }
 
 /// Opens the Region's certificate authority with nothing but the files of one node.
-async fn steal_authority(node: &Path) -> Authority {
+async fn steal_authority(node: &Path) -> keyward_service::RegionAuthority {
     let data = node.join("data").join("state");
     let store = RocksStore::open(&data, &Table::STATE).expect("the node's state");
     let state = State::load(&store).expect("a state");

@@ -7,7 +7,7 @@ use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
+    PublicKeyData, SanType, SerialNumber, SigningKey, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs8KeyDer};
 use time::OffsetDateTime;
@@ -50,10 +50,10 @@ pub enum AuthorityError {
     Internal(rcgen::Error),
 }
 
-/// A certificate authority with an open private key.
-pub struct Authority {
+/// A certificate authority, with its private key or with a handle that signs for it.
+pub struct Authority<K = KeyPair> {
     certificate: Vec<u8>,
-    key: KeyPair,
+    key: K,
 }
 
 /// A newly issued certificate.
@@ -149,7 +149,7 @@ impl Authority {
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Self, AuthorityError> {
-        Self::with_name(&new_name(region, entropy), None, entropy, now)
+        Self::create(KeyPair::generate().map_err(AuthorityError::Internal)?, region, entropy, now)
     }
 
     /// Like [`Self::generate`], but the authority allows only one intermediate authority, as those
@@ -159,7 +159,33 @@ impl Authority {
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Self, AuthorityError> {
-        Self::with_name(&new_name(region, entropy), Some(1), entropy, now)
+        let key = KeyPair::generate().map_err(AuthorityError::Internal)?;
+        Self::with_name(key, &new_name(region, entropy), Some(1), entropy, now)
+    }
+
+    /// Opens an authority from its certificate and its private key (PKCS #8), both DER.
+    pub fn open(certificate: &[u8], private_key: &[u8]) -> Result<Self, AuthorityError> {
+        let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(private_key));
+        Self::with_key(certificate, key.map_err(AuthorityError::Internal)?)
+    }
+
+    /// Returns the private key, PKCS #8 DER, so that it can be sealed when the Region is
+    /// initialized.
+    #[must_use]
+    pub fn private_key(&self) -> zeroize::Zeroizing<Vec<u8>> {
+        zeroize::Zeroizing::new(self.key.serialize_der())
+    }
+}
+
+impl<K: SigningKey> Authority<K> {
+    /// Creates an authority with this key and a new name.
+    pub fn create(
+        key: K,
+        region: &str,
+        entropy: &dyn Entropy,
+        now: Timestamp,
+    ) -> Result<Self, AuthorityError> {
+        Self::with_name(key, &new_name(region, entropy), None, entropy, now)
     }
 
     /// Creates the authority that replaces `former` (DER). `is_first` says that `former` is the
@@ -169,7 +195,8 @@ impl Authority {
     /// limit leaves room for one new name. The first successor takes it, because nodes of earlier
     /// releases may still run, whose clients can tell authorities apart only by name. A
     /// successor allows two intermediate authorities, so that the chain needs fewer shortcuts.
-    pub fn generate_successor(
+    pub fn create_successor(
+        key: K,
         region: &str,
         former: &[u8],
         is_first: bool,
@@ -178,49 +205,40 @@ impl Authority {
     ) -> Result<Self, AuthorityError> {
         let former = parse(former)?;
         match (path_limit(&former), is_first) {
-            (None, _) => Self::generate(region, entropy, now),
-            (Some(_), true) => Self::with_name(&new_name(region, entropy), Some(2), entropy, now),
-            (Some(_), false) => Self::with_name(name_of(&former), Some(2), entropy, now),
+            (None, _) => Self::create(key, region, entropy, now),
+            (Some(_), true) => {
+                Self::with_name(key, &new_name(region, entropy), Some(2), entropy, now)
+            }
+            (Some(_), false) => Self::with_name(key, name_of(&former), Some(2), entropy, now),
         }
     }
 
     fn with_name(
+        key: K,
         name: &str,
         path_limit: Option<u8>,
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Self, AuthorityError> {
-        let key = KeyPair::generate().map_err(AuthorityError::Internal)?;
         let params = authority_params(name, path_limit, entropy, now);
         let certificate = params.self_signed(&key).map_err(AuthorityError::Internal)?;
         Ok(Self { certificate: certificate.der().to_vec(), key })
     }
 
-    /// Opens an authority from its certificate and its private key (PKCS #8), both DER. Everybody
-    /// knows the certificate, so the private key must belong to it.
-    pub fn open(certificate: &[u8], private_key: &[u8]) -> Result<Self, AuthorityError> {
-        let key = PrivatePkcs8KeyDer::from(private_key);
-        let key = KeyPair::try_from(&key).map_err(AuthorityError::Internal)?;
-        let parsed = X509Certificate::from_der(certificate);
-        let belongs =
-            parsed.is_ok_and(|(_, it)| it.public_key().raw == key.subject_public_key_info());
-        if !belongs {
-            return Err(AuthorityError::KeyMismatch);
+    /// Returns the authority of a certificate (DER). Everybody knows that, so the key must belong to it.
+    pub fn with_key(certificate: &[u8], key: K) -> Result<Self, AuthorityError> {
+        match parse(certificate)
+            .is_ok_and(|it| it.public_key().raw == key.subject_public_key_info())
+        {
+            true => Ok(Self { certificate: certificate.to_vec(), key }),
+            false => Err(AuthorityError::KeyMismatch),
         }
-        Ok(Self { certificate: certificate.to_vec(), key })
     }
 
     /// Returns the authority's certificate, DER.
     #[must_use]
     pub fn certificate(&self) -> &[u8] {
         &self.certificate
-    }
-
-    /// Returns the private key, PKCS #8 DER, so that it can be sealed when the Region is
-    /// initialized.
-    #[must_use]
-    pub fn private_key(&self) -> zeroize::Zeroizing<Vec<u8>> {
-        zeroize::Zeroizing::new(self.key.serialize_der())
     }
 
     /// Issues a certificate to a principal, for the key of a signing request.

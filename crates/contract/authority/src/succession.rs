@@ -75,9 +75,9 @@ enum Link {
 /// certificate whose subject is also its issuer does not count (RFC 5280, section 4.2.1.9), so there
 /// the successors keep the name. rustls and Go count such certificates all the same, and need more
 /// shortcuts.
-pub fn succession_chain(
-    former: &[Authority],
-    current: &Authority,
+pub fn succession_chain<K: rcgen::SigningKey>(
+    former: &[Authority<K>],
+    current: &Authority<K>,
     entropy: &dyn Entropy,
     now: Timestamp,
 ) -> Result<Vec<Vec<u8>>, AuthorityError> {
@@ -165,7 +165,14 @@ mod tests {
         all.resize_with(old.max(1), || generate("eu-west-1"));
         while all.len() < count {
             let (last, is_first) = (all.last().unwrap().certificate(), all.len() == 1);
-            let next = Authority::generate_successor("eu-west-1", last, is_first, &OsEntropy, NOW);
+            let next = Authority::create_successor(
+                rcgen::KeyPair::generate().unwrap(),
+                "eu-west-1",
+                last,
+                is_first,
+                &OsEntropy,
+                NOW,
+            );
             all.push(next.unwrap());
         }
         all

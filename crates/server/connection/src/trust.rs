@@ -167,8 +167,14 @@ mod tests {
             let mut all = vec![generate("eu-west-1", &OsEntropy, NOW).unwrap()];
             for last in 0..FORMER_AUTHORITIES_MAX {
                 let former = all[last].certificate();
-                let next =
-                    Authority::generate_successor("eu-west-1", former, last == 0, &OsEntropy, NOW);
+                let next = Authority::create_successor(
+                    rcgen::KeyPair::generate().unwrap(),
+                    "eu-west-1",
+                    former,
+                    last == 0,
+                    &OsEntropy,
+                    NOW,
+                );
                 all.push(next.unwrap());
             }
             // The longest chains of each shape, also once the original authority has been dropped.

@@ -58,7 +58,9 @@ fn main() {
             hsm.decrypt(&backing, &ParsedCiphertext::parse(&blob).expect("ours"), &context)
         });
     }
-    measure("find an unsealed key in the cache", || hsm.cached_key(&material));
+    measure("find an unsealed key in the cache", || {
+        hsm.cached_key(keyward_model::KeySpec::SymmetricDefault, &material)
+    });
     measure("unseal a token (cache miss)", || {
         hsm.evict(&material);
         hsm.unseal(key, material, &token)

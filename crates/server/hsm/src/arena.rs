@@ -14,7 +14,6 @@
 #![expect(unsafe_code, reason = "locks and lends raw memory; each block has a SAFETY comment")]
 
 use std::ffi::c_void;
-use std::ops::Deref;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
@@ -370,18 +369,6 @@ impl Drop for Secret {
     fn drop(&mut self) {
         self.slot_mut().zeroize();
         self.arena.free.lock().returned.push(self.slot);
-    }
-}
-
-/// A [`Secret`] whose bytes other crates can read, for example to verify signatures. The caller
-/// must wipe any copy of them.
-pub struct ReadableSecret(pub(crate) Secret);
-
-impl Deref for ReadableSecret {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        self.0.expose()
     }
 }
 

@@ -16,6 +16,9 @@ use crate::root::{RootId, SHARE_CHARS, SHARES_MAX};
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum HsmError {
+    /// The replicated state does not admit the recipient of an export.
+    #[error("the Region has not admitted the recipient of this export")]
+    NotAdmitted,
     /// The locked memory for secrets failed or is full.
     #[error(transparent)]
     Arena(#[from] ArenaError),

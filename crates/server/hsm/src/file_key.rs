@@ -18,25 +18,19 @@
 
 use std::sync::Arc;
 
-use keyward_model::{DomainKeyId, KeyId, KeyMaterialId};
-
-use crate::SealedToken;
 use crate::arena::Secret;
 use crate::error::HsmError;
-use crate::hsm::Hsm;
 use crate::provider::{
     AES_256_KEY_BYTES, CryptoProvider, GCM_NONCE_BYTES, GCM_TAG_BYTES, scrub_stack,
 };
-use crate::token::TokenBinding;
-use crate::transfer;
 
 /// The label that binds a sealed file key to its purpose.
-const LABEL: &str = "keyward snapshot file key v1";
+pub(crate) const LABEL: &str = "keyward snapshot file key v1";
 const NUMBER_AT: usize = 7;
 const LAST_AT: usize = 11;
 
 /// The key of one file, and the number of the next chunk.
-struct FileKey {
+pub(crate) struct FileKey {
     secret: Secret,
     crypto: Arc<dyn CryptoProvider>,
     /// `None` after the last chunk.
@@ -44,7 +38,7 @@ struct FileKey {
 }
 
 impl FileKey {
-    fn new(secret: Secret, crypto: Arc<dyn CryptoProvider>) -> Self {
+    pub(crate) fn new(secret: Secret, crypto: Arc<dyn CryptoProvider>) -> Self {
         Self { secret, crypto, next: Some(0) }
     }
 
@@ -63,12 +57,12 @@ impl FileKey {
     }
 }
 
-/// Seals the chunks of one file, in order. [`Hsm::generate_file_key`] creates it with a fresh key.
+/// Seals the chunks of one file, in order. [`crate::Hsm::generate_file_key`] creates it with a fresh key.
 /// There is no way to seal a second file under that key.
-pub struct FileSealer(FileKey);
+pub struct FileSealer(pub(crate) FileKey);
 
 /// Opens the chunks of one file, in order.
-pub struct FileOpener(FileKey);
+pub struct FileOpener(pub(crate) FileKey);
 
 impl FileSealer {
     /// Seals the next chunk in place and appends its tag. No chunk can follow the last one.
@@ -103,59 +97,10 @@ impl FileOpener {
     }
 }
 
-impl Hsm {
-    /// Generates the key of one file. Returns the sealer, and the key sealed under an open domain
-    /// key.
-    ///
-    /// # Errors
-    /// [`HsmError::DomainKeyNotOpen`], [`HsmError::RootsUnavailable`], [`HsmError::Arena`].
-    pub fn generate_file_key(
-        &self,
-        domain: DomainKeyId,
-    ) -> Result<(FileSealer, SealedToken), HsmError> {
-        let secret = self.random_secret(AES_256_KEY_BYTES)?;
-        let sealed =
-            self.seal_with_binding(domain, TokenBinding::Secret(LABEL), secret.expose())?;
-        Ok((FileSealer(FileKey::new(secret, self.crypto())), sealed))
-    }
-
-    /// Opens the sealed key of a file. The domain key must be open.
-    ///
-    /// # Errors
-    /// [`HsmError::DomainKeyNotOpen`], [`HsmError::TokenFormat`],
-    /// [`HsmError::TokenDecryptionFailed`], [`HsmError::Arena`].
-    pub fn open_file_key(&self, sealed: &SealedToken) -> Result<FileOpener, HsmError> {
-        let secret =
-            self.open_with_binding(sealed, TokenBinding::Secret(LABEL), AES_256_KEY_BYTES)?;
-        Ok(FileOpener(FileKey::new(secret, self.crypto())))
-    }
-
-    /// Checks that a token opens as [`Hsm::unseal`] would open it, and wipes the material at once.
-    ///
-    /// # Errors
-    /// As [`Hsm::unseal`].
-    pub fn verify_token(
-        &self,
-        key: KeyId,
-        material: KeyMaterialId,
-        sealed: &SealedToken,
-    ) -> Result<(), HsmError> {
-        self.open_token(key, material, sealed).map(drop)
-    }
-
-    /// Checks that a Region's sealed transfer key opens. Other Regions send key material to that
-    /// key.
-    ///
-    /// # Errors
-    /// As [`Hsm::open_secret`].
-    pub fn verify_transfer_key(&self, sealed: &SealedToken) -> Result<(), HsmError> {
-        self.open_secret(sealed, transfer::KEY_LABEL).map(drop)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Hsm;
     use crate::arena::{ARENA_BYTES_MIN, ArenaConfig};
     use crate::hsm::HsmConfig;
     use crate::root::MemoryRoot;
@@ -220,7 +165,7 @@ mod tests {
         let (_, token) = theirs.generate_file_key(domain).unwrap();
         assert!(matches!(ours.open_file_key(&token), Err(HsmError::DomainKeyNotOpen(_))));
         // A small secret for another purpose is not accepted as a file key.
-        let secret = theirs.seal_secret(domain, "another purpose", &[7; 32]).unwrap();
+        let secret = theirs.seal_labeled(domain, "another purpose", &[7; 32]).unwrap();
         assert!(matches!(theirs.open_file_key(&secret), Err(HsmError::TokenDecryptionFailed)));
     }
 }

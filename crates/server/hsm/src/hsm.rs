@@ -1,8 +1,15 @@
-//! The entry point of the cryptographic boundary: [`Hsm`].
+//! The state of an [`Hsm`], and how it seals and opens. `hsm/commands.rs` has all that a node can do with keys.
 
+mod commands;
 mod domain_keys;
 #[cfg(test)]
+mod hierarchy_tests;
+#[cfg(test)]
+mod root_tests;
+mod roots;
+#[cfg(test)]
 mod tests;
+mod transfers;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,7 +20,7 @@ use keyward_env::Entropy;
 use keyward_model::{Algorithm, DomainKeyId, KeyId, KeyMaterialId, KeySpec};
 use parking_lot::RwLock;
 
-use crate::arena::{ARENA_BYTES_MIN, Arena, ArenaConfig, ReadableSecret, SLOT_BYTES, Secret};
+use crate::arena::{ARENA_BYTES_MIN, Arena, ArenaConfig, SLOT_BYTES, Secret};
 use crate::cache::{Cache, CacheStats};
 use crate::ciphertext::{self, ParsedCiphertext};
 use crate::context::CanonicalContext;
@@ -138,221 +145,17 @@ impl Hsm {
         }))
     }
 
-    // --- Roots.
-
-    /// Returns the id of the first of [`Hsm::roots`]. It identifies this node to others, and other
-    /// nodes reseal domain keys for it.
-    #[must_use]
-    pub fn root_id(&self) -> RootId {
-        self.first_root().id().clone()
-    }
-
-    /// Returns the provider of the first root.
-    #[must_use]
-    pub fn root(&self) -> Arc<dyn RootProvider> {
-        Arc::clone(self.first_root().provider())
-    }
-
-    fn first_root(&self) -> Arc<WatchedRoot> {
-        Arc::clone(&self.roots.read()[0])
-    }
-
-    /// Returns the roots of this node and their health, in the order in which they are tried.
-    #[must_use]
-    pub fn roots(&self) -> Vec<RootStatus> {
-        self.roots.read().iter().map(|root| root.status()).collect()
-    }
-
-    /// Adds a root at the end of the list. Domain keys that are generated from now on get a copy
-    /// for it. [`Hsm::copy_for_root`] makes a copy of an existing domain key.
-    ///
-    /// # Errors
-    /// [`HsmError::DuplicateRoot`], [`HsmError::TooManyRoots`].
-    pub fn add_root(&self, root: Arc<dyn RootProvider>) -> Result<(), HsmError> {
-        let mut roots = self.roots.write();
-        if roots.iter().any(|present| present.id() == root.identity()) {
-            return Err(HsmError::DuplicateRoot(root.identity().clone()));
-        }
-        if roots.len() >= ROOTS_MAX {
-            return Err(HsmError::TooManyRoots { roots_max: ROOTS_MAX });
-        }
-        roots.push(WatchedRoot::new(root));
-        Ok(())
-    }
-
-    /// Removes a root. The caller must make sure that the other roots have copies of all domain
-    /// keys.
-    ///
-    /// # Errors
-    /// [`HsmError::NoSuchRoot`], [`HsmError::LastRoot`].
-    pub fn remove_root(&self, id: &RootId) -> Result<(), HsmError> {
-        let mut roots = self.roots.write();
-        let at = roots.iter().position(|root| root.id() == id);
-        let at = at.ok_or_else(|| HsmError::NoSuchRoot(id.clone()))?;
-        if roots.len() == 1 {
-            return Err(HsmError::LastRoot(id.clone()));
-        }
-        let last_success = roots.remove(at).health().last_success().unwrap_or_default();
-        let success_ns = u64::try_from(last_success.as_nanos()).unwrap_or(u64::MAX);
-        self.removed_root_success_ns.fetch_max(success_ns, Ordering::AcqRel);
-        Ok(())
-    }
-
-    /// Returns all roots. Roots that failed their last probe come last.
-    fn roots_healthy_first(&self) -> Vec<Arc<WatchedRoot>> {
-        let mut roots = self.roots.read().clone();
-        roots.sort_by_key(|root| root.is_failing());
-        roots
-    }
-
-    fn find_root(&self, id: &RootId) -> Result<Arc<WatchedRoot>, HsmError> {
-        let roots = self.roots.read();
-        let root = roots.iter().find(|root| root.id() == id);
-        root.cloned().ok_or_else(|| HsmError::NoSuchRoot(id.clone()))
-    }
-
-    /// Returns a task that probes every root each `probe_interval`. The caller spawns it. It ends
-    /// when the HSM is dropped.
-    ///
-    /// If no root has responded correctly for `grace`, every use of a key fails with
-    /// [`HsmError::RootsUnavailable`] until a root responds again. The failures may begin later
-    /// than that, by at most one `probe_timeout` for each root. Open keys stay in memory meanwhile.
-    /// After this call, no operation waits for a root longer than `operation_timeout`.
-    ///
-    /// A second such task for the same HSM ends at once.
-    pub fn watch_roots(
-        self: &Arc<Self>,
-        clock: Arc<dyn RootClock>,
-        config: RootWatchConfig,
-    ) -> impl Future<Output = ()> + Send + 'static + use<> {
-        let watch = RootWatch { clock: Arc::clone(&clock), config, started_at: clock.boot_now() };
-        let is_first = self.watch.set(watch).is_ok();
-        let hsm = Arc::downgrade(self);
-        async move {
-            while is_first && let Some(hsm) = hsm.upgrade() {
-                hsm.probe_roots().await;
-                let pause = hsm.next_probe_delay();
-                drop(hsm);
-                clock.sleep(pause).await;
+    /// Allocates a secret. If the arena is full, this evicts cached keys.
+    fn allocate(
+        &self,
+        make: impl Fn(&Arc<Arena>) -> Result<Secret, ArenaError>,
+    ) -> Result<Secret, ArenaError> {
+        loop {
+            match make(&self.arena) {
+                Err(ArenaError::Exhausted { .. }) if self.cache.evict_one() => {}
+                result => return result,
             }
         }
-    }
-
-    /// Probes every root now. Does nothing before [`Hsm::watch_roots`] is called.
-    pub async fn probe_roots(&self) {
-        let Some(watch) = self.watch.get() else { return };
-        let roots = self.roots.read().clone();
-        for root in roots {
-            let limit = watch.config.probe_timeout;
-            root.probe(&*watch.clock, limit, &*self.entropy, &self.probe_arena).await;
-            self.update_availability(watch);
-        }
-    }
-
-    /// Updates whether keys may be used.
-    fn update_availability(&self, watch: &RootWatch) {
-        // In a statement of its own, so that the lock is free again for `last_success`.
-        let all_failing = self.roots.read().iter().all(|root| root.is_failing());
-        let unavailable = all_failing
-            && watch.clock.boot_now().saturating_sub(self.last_success(watch)) > watch.config.grace;
-        self.roots_unavailable.store(unavailable, Ordering::Release);
-    }
-
-    /// Returns when a root last responded correctly, or when the watch began if that is later.
-    fn last_success(&self, watch: &RootWatch) -> Duration {
-        let latest = self.roots.read().iter().filter_map(|root| root.health().last_success()).max();
-        let removed = Duration::from_nanos(self.removed_root_success_ns.load(Ordering::Acquire));
-        latest.unwrap_or(watch.started_at).max(watch.started_at).max(removed)
-    }
-
-    /// Returns how long keys stay usable if no root responds any more. `None` before
-    /// [`Hsm::watch_roots`].
-    #[must_use]
-    pub fn grace_left(&self) -> Option<Duration> {
-        let watch = self.watch.get()?;
-        let silent = watch.clock.boot_now().saturating_sub(self.last_success(watch));
-        Some(watch.config.grace.saturating_sub(silent))
-    }
-
-    /// Returns one probe interval, or the rest of the grace period if that is shorter.
-    fn next_probe_delay(&self) -> Duration {
-        let Some(watch) = self.watch.get() else { return Duration::ZERO };
-        let interval = watch.config.probe_interval.max(Duration::from_millis(10));
-        let end = self.last_success(watch) + watch.config.grace + Duration::from_millis(1);
-        match end.saturating_sub(watch.clock.boot_now()) {
-            Duration::ZERO => interval,
-            left => left.min(interval),
-        }
-    }
-
-    /// Checks whether keys may be used on this node now. Readiness probes use it as well.
-    /// [`Hsm::roots`] has the details.
-    ///
-    /// # Errors
-    /// [`HsmError::RootsUnavailable`], the same error that every use of a key returns.
-    pub fn check_available(&self) -> Result<(), HsmError> {
-        if self.roots_unavailable.load(Ordering::Acquire) {
-            self.unavailable_error()
-        } else if self.memory_faults.load(Ordering::Relaxed) >= MEMORY_FAULTS_MAX {
-            Err(HsmError::FaultyMemory)
-        } else {
-            Ok(())
-        }
-    }
-
-    #[cold]
-    fn unavailable_error(&self) -> Result<(), HsmError> {
-        let Some(watch) = self.watch.get() else { return Ok(()) };
-        let reason = match self.first_root().health() {
-            RootHealth::Failing { reason, .. } => reason,
-            RootHealth::Healthy { .. } | RootHealth::Unknown => String::new(),
-        };
-        let grace = watch.config.grace;
-        Err(HsmError::RootsUnavailable { since: self.last_success(watch), grace, reason })
-    }
-
-    /// Waits for a root, at most for the configured `operation_timeout`.
-    async fn with_timeout<T>(&self, operation: RootFuture<'_, T>) -> Result<T, RootError> {
-        match self.watch.get() {
-            Some(watch) => {
-                with_timeout(&*watch.clock, watch.config.operation_timeout, operation).await
-            }
-            None => operation.await,
-        }
-    }
-
-    /// Wraps a domain key with a root, then unwraps the copy to check it. So a copy that does not
-    /// open is detected now, and not when it is the only copy left.
-    async fn wrap(
-        &self,
-        root: &WatchedRoot,
-        id: DomainKeyId,
-        secret: &Secret,
-    ) -> Result<RootCopy, HsmError> {
-        let aad = wrap_aad(id);
-        let sealed = self.with_timeout(root.provider().wrap(secret, &aad)).await?;
-        let unwrapped = root.provider().unwrap(&sealed, &aad, &self.probe_arena);
-        let unwrapped = self.with_timeout(unwrapped).await?;
-        if !self.crypto.equal(secret.expose(), unwrapped.expose()) {
-            return Err(RootError::RoundTripMismatch(root.id().clone()).into());
-        }
-        Ok(RootCopy { root: root.id().clone(), sealed })
-    }
-
-    /// Seals an open domain key for a root of this node that has no copy of it yet.
-    ///
-    /// # Errors
-    /// [`HsmError::NoSuchRoot`], [`HsmError::DomainKeyNotOpen`], [`HsmError::RootsUnavailable`],
-    /// and errors of the root provider.
-    pub async fn copy_for_root(
-        &self,
-        id: DomainKeyId,
-        root: &RootId,
-    ) -> Result<RootCopy, HsmError> {
-        let root = self.find_root(root)?;
-        let secret = self.domain_key(id)?;
-        let copy = self.wrap(&root, id, &secret).await;
-        self.check_still_intact(id, &secret).and(copy)
     }
 
     /// Returns whether key material is locked into memory.
@@ -376,20 +179,11 @@ impl Hsm {
         }
     }
 
-    /// Allocates a secret. If the arena is full, this evicts cached keys.
-    fn allocate(
-        &self,
-        make: impl Fn(&Arc<Arena>) -> Result<Secret, ArenaError>,
-    ) -> Result<Secret, ArenaError> {
-        loop {
-            match make(&self.arena) {
-                Err(ArenaError::Exhausted { .. }) if self.cache.evict_one() => {}
-                result => return result,
-            }
-        }
+    /// Returns whether a domain key is open.
+    #[must_use]
+    pub fn has_domain_key(&self, id: DomainKeyId) -> bool {
+        self.domains.read().contains_key(&id)
     }
-
-    // --- Backing keys.
 
     pub(crate) fn crypto(&self) -> Arc<dyn CryptoProvider> {
         Arc::clone(&self.crypto)
@@ -433,24 +227,11 @@ impl Hsm {
         salt
     }
 
-    /// Generates symmetric key material for a KMS key, sealed under an open domain key.
-    ///
-    /// # Errors
-    /// [`HsmError::DomainKeyNotOpen`], [`HsmError::RootsUnavailable`], [`HsmError::Arena`].
-    pub fn generate_backing_key(
-        &self,
-        domain: DomainKeyId,
-        key: KeyId,
-    ) -> Result<(KeyMaterialId, SealedToken), HsmError> {
-        let secret = self.random_secret(BACKING_KEY_BYTES)?;
-        self.seal_material(domain, key, &PlainMaterial::symmetric(secret))
-    }
-
     /// Seals key material for a KMS key under an open domain key.
     ///
     /// # Errors
     /// [`HsmError::DomainKeyNotOpen`], [`HsmError::RootsUnavailable`].
-    pub fn seal_material(
+    pub(crate) fn seal_plain(
         &self,
         domain: DomainKeyId,
         key: KeyId,
@@ -460,21 +241,8 @@ impl Hsm {
         let binding = TokenBinding::BackingKey(key, material);
         let token = self.seal_with_binding(domain, binding, plain.encoded())?;
         // The token may be about to replace the only other copy.
-        self.check_token(key, material, &token)?;
+        self.open_token(key, material, &token)?;
         Ok((material, token))
-    }
-
-    /// Checks that a token opens, and contains this material. The cache stays as it is.
-    ///
-    /// # Errors
-    /// As [`Hsm::unseal`].
-    pub fn check_token(
-        &self,
-        key: KeyId,
-        material: KeyMaterialId,
-        sealed: &SealedToken,
-    ) -> Result<(), HsmError> {
-        self.open_token(key, material, sealed).map(drop)
     }
 
     /// Copies symmetric key material into locked memory.
@@ -500,66 +268,6 @@ impl Hsm {
         Ok(plain)
     }
 
-    /// Reseals key material under another domain key.
-    ///
-    /// # Errors
-    /// As [`Hsm::unseal`] and [`Hsm::generate_backing_key`].
-    pub fn reseal_token(
-        &self,
-        sealed: &SealedToken,
-        key: KeyId,
-        material: KeyMaterialId,
-        domain: DomainKeyId,
-    ) -> Result<SealedToken, HsmError> {
-        Ok(self.seal_material(domain, key, &self.open_token(key, material, sealed)?)?.1)
-    }
-
-    /// Returns a symmetric backing key, if it is in the cache. This is the hot path: it takes
-    /// the read lock of one shard.
-    #[must_use]
-    pub fn cached_key(&self, material: &KeyMaterialId) -> Option<Arc<BackingKey>> {
-        self.cache.get(material)
-    }
-
-    /// Returns the backing key of an asymmetric or HMAC key, if it is in the cache.
-    #[must_use]
-    pub fn cached_parsed_key(&self, material: &KeyMaterialId) -> Option<Arc<BackingKey>> {
-        self.parsed_keys.get(material)
-    }
-
-    /// Returns the operations of an asymmetric or HMAC key.
-    ///
-    /// # Errors
-    /// [`HsmError::RootsUnavailable`], [`HsmError::WrongKeySpec`], [`HsmError::DamagedKey`].
-    pub fn operations<'a>(&self, key: &'a BackingKey) -> Result<&'a keyward_crypto::Key, HsmError> {
-        self.check_available()?;
-        self.check_intact(key)?;
-        key.parsed()
-    }
-
-    /// Runs an operation of an asymmetric or HMAC key, and checks the key afterwards. `now` is the time
-    /// since boot.
-    ///
-    /// # Errors
-    /// As [`Hsm::operations`].
-    pub fn operate<T>(
-        &self,
-        key: &BackingKey,
-        algorithm: Algorithm,
-        now: Duration,
-        operation: impl FnOnce(&keyward_crypto::Key, Algorithm) -> T,
-    ) -> Result<T, HsmError> {
-        self.check_available()?;
-        let result = operation(key.parsed()?, algorithm);
-        self.check_intact(key)?;
-        if key.claims_round_trip(now) && !matches!(key.parsed()?.round_trip(algorithm), Ok(true)) {
-            // This must not stop the node: anybody can import an RSA key whose factors are not prime.
-            self.parsed_keys.remove_damaged(key);
-            return Err(HsmError::DamagedKey { key: key.key_id(), material: key.material_id() });
-        }
-        Ok(result)
-    }
-
     /// Fails if a key has changed in memory, and removes it from the cache.
     fn check_intact(&self, key: &BackingKey) -> Result<(), HsmError> {
         if key.is_intact() {
@@ -571,148 +279,11 @@ impl Hsm {
         Err(HsmError::DamagedKey { key: key.key_id(), material: key.material_id() })
     }
 
-    /// Unseals key material and puts it into the cache.
-    ///
-    /// # Errors
-    /// [`HsmError::DomainKeyNotOpen`], [`HsmError::TokenFormat`],
-    /// [`HsmError::TokenDecryptionFailed`], [`HsmError::WrongMaterial`], [`HsmError::Arena`].
-    pub fn unseal(
-        &self,
-        key: KeyId,
-        material: KeyMaterialId,
-        sealed: &SealedToken,
-    ) -> Result<Arc<BackingKey>, HsmError> {
-        let key = BackingKey::new(key, material, self.open_token(key, material, sealed)?)?;
-        Ok(match key.spec() {
-            KeySpec::SymmetricDefault => self.cache.insert(key),
-            _ => self.parsed_keys.insert(key),
-        })
-    }
-
-    /// Removes key material from the cache. The material is wiped when the last call that uses it
-    /// ends.
-    pub fn evict(&self, material: &KeyMaterialId) {
-        self.cache.remove(material);
-        self.parsed_keys.remove(material);
-    }
-
-    // --- Material for other Regions.
-
-    /// Generates a Region's transfer key, to which other Regions seal key material. Returns the
-    /// public key, an uncompressed P-256 point, and the private key, sealed under an open domain
-    /// key.
-    ///
-    /// # Errors
-    /// [`HsmError::DomainKeyNotOpen`], [`HsmError::RootsUnavailable`].
-    pub fn generate_transfer_key(
-        &self,
-        domain: DomainKeyId,
-    ) -> Result<(Vec<u8>, SealedToken), HsmError> {
-        let (private, public) = transfer::key_pair(&*self.entropy);
-        let sealed = self.seal_secret(domain, transfer::KEY_LABEL, &private)?;
-        Ok((public, sealed))
-    }
-
-    /// Seals key material to another Region's public key `to`, authenticated with this Region's
-    /// sealed private key `own`. The receiver must know `info`, which states the sender, the
-    /// receiver and the purpose.
-    ///
-    /// # Errors
-    /// As [`Hsm::unseal`] and [`Hsm::open_secret`]; [`HsmError::TransferKey`].
-    pub fn export_material(
-        &self,
-        own: &SealedToken,
-        to: &[u8],
-        key: KeyId,
-        material: KeyMaterialId,
-        sealed: &SealedToken,
-        info: &[u8],
-    ) -> Result<Vec<u8>, HsmError> {
-        let own = self.open_secret(own, transfer::KEY_LABEL)?;
-        let secret = self.open_token(key, material, sealed)?;
-        transfer::seal(&*self.entropy, own.expose(), to, info, secret.encoded())
-    }
-
-    /// Opens key material that another Region sealed, and seals it under an open domain key of this
-    /// Region. `own` is this Region's sealed private key, and `from` the other Region's public key.
-    ///
-    /// # Errors
-    /// [`HsmError::TransferDecryptionFailed`], [`HsmError::WrongMaterial`],
-    /// [`HsmError::TransferKey`], and as [`Hsm::generate_backing_key`].
-    #[allow(clippy::too_many_arguments, reason = "the sender's message must match each of them")]
-    pub fn import_material(
-        &self,
-        own: &SealedToken,
-        from: &[u8],
-        key: KeyId,
-        material: KeyMaterialId,
-        message: &[u8],
-        info: &[u8],
-        domain: DomainKeyId,
-    ) -> Result<SealedToken, HsmError> {
-        let plain = {
-            let own = self.open_secret(own, transfer::KEY_LABEL)?;
-            let opened = transfer::open(own.expose(), from, info, message)?;
-            match opened.len() {
-                BACKING_KEY_BYTES => self.symmetric_material(&opened)?,
-                bytes if (BACKING_KEY_BYTES..=MATERIAL_BYTES_MAX).contains(&bytes) => {
-                    PlainMaterial::decode(SecretVec::new(opened.to_vec()))?
-                }
-                _ => return Err(HsmError::WrongMaterial(material)),
-            }
-        };
-        match self.seal_material(domain, key, &plain)? {
-            (id, token) if id == material => Ok(token),
-            _ => Err(HsmError::WrongMaterial(material)),
-        }
-    }
-
-    // --- Messages.
-
-    /// Encrypts 1 to 4096 bytes. `docs/decisions/0002-ciphertext-format.md` defines the format.
-    ///
-    /// # Errors
-    /// [`HsmError::Length`], [`HsmError::RootsUnavailable`], [`HsmError::DamagedKey`].
-    pub fn encrypt(
-        &self,
-        key: &BackingKey,
-        plaintext: &[u8],
-        context: &CanonicalContext,
-    ) -> Result<Vec<u8>, HsmError> {
-        self.check_available()?;
-        let blob = ciphertext::encrypt(&*self.crypto, key, &self.salt(), plaintext, context);
-        // Afterwards, so that damage during the encryption counts too.
-        self.check_intact(key)?;
-        blob
-    }
-
-    /// Decrypts a blob. The error does not reveal whether the key, the context or the ciphertext
-    /// was wrong.
-    ///
-    /// # Errors
-    /// [`HsmError::InvalidCiphertext`], [`HsmError::RootsUnavailable`], [`HsmError::DamagedKey`].
-    pub fn decrypt(
-        &self,
-        key: &BackingKey,
-        blob: &ParsedCiphertext<'_>,
-        context: &CanonicalContext,
-    ) -> Result<SecretVec, HsmError> {
-        self.check_available()?;
-        if blob.material_id() != key.material_id() || blob.key_id() != key.key_id() {
-            return self.check_intact(key).and(Err(HsmError::InvalidCiphertext));
-        }
-        // A damaged key opens nothing, so only a failure needs the check.
-        ciphertext::decrypt(&*self.crypto, key, blob, context)
-            .or_else(|error| self.check_intact(key).and(Err(error)))
-    }
-
-    // --- Other small secrets.
-
     /// Seals a small secret of the Region, such as its authority's private key, for one purpose.
     ///
     /// # Errors
     /// [`HsmError::DomainKeyNotOpen`], [`HsmError::Length`].
-    pub fn seal_secret(
+    pub(crate) fn seal_labeled(
         &self,
         domain: DomainKeyId,
         label: &str,
@@ -734,7 +305,11 @@ impl Hsm {
     /// # Errors
     /// [`HsmError::DomainKeyNotOpen`], [`HsmError::TokenFormat`],
     /// [`HsmError::TokenDecryptionFailed`].
-    pub fn open_secret(&self, sealed: &SealedToken, label: &str) -> Result<SecretVec, HsmError> {
+    pub(crate) fn open_secret(
+        &self,
+        sealed: &SealedToken,
+        label: &str,
+    ) -> Result<SecretVec, HsmError> {
         self.open_on_heap(sealed, TokenBinding::Secret(label))
     }
 
@@ -749,61 +324,5 @@ impl Hsm {
         token::open(&*self.crypto, &opener, sealed, binding, secret.expose_mut())
             .map_err(|error| self.check_still_intact(domain, &opener).err().unwrap_or(error))?;
         Ok(secret)
-    }
-
-    /// Like [`Hsm::open_secret`], for a secret that stays open. It is in locked memory, and has at
-    /// most [`SLOT_BYTES`].
-    ///
-    /// # Errors
-    /// As [`Hsm::open_secret`]; [`HsmError::Arena`].
-    pub fn open_lasting_secret(
-        &self,
-        sealed: &SealedToken,
-        label: &str,
-    ) -> Result<ReadableSecret, HsmError> {
-        let binding = TokenBinding::Secret(label);
-        self.open_with_binding(sealed, binding, sealed.sealed_bytes()?).map(ReadableSecret)
-    }
-
-    /// Seals a small secret for another Region's HSM, like [`Hsm::export_material`].
-    ///
-    /// # Errors
-    /// [`HsmError::TransferKey`], and as [`Hsm::open_secret`].
-    pub fn export_secret(
-        &self,
-        own: &SealedToken,
-        to: &[u8],
-        sealed: &SealedToken,
-        label: &str,
-        info: &[u8],
-    ) -> Result<Vec<u8>, HsmError> {
-        let own = self.open_secret(own, transfer::KEY_LABEL)?;
-        let secret = self.open_secret(sealed, label)?;
-        let info = transfer::secret_info(label, info);
-        transfer::seal(&*self.entropy, own.expose(), to, &info, secret.expose())
-    }
-
-    /// Opens the result of another Region's [`Hsm::export_secret`], and seals the secret under an
-    /// open domain key of this Region. The secret's length must be in the range `bytes`.
-    ///
-    /// # Errors
-    /// [`HsmError::TransferDecryptionFailed`], [`HsmError::TransferKey`], and as
-    /// [`Hsm::seal_secret`].
-    pub fn import_secret(
-        &self,
-        own: &SealedToken,
-        from: &[u8],
-        message: &[u8],
-        (label, bytes): (&str, std::ops::RangeInclusive<usize>),
-        info: &[u8],
-        domain: DomainKeyId,
-    ) -> Result<SealedToken, HsmError> {
-        let own = self.open_secret(own, transfer::KEY_LABEL)?;
-        let info = transfer::secret_info(label, info);
-        let secret = transfer::open(own.expose(), from, &info, message)?;
-        if !bytes.contains(&secret.len()) {
-            return Err(HsmError::TransferDecryptionFailed);
-        }
-        self.seal_secret(domain, label, &secret)
     }
 }

@@ -27,37 +27,18 @@ pub struct ImportParameters {
     pub token: SealedToken,
 }
 
-fn label(key: KeyId) -> String {
+pub(crate) fn label(key: KeyId) -> String {
     format!("keyward import token v1 {key}")
 }
 
 impl Hsm {
-    /// Creates the parameters for an import into `key`, from a new RSA key.
-    ///
-    /// # Errors
-    /// As [`Hsm::seal_secret`].
-    pub fn import_parameters(
-        &self,
-        domain: DomainKeyId,
-        key: KeyId,
-        wrapping_key: PlainMaterial,
-        algorithm: WrappingAlgorithm,
-        valid_to: Timestamp,
-    ) -> Result<ImportParameters, HsmError> {
-        let parts: [&[u8]; 3] =
-            [&valid_to.0.to_be_bytes(), &[algorithm as u8], wrapping_key.encoded()];
-        let token =
-            self.seal_secret(domain, &label(key), SecretVec::new(parts.concat()).expose())?;
-        Ok(ImportParameters { public_key: wrapping_key.public_key()?, token })
-    }
-
     /// Decrypts and checks key material that an administrator imports, and seals it under `domain`.
     /// The domain key of the import token must be open too.
     ///
     /// # Errors
     /// [`HsmError::InvalidImportToken`], [`HsmError::ExpiredImportToken`], [`HsmError::Algorithm`],
     /// and as [`Hsm::seal_material`].
-    pub fn unwrap_import(
+    pub(crate) fn unwrap_import(
         &self,
         domain: DomainKeyId,
         key: KeyId,
@@ -79,7 +60,7 @@ impl Hsm {
     }
 
     /// Checks and seals material that its owner knows in clear.
-    pub fn seal_known_material(
+    pub(crate) fn seal_known_material(
         &self,
         domain: DomainKeyId,
         key: KeyId,
@@ -93,7 +74,7 @@ impl Hsm {
             KeySpec::SymmetricDefault => return Err(CryptoError::InvalidKeyMaterial.into()),
             _ => PlainMaterial::labeled(spec, &keyward_crypto::canonicalize(spec, bytes)?),
         };
-        self.seal_material(domain, key, &plain)
+        self.seal_plain(domain, key, &plain)
     }
 }
 

@@ -18,7 +18,8 @@
 //! * [`CryptoProvider`] is the interface to the library that computes the primitives.
 //!
 //! # Files
-//! * `hsm.rs`: the entry point. `cache.rs` holds the unsealed backing keys, and
+//! * `hsm/commands.rs`: the commands, with `requests.rs`, `operation.rs` and `handles.rs`.
+//! * `cache.rs` holds the unsealed backing keys, and
 //!   `check_value.rs` notices when one is damaged. `known_answers.rs` tests the algorithms.
 //! * `ciphertext.rs` and `token.rs`: encrypt data, and seal keys. Both use
 //!   `sealing.rs`. `store_ciphertext.rs` is the format for keys in custom key stores.
@@ -33,11 +34,10 @@
 //! It also reads credential files. The drivers for PKCS#11 are in the crate `pkcs11`.
 //!
 //! # Invariants
-//! * Two kinds of plaintext leave this crate: results for callers, such as decrypted messages and
-//!   data key pairs, and small secrets such as the private key of the Region's authority
-//!   ([`Hsm::open_secret`], [`Hsm::open_lasting_secret`]). Domain and backing keys leave the crate
-//!   only in sealed form. A new [`RecoverySecret`] leaves it too, to be kept offline.
-//! * [`Secret`], [`ReadableSecret`], [`SecretVec`], [`BackingKey`] and [`ResealSecret`] have no
+//! * A command returns in clear only what a caller gets or holds: plaintexts, data keys, and its own
+//!   credentials. A root gets the domain keys that it wraps, and a store's driver its credential. A new
+//!   [`RecoverySecret`] leaves the crate too, to be kept offline.
+//! * [`Secret`], [`SecretVec`], [`BackingKey`] and [`ResealSecret`] have no
 //!   `Debug`, `Display`, `Clone` or `Serialize`, and are wiped on drop.
 //! * Only `arena.rs` contains `unsafe`.
 //! * All randomness comes from [`keyward_env::Entropy`], except what AWS-LC draws itself for RSA
@@ -56,14 +56,17 @@ mod file_key;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
+mod handles;
 mod hsm;
 mod import;
 mod kdf;
 mod known_answers;
 mod material;
+mod operation;
 mod process;
 mod provider;
 mod recovery;
+mod requests;
 mod reseal;
 mod root;
 mod sealing;
@@ -73,17 +76,22 @@ mod token;
 mod transfer;
 mod watch;
 
+#[cfg(test)]
+extern crate self as keyward_hsm;
+#[cfg(test)]
+#[path = "../tests/common/mod.rs"]
+mod common;
+
 pub mod testing;
 
-pub use arena::{
-    ARENA_BYTES_DEFAULT, ARENA_BYTES_MIN, Arena, ArenaConfig, ReadableSecret, SLOT_BYTES, Secret,
-};
+pub use arena::{ARENA_BYTES_DEFAULT, ARENA_BYTES_MIN, Arena, ArenaConfig, SLOT_BYTES, Secret};
 pub use cache::CacheStats;
 pub use ciphertext::{CIPHERTEXT_OVERHEAD_BYTES, ParsedCiphertext};
 pub use context::CanonicalContext;
 pub use domain::DOMAIN_KEY_BYTES;
 pub use error::{ArenaError, CiphertextError, ContextError, HsmError, RootError};
 pub use file_key::{FileOpener, FileSealer};
+pub use handles::{AccessKeySecret, AuthorityKey, SIGNING_KEY_BYTES, StoreCredential};
 pub use hsm::{CACHE_ENTRIES_DEFAULT, CACHE_ENTRIES_MAX, Hsm, HsmConfig};
 pub use import::ImportParameters;
 pub use kdf::counter_hmac_sha256;
@@ -92,12 +100,16 @@ pub use keyward_sealed::{
 };
 pub use known_answers::test_algorithms;
 pub use material::{BACKING_KEY_BYTES, BackingKey, PlainMaterial};
+pub use operation::{KeyOperation, KeyOutput};
 pub use process::harden_process;
 pub use provider::{
     AES_256_KEY_BYTES, CryptoFailure, CryptoProvider, GCM_NONCE_BYTES, GCM_TAG_BYTES, RingProvider,
     SHA_256_BYTES,
 };
 pub use recovery::{RecoverySecret, check_recovery_key};
+pub use requests::{
+    CallerSecret, Export, Import, NewMaterial, Purpose, RegionKey, Sealed, Transferred,
+};
 pub use reseal::{ResealRequest, ResealSecret};
 pub use root::{
     ArgonParams, FileRoot, MemoryRoot, PASSPHRASE_BYTES_MIN, PassphraseRoot, RootFuture, RootId,

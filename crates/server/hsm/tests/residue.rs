@@ -18,8 +18,8 @@ use hpke::kem::DhP256HkdfSha256;
 use hpke::{Deserializable, Kem};
 use keyward_env::Entropy;
 use keyward_hsm::{
-    ARENA_BYTES_MIN, ArenaConfig, ArgonParams, CanonicalContext, FileRoot, Hsm, HsmConfig,
-    ParsedCiphertext, PassphraseRoot, RingProvider, SecretVec, counter_hmac_sha256,
+    ARENA_BYTES_MIN, ArenaConfig, ArgonParams, CanonicalContext, Export, FileRoot, Hsm, HsmConfig,
+    ParsedCiphertext, PassphraseRoot, RingProvider, RootId, Sealed, SecretVec, counter_hmac_sha256,
 };
 use keyward_model::KeyId;
 
@@ -79,7 +79,9 @@ fn keys_are_in_their_slots_and_nowhere_else() {
     deep_in_the_stack(&|| block_on(hsm.open_domain_key(&sealed))).unwrap();
     assert_eq!(occurrences(|i| !WRAP_KEY_INVERTED[i]), 1, "the root's key, after unwrapping");
     let (secret, request) = hsm.reseal_request();
-    let message = hsm.export_domain_key(sealed.id, &request).unwrap();
+    let message = hsm
+        .export(&AnyRoot, Export::DomainKey { id: sealed.id, node: 2, request: &request })
+        .unwrap();
     // Checked immediately, since later calls scrub the same part of the stack.
     assert_eq!(occurrences(|i| !HPKE_KEY_INVERTED[i]), 0, "the HPKE key, after sealing");
     hsm.forget_domain_key(sealed.id);
@@ -87,7 +89,7 @@ fn keys_are_in_their_slots_and_nowhere_else() {
     assert_eq!(occurrences(|i| !HPKE_KEY_INVERTED[i]), 0, "the HPKE key, after opening");
     let key = KeyId::from_random([1; 16]);
     let (material, token) = hsm.generate_backing_key(sealed.id, key).unwrap();
-    let token = hsm.reseal_token(&token, key, material, sealed.id).unwrap();
+    hsm.check(Sealed::Material(key, material), &token).unwrap();
     let backing = hsm.unseal(key, material, &token).unwrap();
     let context = CanonicalContext::new([("k", "v")]).unwrap();
     let blob = hsm.encrypt(&backing, b"plaintext", &context).unwrap();
@@ -144,4 +146,12 @@ fn keys_are_in_their_slots_and_nowhere_else() {
     let info = [b"keyward reseal v1\0", &sealed.id.bytes()[..], root].concat();
     let (key, _) = hpke_key_and_nonce(&shared.0, &info);
     assert_eq!(key.map(|b| !b), HPKE_KEY_INVERTED);
+}
+
+struct AnyRoot;
+
+impl keyward_sealed::Admissions for AnyRoot {
+    fn has_root(&self, _: u64, _: &RootId) -> bool {
+        true
+    }
 }

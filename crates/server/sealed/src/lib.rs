@@ -4,10 +4,12 @@
 //! **Invariant:** no cryptography and no plaintext. So the replicated state can hold these types
 //! without depending on the HSM.
 
+mod admissions;
 mod domain;
 mod root_id;
 mod token;
 
+pub use admissions::{Admissions, AdmittedLink};
 pub use domain::{RootCopy, SealedDomainKey};
 pub use root_id::{ROOTS_MAX, RootId, RootIdError};
 pub use token::{

@@ -30,7 +30,6 @@ use keyward_model::{ErrorCode, KmsError, PrincipalArn, Region, Timestamp};
 use keyward_state::{Command, Initialization, Purpose, RegionVersion, Timers};
 
 use crate::access::call::OperatorCall;
-use crate::certificates::authority::CA_LABEL;
 use crate::certificates::{Certificates, outside};
 use crate::errors::{hsm_error, invalid_state};
 use crate::host::Host;
@@ -118,7 +117,7 @@ impl<E: Env> Cluster<E> {
         let ca_private_key = self
             .host
             .hsm
-            .seal_secret(domain_key.id, CA_LABEL, &request.ca_private_key)
+            .seal_secret(domain_key.id, keyward_hsm::Purpose::Authority, &request.ca_private_key)
             .map_err(|e| hsm_error(&e))?;
         let mut region_id = [0; 16];
         self.host.entropy.fill(&mut region_id);

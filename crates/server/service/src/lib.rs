@@ -58,7 +58,7 @@ pub use audit::budgets::RecordBudget;
 pub use audit::{Audit, Trace, uuid};
 pub use buckets::bucket::BucketStats;
 pub use certificates::Certificates;
-pub use certificates::authority::{open_authority, seal_authority};
+pub use certificates::authority::{RegionAuthority, new_authority_key, open_authority};
 pub use certificates::expiry::{Expiries, Expiry, operators_expire};
 pub use certificates::families::ListedFamily;
 pub use certificates::node_certificate::NodeCredentials;
@@ -78,7 +78,7 @@ pub use emulation::{CUSTOM_ID_TAG, CUSTOM_MATERIAL_TAG, CallWatcher, Emulation, 
 pub use faults::{Faults, NewFaultRule};
 pub use history::HistoryReport;
 pub use identities::Identities;
-pub use identities::access_keys::{AccessKeyScope, AccessKeyUse, SecretKey, SigningKey};
+pub use identities::access_keys::{AccessKeyScope, AccessKeyUse, SigningKey};
 pub use identities::approvals::PUBLIC_KEY_FIELD;
 pub use identities::development::FIXED_ACCESS_KEY;
 pub use identities::principals::QueuedOperator;

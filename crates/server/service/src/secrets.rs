@@ -137,8 +137,11 @@ impl<E: Env> Secrets<E> {
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let (ca_certificate, ca_private_key) = self.certificates.new_authority(state).await?;
         let domain_key = self.host.active_domain_key(state).await?;
-        let (public_key, private_key) =
-            self.host.hsm.generate_transfer_key(domain_key).map_err(|e| hsm_error(&e))?;
+        let (public_key, private_key) = self
+            .host
+            .hsm
+            .generate_region_key(domain_key, keyward_hsm::RegionKey::Transfer)
+            .map_err(|e| hsm_error(&e))?;
         let mut deletion_secret = DeletionSecret([0; 32]);
         self.host.entropy.fill(&mut deletion_secret.0);
         Ok(NewSecrets {

@@ -51,7 +51,7 @@ pub struct KeyStore {
     pub created: Timestamp,
     /// Where the keys are.
     pub backend: StoreBackend,
-    /// The PIN or the secret access key, sealed for [`store_credential_label`].
+    /// The PIN or the secret access key, sealed for this store.
     pub credential: SealedToken,
     /// Grows with each new credential, and when the credential goes to another token.
     pub generation: u64,
@@ -169,12 +169,6 @@ impl StoreRow {
         }
         .into_bytes()
     }
-}
-
-/// Returns the purpose for which a store's credential is sealed. No other store can open it.
-#[must_use]
-pub fn store_credential_label(store: CustomKeyStoreId) -> String {
-    format!("credential of custom key store {store}")
 }
 
 impl KeyStore {

@@ -26,6 +26,7 @@
 
 mod access;
 mod access_key;
+mod admissions;
 mod apply;
 mod audit_chain;
 mod authors;
@@ -103,7 +104,6 @@ pub use journal::{
 pub use key_store::{
     ClaimResult, HsmChange, HsmRegistration, KeyStore, KeyStoreCommand, LoginClaim, LoginOutcome,
     NewStoredKey, PendingKey, PinStatus, StoreBackend, StoreChange, StoredKey, TokenTask,
-    store_credential_label,
 };
 pub use keyward_sealed::SealedToken;
 pub use link_trust::{LinkTrust, TrustedKeys};

@@ -6,6 +6,26 @@ use crate::provider::CryptoFailure;
 use crate::root::MemoryRoot;
 use crate::testing::{SeededEntropy, block_on};
 
+impl Hsm {
+    pub(super) fn reseal_token(
+        &self,
+        sealed: &SealedToken,
+        key: KeyId,
+        material: KeyMaterialId,
+        domain: DomainKeyId,
+    ) -> Result<SealedToken, HsmError> {
+        Ok(self.seal_plain(domain, key, &self.open_token(key, material, sealed)?)?.1)
+    }
+
+    pub(super) fn open_lasting_secret(
+        &self,
+        sealed: &SealedToken,
+        label: &str,
+    ) -> Result<Secret, HsmError> {
+        self.open_with_binding(sealed, TokenBinding::Secret(label), sealed.sealed_bytes()?)
+    }
+}
+
 fn hsm(seed: u64) -> Arc<Hsm> {
     let entropy = SeededEntropy::shared(seed);
     let root = MemoryRoot::new(&seed.to_be_bytes(), Arc::clone(&entropy), true).unwrap();
@@ -50,7 +70,7 @@ fn a_member_cannot_send_another_key_under_the_id_of_a_domain_key() {
 fn sealed_key(hsm: &Hsm, plain: &PlainMaterial) -> (KeyId, KeyMaterialId, SealedToken) {
     let domain = block_on(hsm.generate_domain_key()).unwrap().id;
     let key = KeyId::from_random([1; 16]);
-    let (material, token) = hsm.seal_material(domain, key, plain).unwrap();
+    let (material, token) = hsm.seal_plain(domain, key, plain).unwrap();
     (key, material, token)
 }
 
@@ -65,7 +85,7 @@ fn a_key_with_any_flipped_bit_gives_no_result_and_is_unsealed_again() {
         hsm.memory_faults.store(0, Ordering::Relaxed);
         drop(unseal());
         hsm.cache.change(&material, |key| key.flip(bit));
-        hsm.cached_key(&material).unwrap()
+        hsm.cache.get(&material).unwrap()
     };
     for bit in 0..BackingKey::BITS {
         let damaged = damage(bit);
@@ -81,7 +101,7 @@ fn a_key_with_any_flipped_bit_gives_no_result_and_is_unsealed_again() {
     for bit in [0, BackingKey::BITS - 1] {
         let result = hsm.decrypt(&damage(bit), &blob, &context);
         assert!(matches!(result, Err(HsmError::DamagedKey { .. })), "bit {bit}");
-        assert!(hsm.cached_key(&material).is_none());
+        assert!(hsm.cache.get(&material).is_none());
     }
 }
 
@@ -94,10 +114,10 @@ fn a_changed_public_key_is_not_used_and_is_unsealed_again() {
         hsm.unseal(key, material, &token).unwrap();
         let other = generate().parse().unwrap();
         hsm.parsed_keys.change(&material, |key| *key.parsed_mut() = other);
-        let damaged = hsm.cached_parsed_key(&material).unwrap();
-        assert!(matches!(hsm.operations(&damaged), Err(HsmError::DamagedKey { .. })));
+        let damaged = hsm.parsed_keys.get(&material).unwrap();
+        assert!(matches!(hsm.public_key(&damaged), Err(HsmError::DamagedKey { .. })));
         assert_eq!(hsm.cache_stats().damaged, 1);
-        assert!(hsm.operations(&hsm.unseal(key, material, &token).unwrap()).is_ok());
+        assert!(hsm.public_key(&hsm.unseal(key, material, &token).unwrap()).is_ok());
     }
 }
 
@@ -106,11 +126,11 @@ fn a_damaged_domain_key_seals_nothing_and_opens_again() {
     let hsm = hsm(1);
     let sealed = block_on(hsm.generate_domain_key()).unwrap();
     let (id, key) = (sealed.id, KeyId::from_random([1; 16]));
-    let token = hsm.seal_secret(id, "label", b"secret").unwrap();
+    let token = hsm.seal_labeled(id, "label", b"secret").unwrap();
     let material = hsm.symmetric_material(&[7; 32]).unwrap();
     let uses: [&dyn Fn() -> Option<HsmError>; 6] = [
-        &|| hsm.seal_material(id, key, &material).err(),
-        &|| hsm.seal_secret(id, "label", b"secret").err(),
+        &|| hsm.seal_plain(id, key, &material).err(),
+        &|| hsm.seal_labeled(id, "label", b"secret").err(),
         &|| hsm.open_secret(&token, "label").err(),
         &|| hsm.open_lasting_secret(&token, "label").err(),
         &|| hsm.export_domain_key(id, &hsm.reseal_request().1).err(),
@@ -173,7 +193,16 @@ fn a_changed_hmac_key_gives_no_result_and_a_private_key_is_replaced_within_five_
         let (key, material, token) = sealed_key(&hsm, &generate());
         let call = |second| {
             let key = hsm.unseal(key, material, &token).unwrap();
-            hsm.operate(&key, algorithm, Duration::from_secs(second), |_, _| ())
+            // Most kinds of key reject this operation, and are checked all the same.
+            match hsm.operate(
+                &key,
+                algorithm,
+                &crate::KeyOperation::Encapsulate,
+                Duration::from_secs(second),
+            ) {
+                Err(HsmError::Algorithm(_)) => Ok(()),
+                result => result.map(drop),
+            }
         };
         assert!(call(0).is_ok() && call(10).is_ok(), "{spec}");
         let other = generate().parse().unwrap();

@@ -12,8 +12,7 @@ mod secret_types;
 #[path = "../../../../../tests/support/timing.rs"]
 mod timing;
 
+mod boundary;
 mod ciphertext;
-mod hierarchy;
 mod types;
 mod vectors;
-mod watch;

@@ -2,13 +2,15 @@
 
 use keyward_hsm::testing::FaultyRoot;
 use keyward_hsm::{
-    BackingKey, FileRoot, Hsm, MemoryRoot, PassphraseRoot, ReadableSecret, ResealSecret, Secret,
-    SecretVec, ShamirRoot, ShareText, Shares,
+    AccessKeySecret, AuthorityKey, BackingKey, FileRoot, Hsm, MemoryRoot, PassphraseRoot,
+    ResealSecret, Secret, SecretVec, ShamirRoot, ShareText, Shares, StoreCredential,
 };
 
 secret_types!(
     Secret,
-    ReadableSecret,
+    AccessKeySecret,
+    AuthorityKey,
+    StoreCredential,
     SecretVec,
     BackingKey,
     ResealSecret,

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::{FileOpener, Hsm, SealedToken};
+use keyward_hsm::{FileOpener, Hsm, Sealed, SealedToken};
 use keyward_model::{KeyId, KeyMaterialId};
 use keyward_raft::{StatePosition, state_position};
 use keyward_snapshot::{Header, ReadOutcome, Reader, RowControl, SnapshotError, Trailer};
@@ -165,7 +165,7 @@ impl Loader {
             ))
         })?;
         let token = SealedToken::from_bytes(value.to_vec());
-        self.hsm.verify_token(key, material, &token).map_err(|error| {
+        self.hsm.check(Sealed::Material(key, material), &token).map_err(|error| {
             SnapshotError::Rows(format!(
                 "the sealed token of key {key} cannot be unsealed: {error}"
             ))
@@ -203,8 +203,8 @@ impl SnapshotContent {
             );
         }
         for store in state.key_stores() {
-            let (id, label) = (store.id, keyward_state::store_credential_label(store.id));
-            if let Err(error) = hsm.open_secret(&store.credential, &label) {
+            let id = store.id;
+            if let Err(error) = hsm.open_store_credential(id, &store.credential) {
                 return invalid(format!(
                     "the credential of custom key store {id} cannot be unsealed: {error}"
                 ));
@@ -214,7 +214,7 @@ impl SnapshotContent {
             return invalid(format!("key {key} exists although it has a tombstone"));
         }
         if let Some(key) = &state.region_key {
-            hsm.verify_transfer_key(&key.private_key)?;
+            hsm.check(Sealed::TransferKey, &key.private_key)?;
         }
         keyward_service::open_authority(hsm, facts)
             .map(drop)

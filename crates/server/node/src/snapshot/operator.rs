@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use keyward_authority::{Authority, IssuedCertificate, signing_request};
+use keyward_authority::{IssuedCertificate, signing_request};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{NodeId, PrincipalArn, Timestamp};
+use keyward_service::RegionAuthority;
 use keyward_state::State;
 use keyward_terminal::{Failure, pem};
 
@@ -26,7 +27,7 @@ impl NewOperator {
     /// Issues a certificate to an operator that is named after the restored `node`. Its files
     /// will be in `directory`.
     pub fn issue(
-        authority: &Authority,
+        authority: &RegionAuthority,
         state: &State,
         node: NodeId,
         directory: &Path,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use keyward_authority::{Authority, IssuedCertificate, succession_chain};
 use keyward_env::Env;
+use keyward_hsm::{AuthorityKey, RegionKey};
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
 use keyward_state::{Command, FormerAuthority, SealedToken, State};
 
@@ -11,13 +12,12 @@ use super::Certificates;
 use crate::access::call::OperatorCall;
 use crate::errors::{hsm_error, internal_error, not_initialized};
 
-/// The label under which the private key of the Region's authority is sealed. A secret can only be
-/// opened under the label with which it was sealed.
-pub(crate) const CA_LABEL: &str = "keyward certificate authority";
+/// An authority whose key stays in the HSM.
+pub type RegionAuthority = Authority<AuthorityKey>;
 
 impl<E: Env> Certificates<E> {
     /// Opens the Region's authority, for one signature.
-    pub(crate) async fn authority(&self, state: &State) -> Result<Authority, KmsError> {
+    pub(crate) async fn authority(&self, state: &State) -> Result<RegionAuthority, KmsError> {
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let damaged =
             || internal_error("the authority's key is damaged", &"it names no domain key");
@@ -44,7 +44,7 @@ impl<E: Env> Certificates<E> {
     pub(crate) async fn chain(
         &self,
         state: &State,
-        authority: &Authority,
+        authority: &RegionAuthority,
         certificate: Vec<u8>,
     ) -> Result<Vec<Vec<u8>>, KmsError> {
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
@@ -76,7 +76,7 @@ impl<E: Env> Certificates<E> {
         &self,
         state: &State,
         former: &FormerAuthority,
-    ) -> Result<Authority, KmsError> {
+    ) -> Result<RegionAuthority, KmsError> {
         let key = former.private_key.as_ref();
         let domain_key = key.and_then(|key| key.domain_key_id());
         let (Some(key), Some(domain_key)) = (key, domain_key) else {
@@ -86,8 +86,8 @@ impl<E: Env> Certificates<E> {
             ));
         };
         self.host.open_domain_key(state, domain_key).await?;
-        let key = self.host.hsm.open_secret(key, CA_LABEL).map_err(|e| hsm_error(&e))?;
-        Authority::open(&former.certificate, key.expose())
+        let key = self.host.hsm.open_authority_key(key).map_err(|e| hsm_error(&e))?;
+        Authority::with_key(&former.certificate, key)
             .map_err(|e| internal_error("a replaced authority cannot be opened", &e))
     }
 
@@ -124,28 +124,25 @@ impl<E: Env> Certificates<E> {
         let (entropy, now) = (&*self.host.entropy, self.host.now());
         let is_first = !state.former_authorities.contains_key(&facts.region_id);
         let (region, former) = (facts.region.as_str(), &facts.ca_certificate);
-        let successor = Authority::generate_successor(region, former, is_first, entropy, now)
-            .map_err(|e| internal_error("failed to create a new certificate authority", &e))?;
         let domain_key = self.host.active_domain_key(state).await?;
-        let private_key = self
-            .host
-            .hsm
-            .seal_secret(domain_key, CA_LABEL, &successor.private_key())
-            .map_err(|e| hsm_error(&e))?;
+        let (key, private_key) = new_authority_key(&self.host.hsm, domain_key)?;
+        let successor = Authority::create_successor(key, region, former, is_first, entropy, now)
+            .map_err(|e| internal_error("failed to create a new certificate authority", &e))?;
         Ok((successor.certificate().to_vec(), private_key))
     }
 }
 
-/// Seals the private key of an authority under a domain key.
+/// Generates the key of an authority. Returns its handle, and its sealed form.
 ///
 /// # Errors
 /// The domain key is not open in `hsm`.
-pub fn seal_authority(
+pub fn new_authority_key(
     hsm: &keyward_hsm::Hsm,
     domain_key: keyward_model::DomainKeyId,
-    authority: &Authority,
-) -> Result<keyward_state::SealedToken, KmsError> {
-    hsm.seal_secret(domain_key, CA_LABEL, &authority.private_key()).map_err(|e| hsm_error(&e))
+) -> Result<(AuthorityKey, SealedToken), KmsError> {
+    let (_, sealed) =
+        hsm.generate_region_key(domain_key, RegionKey::Authority).map_err(|e| hsm_error(&e))?;
+    Ok((hsm.open_authority_key(&sealed).map_err(|e| hsm_error(&e))?, sealed))
 }
 
 /// Opens the authority of a Region whose domain keys are open in `hsm`.
@@ -155,8 +152,8 @@ pub fn seal_authority(
 pub fn open_authority(
     hsm: &keyward_hsm::Hsm,
     facts: &keyward_state::RegionFacts,
-) -> Result<Authority, KmsError> {
-    let key = hsm.open_secret(&facts.ca_private_key, CA_LABEL).map_err(|e| hsm_error(&e))?;
-    Authority::open(&facts.ca_certificate, key.expose())
+) -> Result<RegionAuthority, KmsError> {
+    let key = hsm.open_authority_key(&facts.ca_private_key).map_err(|e| hsm_error(&e))?;
+    Authority::with_key(&facts.ca_certificate, key)
         .map_err(|e| internal_error("the authority cannot be opened", &e))
 }

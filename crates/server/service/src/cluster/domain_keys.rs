@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use keyward_env::Env;
-use keyward_hsm::ResealRequest;
+use keyward_hsm::{Export, ResealRequest};
 use keyward_model::{DomainKeyId, ErrorCode, KmsError, NodeId, Timestamp};
 use keyward_state::{Command, State};
 
@@ -181,7 +181,8 @@ impl<E: Env> Cluster<E> {
         let mut sealed = Vec::with_capacity(domain_keys.len());
         for id in domain_keys {
             self.host.open_domain_key(&state, *id).await.map_err(|e| e.to_string())?;
-            let bytes = self.host.hsm.export_domain_key(*id, request).map_err(|e| e.to_string())?;
+            let export = Export::DomainKey { id: *id, node: from, request };
+            let bytes = self.host.hsm.export(&*state, export).map_err(|e| e.to_string())?;
             let (node, key) = (from.to_string(), id.to_string());
             let details = [
                 ("nodeId", node.as_str().into()),

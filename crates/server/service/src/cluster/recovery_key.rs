@@ -1,14 +1,17 @@
 //! The Region's recovery key: operators set its public part, and each snapshot is sealed to it.
 
-use keyward_authority::{Authority, CERTIFICATE_BACKDATED_MS, fingerprint};
+use std::sync::Arc;
+
+use keyward_authority::{CERTIFICATE_BACKDATED_MS, fingerprint};
 use keyward_env::Env;
-use keyward_hsm::{Hsm, check_recovery_key};
+use keyward_hsm::{Export, Hsm, check_recovery_key};
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 use keyward_snapshot::{Recovery, SnapshotError};
 use keyward_state::{Command, RecoveryKey, RegionFacts, RegionSummary, RegionVersion, State};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::Cluster;
+use crate::RegionAuthority;
 use crate::access::call::OperatorCall;
 use crate::certificates::authority::open_authority;
 use crate::errors::{internal_error, invalid_state, not_initialized};
@@ -18,6 +21,8 @@ pub(super) struct Recipient {
     public_key: Vec<u8>,
     authority: Vec<u8>,
     endorsement: Option<Vec<u8>>,
+    /// Writes the audit record of an export.
+    record: Box<dyn Fn(usize) + Send + Sync>,
 }
 
 /// Checks the public part of a recovery key for a Region of this version.
@@ -103,7 +108,7 @@ impl<E: Env> Cluster<E> {
     pub(super) async fn recovery_recipient(
         &self,
         state: &State,
-        current: &Authority,
+        current: &RegionAuthority,
     ) -> Result<Option<Recipient>, KmsError> {
         let (Some(key), Some(facts)) = (&state.recovery_key, &state.region) else {
             return Ok(None);
@@ -127,7 +132,17 @@ impl<E: Env> Cluster<E> {
             endorsement = Some(certified);
         }
         let (public_key, authority) = (key.public_key.clone(), key.authority.clone());
-        Ok(Some(Recipient { public_key, authority, endorsement }))
+        let (host, recipient) = (Arc::clone(&self.host), hex::encode(fingerprint(&public_key)));
+        // On a full disk the record is deferred, because a snapshot must still be possible.
+        let record = Box::new(move |keys: usize| {
+            let keys = keys.to_string();
+            let details = [
+                ("recoveryKeyFingerprint", recipient.as_str().into()),
+                ("domainKeys", keys.as_str().into()),
+            ];
+            host.audit.event("ExportToRecoveryKey", host.now(), "", &details);
+        });
+        Ok(Some(Recipient { public_key, authority, endorsement, record }))
     }
 }
 
@@ -140,11 +155,13 @@ impl Recipient {
             hsm.has_domain_key(key.sealed.id) || active.is_none_or(|active| !key.is_pending(active))
         });
         let ids: Vec<_> = needed.map(|key| key.sealed.id).collect();
+        let sealed = hsm.export(rows, Export::Recovery(&ids))?;
+        (self.record)(ids.len());
         Ok(Recovery {
             fingerprint: hex::encode(fingerprint(&self.public_key)),
             authority: hex::encode(&self.authority),
             endorsement: self.endorsement.as_ref().map(hex::encode),
-            domain_keys: hex::encode(hsm.seal_for_recovery(&self.public_key, &ids)?),
+            domain_keys: hex::encode(sealed),
         })
     }
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::Env;
-use keyward_hsm::{BackingKey, CanonicalContext, Hsm, ParsedCiphertext, SealedToken};
+use keyward_hsm::{
+    BackingKey, CanonicalContext, Hsm, HsmError, KeyOperation, ParsedCiphertext, SealedToken,
+};
 use keyward_model::{AccountId, KeyId, KeyMaterialId, KeyType, KmsError, key_arn};
 use keyward_state::{Key, Material, State};
 
@@ -168,7 +170,10 @@ fn exercise(hsm: &Hsm, unsealed: &BackingKey, key_type: KeyType) -> Result<(), C
         hsm.decrypt(unsealed, &ParsedCiphertext::parse(&blob)?, &context)?.expose() == MESSAGE
     } else {
         let algorithm = key_type.algorithms().first().ok_or("the key has no algorithm")?;
-        hsm.operations(unsealed)?.round_trip(*algorithm)?
+        match hsm.operate(unsealed, *algorithm, &KeyOperation::Test, std::time::Duration::ZERO) {
+            Err(HsmError::DamagedKey { .. }) => false,
+            tested => tested.map(|_| true)?,
+        }
     };
     agrees.then_some(()).ok_or_else(|| "an operation and its inverse disagree".into())
 }

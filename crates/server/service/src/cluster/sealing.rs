@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use keyward_authority::Authority;
 use keyward_env::Env;
 use keyward_hsm::{FileSealer, Hsm, SealedToken};
 use keyward_model::{KmsError, NodeId, Timestamp};
@@ -14,6 +13,7 @@ use rcgen::{CertificateParams, KeyPair, SigningKey};
 
 use super::Cluster;
 use super::recovery_key::Recipient;
+use crate::RegionAuthority;
 use crate::errors::{hsm_error, internal_error, not_initialized};
 
 /// What a file needs besides its rows, which are read later.
@@ -57,7 +57,7 @@ impl<E: Env> Cluster<E> {
     fn snapshot_signer(
         &self,
         state: &State,
-        authority: &Authority,
+        authority: &RegionAuthority,
     ) -> Result<SnapshotSigner, KmsError> {
         let failed = |what: &dyn std::fmt::Display| {
             internal_error("failed to create a key that signs the snapshot", what)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::Env;
-use keyward_hsm::{HsmError, SealedToken};
+use keyward_hsm::{HsmError, Sealed, SealedToken};
 use keyward_model::{KeyId, KeyMaterialId, Timestamp};
 use keyward_state::State;
 
@@ -128,8 +128,10 @@ impl<E: Env> Cluster<E> {
         }
         let token = token.map_err(|error| Flaw::Damaged(error.to_string()))?;
         let token = token.ok_or_else(|| Flaw::Damaged("the sealed token is missing".to_owned()))?;
-        self.host.hsm.check_token(key, material, &SealedToken::from_bytes(token)).map_err(|error| {
-            match error {
+        self.host
+            .hsm
+            .check(Sealed::Material(key, material), &SealedToken::from_bytes(token))
+            .map_err(|error| match error {
                 HsmError::DomainKeyNotOpen(id) if state.domain_keys.contains_key(&id) => {
                     Flaw::Unknown
                 }
@@ -138,7 +140,6 @@ impl<E: Env> Cluster<E> {
                 | HsmError::DamagedDomainKey(_)
                 | HsmError::Arena(_) => Flaw::Unknown,
                 _ => Flaw::Damaged(error.to_string()),
-            }
-        })
+            })
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use keyward_env::{Entropy, Env};
-use keyward_hsm::ReadableSecret;
+use keyward_hsm::{AccessKeySecret, CallerSecret, Purpose};
 use keyward_model::limits::PAGE_PRINCIPALS;
 use keyward_model::{KmsError, Region, Timestamp};
 use keyward_state::{AccessKey, Command, SealedToken, State};
@@ -31,8 +31,6 @@ use crate::resolve::principal_arn;
 
 pub use keyward_sigv4::SigningKey;
 
-/// The label under which the secrets of access keys are sealed.
-pub(crate) const SECRET_LABEL: &str = "keyward access key";
 /// The characters of AWS's access key ids.
 const ID_CHARACTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 /// The characters of AWS's secret access keys: those of base64.
@@ -46,9 +44,6 @@ const SHARDS: usize = 16;
 /// Maximum number of open access keys in a shard. All shards together take at most half of the
 /// smallest arena for secrets.
 const OPEN_PER_SHARD_MAX: usize = 32;
-
-/// The secret of an access key, in locked memory. It derefs to the secret's bytes.
-pub type SecretKey = ReadableSecret;
 
 /// The Regions in which an access key is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +59,7 @@ pub enum AccessKeyScope {
 pub struct AccessKeyUse {
     /// The secret. Let go of it after the verification: only a limited number of secrets can be
     /// open. `None` if this Region has only signing keys.
-    pub secret: Option<Arc<SecretKey>>,
+    pub secret: Option<Arc<AccessKeySecret>>,
     /// The Region that created the access key, if that is another one.
     pub home: Option<Region>,
     /// The caller, for calls whose signature is valid. All calls with the access key share it, so
@@ -232,7 +227,7 @@ impl<E: Env> Identities<E> {
         let damaged = || internal_error("the secret of an access key is damaged", &key.id);
         let domain_key = key.secret.domain_key_id().ok_or_else(damaged)?;
         self.host.open_domain_key(state, domain_key).await?;
-        let open = || self.host.hsm.open_lasting_secret(&key.secret, SECRET_LABEL).map(Arc::new);
+        let open = || self.host.hsm.open_access_key(&key.secret).map(Arc::new);
         let secret = key.signing_scopes.is_none().then(open).transpose();
         let open = AccessKeyUse {
             secret: secret.map_err(|e| hsm_error(&e))?,
@@ -274,7 +269,11 @@ impl<E: Env> Identities<E> {
         let domain_key = self.host.active_domain_key(state).await?;
         let id = format!("{prefix}{}", *random_text(&*self.host.entropy, ID_CHARACTERS, 16));
         let secret = random_text(&*self.host.entropy, SECRET_CHARACTERS, SECRET_CHARS);
-        let sealed = self.host.hsm.seal_secret(domain_key, SECRET_LABEL, secret.as_bytes());
+        let sealed = self.host.hsm.seal_secret(
+            domain_key,
+            Purpose::Caller(CallerSecret::AccessKey),
+            secret.as_bytes(),
+        );
         Ok((id, secret, sealed.map_err(|e| hsm_error(&e))?))
     }
 

@@ -8,11 +8,12 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use keyward_env::Env;
+use keyward_hsm::CallerSecret;
 use keyward_model::{KmsError, PrincipalArn};
 use keyward_state::{Command, Purpose, State};
 
 use super::Identities;
-use super::access_keys::{AccessKeyUse, SECRET_LABEL};
+use super::access_keys::AccessKeyUse;
 use crate::access::call::Caller;
 use crate::errors::hsm_error;
 
@@ -74,8 +75,12 @@ impl<E: Env> Identities<E> {
         }
         let (hsm, domain_key) = (&self.host.hsm, self.host.active_domain_key(state).await?);
         let secret = hsm
-            .seal_secret(domain_key, SECRET_LABEL, FIXED_ACCESS_KEY.1.as_bytes())
-            .and_then(|sealed| hsm.open_lasting_secret(&sealed, SECRET_LABEL))
+            .seal_secret(
+                domain_key,
+                keyward_hsm::Purpose::Caller(CallerSecret::AccessKey),
+                FIXED_ACCESS_KEY.1.as_bytes(),
+            )
+            .and_then(|sealed| hsm.open_access_key(&sealed))
             .map_err(|e| hsm_error(&e))?;
         let caller = Arc::new(Caller::of_stored_key(key));
         let open = AccessKeyUse { secret: Some(Arc::new(secret)), home: None, caller };

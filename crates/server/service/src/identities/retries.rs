@@ -2,13 +2,13 @@
 
 use keyward_api::actions::{Action, Handler, Write};
 use keyward_env::Env;
+use keyward_hsm::{CallerSecret, Purpose};
 use keyward_model::KmsError;
 use keyward_state::{Receipt, Reply, SealedToken, State, Subject};
 use serde_json::{Value as Json, json};
 use zeroize::Zeroizing;
 
 use super::Identities;
-use super::access_keys::SECRET_LABEL;
 use super::context::ActionContext;
 use super::iam_read::version;
 use super::iam_write::access_key_response;
@@ -17,9 +17,6 @@ use crate::access::authenticate::authenticate;
 use crate::access::call::Caller;
 use crate::errors::{hsm_error, internal_error};
 use crate::host::invocation;
-
-/// The label under which the token of a session is sealed in a receipt.
-const TOKEN_LABEL: &str = "keyward session token";
 
 /// Returns whether the response to an action has new credentials.
 pub(crate) fn returns_secret(action: &Action) -> bool {
@@ -39,7 +36,11 @@ impl<E: Env> Identities<E> {
     pub(super) async fn keep_for_retry(&self, state: &State, token: &str) -> Result<(), KmsError> {
         if invocation::call_id().is_some() {
             let domain_key = self.host.active_domain_key(state).await?;
-            let sealed = self.host.hsm.seal_secret(domain_key, TOKEN_LABEL, token.as_bytes());
+            let sealed = self.host.hsm.seal_secret(
+                domain_key,
+                Purpose::Caller(CallerSecret::SessionToken),
+                token.as_bytes(),
+            );
             invocation::keep_session_token(sealed.map_err(|e| hsm_error(&e))?);
         }
         Ok(())
@@ -88,10 +89,10 @@ impl<E: Env> Identities<E> {
                  longer valid: make a new call"
             ))
         })?;
-        let secret = self.open_text(state, &key.secret, SECRET_LABEL).await?;
+        let secret = self.open_text(state, &key.secret, CallerSecret::AccessKey).await?;
         match key.session.as_ref().zip(receipt.attempt.session_token.as_ref()) {
             Some((session, token)) => {
-                let token = self.open_text(state, token, TOKEN_LABEL).await?;
+                let token = self.open_text(state, token, CallerSecret::SessionToken).await?;
                 Ok(session_response(id, &secret, &token, session))
             }
             None => Ok(access_key_response(ctx.target()?, id, &secret, key.created)),
@@ -102,11 +103,11 @@ impl<E: Env> Identities<E> {
         &self,
         state: &State,
         sealed: &SealedToken,
-        label: &str,
+        kind: CallerSecret,
     ) -> Result<Zeroizing<String>, KmsError> {
-        let damaged = || internal_error("a sealed secret is damaged", &label);
+        let damaged = || internal_error("a sealed secret is damaged", &format!("{kind:?}"));
         self.host.open_domain_key(state, sealed.domain_key_id().ok_or_else(damaged)?).await?;
-        let secret = self.host.hsm.open_secret(sealed, label).map_err(|e| hsm_error(&e))?;
+        let secret = self.host.hsm.open_caller_secret(kind, sealed).map_err(|e| hsm_error(&e))?;
         let text = std::str::from_utf8(secret.expose()).map_err(|_| damaged())?;
         Ok(Zeroizing::new(text.to_owned()))
     }

@@ -4,19 +4,16 @@
 use std::collections::BTreeSet;
 
 use keyward_env::Env;
+use keyward_hsm::{CallerSecret, SIGNING_KEY_BYTES};
 use keyward_model::{AccountId, ErrorCode, KmsError};
 use keyward_sigv4::{SigningKey, TERMINATOR, basic_date};
 use keyward_state::{SIGNING_SERVICES_MAX, SigningScopes, State};
-use zeroize::Zeroizing;
 
 use super::Identities;
 use super::access_keys::AccessKeyUse;
 use crate::errors::{hsm_error, internal_error};
 use crate::resolve::short_name;
 
-/// The label under which signing keys are sealed.
-pub(crate) const SIGNING_KEYS_LABEL: &str = "keyward signing keys";
-const KEY_BYTES: usize = 32;
 /// Maximum length of a service's name, which is a DNS name.
 const SERVICE_BYTES_MAX: usize = 253;
 
@@ -43,21 +40,9 @@ fn credential_scope((day, service): (u32, &str), region: &str) -> String {
     format!("{:.8}/{region}/{service}/{TERMINATOR}", basic_date(i64::from(day) * 86_400))
 }
 
-/// Returns the size of the signing keys for these scopes.
-pub(crate) fn size(scopes: &SigningScopes) -> usize {
-    scopes.each().count() * KEY_BYTES
-}
-
-/// Derives the signing keys of a Region, one after the other.
-pub(crate) fn derive(secret: &[u8], region: &str, scopes: &SigningScopes) -> Zeroizing<Vec<u8>> {
-    // The capacity is exact, so no reallocation leaves a copy behind.
-    let mut keys = Zeroizing::new(Vec::with_capacity(size(scopes)));
-    for scope in scopes.each() {
-        keys.extend_from_slice(
-            SigningKey::derive(secret, &credential_scope(scope, region)).expose(),
-        );
-    }
-    keys
+/// Returns the credential scope of each signing key for a Region, in their order.
+pub(crate) fn credential_scopes(scopes: &SigningScopes, region: &str) -> Vec<String> {
+    scopes.each().map(|scope| credential_scope(scope, region)).collect()
 }
 
 fn invalid(message: String) -> KmsError {
@@ -76,7 +61,7 @@ impl<E: Env> Identities<E> {
         scope: &str,
     ) -> Result<SigningKey, KmsError> {
         if let Some(secret) = &key.secret {
-            return Ok(SigningKey::derive(secret, scope));
+            return Ok(secret.signing_key(scope));
         }
         let (state, id) = (self.host.node.state(), key.caller.access_key_id().unwrap_or_default());
         let row = state.access_key(id).and_then(|row| Some((row, row.signing_scopes.as_ref()?)));
@@ -98,9 +83,10 @@ impl<E: Env> Identities<E> {
         })?;
         let damaged = || internal_error("the signing keys of an access key are damaged", &id);
         self.host.open_domain_key(&state, row.secret.domain_key_id().ok_or_else(damaged)?).await?;
-        let opened = self.host.hsm.open_secret(&row.secret, SIGNING_KEYS_LABEL);
+        let opened = self.host.hsm.open_caller_secret(CallerSecret::SigningKeys, &row.secret);
         let opened = opened.map_err(|e| hsm_error(&e))?;
-        let bytes = opened.expose().as_chunks::<KEY_BYTES>().0.get(index).ok_or_else(damaged)?;
+        let bytes =
+            opened.expose().as_chunks::<SIGNING_KEY_BYTES>().0.get(index).ok_or_else(damaged)?;
         Ok(SigningKey::from_bytes(bytes, scope))
     }
 

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use keyward_api::Operation;
 use keyward_env::Env;
+use keyward_hsm::StoreCredential;
 use keyward_key_store::{
-    Fault, PROXY_TIMEOUT_DEFAULT, Proxy, ProxyCredential, ProxyTarget, RequestMetadata,
-    SecretBytes, StoreError, TokenTarget,
+    Fault, PROXY_TIMEOUT_DEFAULT, Proxy, ProxyTarget, RequestMetadata, StoreError, TokenTarget,
 };
 use keyward_model::{AccountId, ConnectionErrorCode, ConnectionState, KmsError};
-use keyward_state::{KeyStore, KeyStoreCommand, StoreBackend, store_credential_label};
-use zeroize::Zeroizing;
+use keyward_state::{KeyStore, KeyStoreCommand, StoreBackend};
 
 use super::link::{Backend, Link, Status};
 use super::slot::Slot;
@@ -117,10 +116,8 @@ impl<E: Env> KeyStores<E> {
                 let region = state.region.as_ref().ok_or(NotConnected::Later)?.region.to_string();
                 drop(state);
                 let target = ProxyTarget { endpoint: endpoint.clone(), path: path.clone(), region };
-                let secret = self.credential(&link.store).await?;
-                let secret = Zeroizing::new(String::from_utf8_lossy(&secret).into_owned());
-                let credential = ProxyCredential { access_key_id: access_key_id.clone(), secret };
-                let proxy = connector.proxy(&target, credential);
+                let credential = self.credential(&link.store).await?;
+                let proxy = credential.proxy(connector, &target, access_key_id.clone());
                 *link.proxy.write() = proxy.as_ref().ok().cloned();
                 let proxy = proxy?;
                 let is_first = self.is_connecting(link);
@@ -136,7 +133,7 @@ impl<E: Env> KeyStores<E> {
     }
 
     /// Unseals the PIN or the secret access key.
-    pub(super) async fn credential(&self, store: &KeyStore) -> Result<SecretBytes, StoreError> {
+    pub(super) async fn credential(&self, store: &KeyStore) -> Result<StoreCredential, StoreError> {
         let failed = |why: &dyn std::fmt::Display| {
             StoreError::new(Fault::Internal, format!("cannot unseal the credential: {why}"))
         };
@@ -144,9 +141,7 @@ impl<E: Env> KeyStores<E> {
             let state = self.host.node.state();
             self.host.open_domain_key(&state, domain_key).await.map_err(|e| failed(&e))?;
         }
-        let secret =
-            self.host.hsm.open_secret(&store.credential, &store_credential_label(store.id));
-        Ok(secret.map_err(|e| failed(&e))?.into_unprotected().into())
+        self.host.hsm.open_store_credential(store.id, &store.credential).map_err(|e| failed(&e))
     }
 
     /// Checks the health, and returns when the node must connect again.
@@ -207,12 +202,12 @@ impl<E: Env> KeyStores<E> {
         account: AccountId,
         (operation, request_id): (Operation, [u8; 16]),
         target: &ProxyTarget,
-        credential: ProxyCredential,
+        (access_key_id, secret): (String, StoreCredential),
     ) -> Result<(), KmsError> {
         let check = async {
             let turn = async { Ok(self.checks.enter(account).await) };
             let _turn = self.within(HEALTH_TIMEOUT, turn).await?;
-            let proxy = self.connector()?.proxy(target, credential)?;
+            let proxy = secret.proxy(self.connector()?, target, access_key_id)?;
             self.proxy_health_for(&*proxy, (operation.name(), request_id)).await
         };
         check.await.map_err(|cause: StoreError| {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
-use keyward_key_store::{Fault, SecretBytes, StoreError, Token};
+use keyward_hsm::StoreCredential;
+use keyward_key_store::{Fault, StoreError, Token};
 use keyward_model::{ConnectionErrorCode, ErrorCode};
 use keyward_state::{ClaimResult, KeyStoreCommand, LoginOutcome, Reply};
 
@@ -96,11 +97,11 @@ impl<E: Env> KeyStores<E> {
         }
     }
 
-    async fn try_pin(&self, token: &dyn Token, pin: &SecretBytes) -> Result<(), StoreError> {
+    async fn try_pin(&self, token: &dyn Token, pin: &StoreCredential) -> Result<(), StoreError> {
         let patience = self.host.boot_now() + LOGOUT_TIMEOUT;
         let login = async {
             loop {
-                match token.login(pin.clone()).await {
+                match pin.log_in(token).await {
                     // The token has not seen the PIN.
                     Err(e) if e.fault == Fault::LoggedIn && self.host.boot_now() < patience => {
                         self.host.env().sleep(PAUSE_MIN).await;

@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use keyward_api::{CreateKeyRequest, Operation};
 use keyward_env::Env;
-use keyward_hsm::SealedToken;
+use keyward_hsm::{NewMaterial, SealedToken};
 use keyward_model::{KeyId, KeyMaterialId, KeyType, KmsError, Origin};
 use keyward_state::{Command, RotationKind};
 use zeroize::Zeroizing;
@@ -78,7 +78,7 @@ impl<E: Env> Keys<E> {
             let bytes =
                 Zeroizing::new(STANDARD.decode(text.trim()).map_err(|_| invalid("is not base64"))?);
             let hsm = Arc::clone(&self.host.hsm);
-            let seal = move || hsm.seal_known_material(domain, key, spec, &bytes);
+            let seal = move || hsm.seal_material(domain, key, NewMaterial::Known(spec, &bytes));
             let sealed =
                 self.compute(ctx, spec, seal).await?.map_err(|e| import_error(&e, spec))?;
             if all.iter().any(|(id, _)| *id == sealed.0) {

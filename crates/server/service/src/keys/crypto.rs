@@ -10,9 +10,9 @@ mod signatures;
 use std::sync::Arc;
 
 use keyward_api::{GetPublicKeyRequest, GetPublicKeyResponse};
-use keyward_crypto::{CryptoError, Key};
+use keyward_crypto::CryptoError;
 use keyward_env::Env;
-use keyward_hsm::{BackingKey, HsmError, PlainMaterial};
+use keyward_hsm::{BackingKey, HsmError, KeyOperation, KeyOutput, PlainMaterial};
 use keyward_model::{Algorithm, ErrorCode, KeySpec, KeyUsage, KmsError};
 
 use super::Keys;
@@ -119,9 +119,7 @@ impl<E: Env> Keys<E> {
             }
             None => {
                 let backing_key = self.current_key(ctx, permitted).await?;
-                let key = self.host.hsm.operations(&backing_key);
-                let public_key = key.and_then(|key| key.public_key().ok_or(HsmError::WrongKeySpec));
-                public_key.map_err(|e| hsm_error(&e))?.to_vec()
+                self.host.hsm.public_key(&backing_key).map_err(|e| hsm_error(&e))?
             }
         };
         Ok(GetPublicKeyResponse {
@@ -177,19 +175,22 @@ impl<E: Env> Keys<E> {
 
     /// Runs one operation with an asymmetric or HMAC key. The future is boxed, so that it does not
     /// make the futures of symmetric calls larger.
-    fn with_key<T: Send + 'static>(
+    fn with_key(
         &self,
         ctx: &CallContext<'_>,
         key: KeyAlgorithm<'_>,
-        operation: impl FnOnce(&Key, Algorithm) -> Result<T, CryptoError> + Send + 'static,
-    ) -> impl Future<Output = Result<T, KmsError>> + Send {
+        operation: KeyOperation,
+    ) -> impl Future<Output = Result<KeyOutput, KmsError>> + Send {
         Box::pin(async move {
             let backing_key = self.current_key(ctx, key.permitted).await?;
             let (hsm, algorithm) = (Arc::clone(&self.host.hsm), key.algorithm);
             let now = self.host.boot_now();
-            let work = move || hsm.operate(&backing_key, algorithm, now, operation);
+            let work = move || hsm.operate(&backing_key, algorithm, &operation, now);
             let result = self.compute(ctx, key.spec(), work).await?;
-            result.map_err(|e| hsm_error(&e))?.map_err(|e| key.error(e))
+            result.map_err(|error| match error {
+                HsmError::Algorithm(error) => key.error(error),
+                error => hsm_error(&error),
+            })
         })
     }
 }

@@ -9,7 +9,7 @@ use keyward_api::{
 };
 use keyward_crypto::CryptoError;
 use keyward_env::Env;
-use keyward_hsm::{HsmError, SealedToken};
+use keyward_hsm::{HsmError, NewMaterial, SealedToken};
 use keyward_model::limits::{IMPORT_TOKEN_DAYS, IMPORTED_MATERIAL_DAYS_MAX};
 use keyward_model::{
     ErrorCode, KeyFamily, KeyMaterialId, KeySpec, KmsError, Timestamp, WrappingAlgorithm,
@@ -98,7 +98,7 @@ impl<E: Env> Keys<E> {
             let unsealed = hsm.unseal(id, material, &token)?;
             // The import may still be rejected.
             hsm.evict(&material);
-            Ok(hsm.operations(&unsealed)?.public_key().ok_or(HsmError::WrongKeySpec)?.to_vec())
+            hsm.public_key(&unsealed)
         };
         self.compute(ctx, key.key_type.spec, read).await?.map_err(|e| hsm_error(&e))
     }
@@ -126,7 +126,13 @@ impl<E: Env> Keys<E> {
         let key = &ctx.key()?.key;
         let (hsm, id, spec) = (Arc::clone(&self.host.hsm), key.id, key.key_type.spec);
         let (wrapped, now) = (request.encrypted_key_material.clone(), self.host.node.region_now());
-        let unwrap = move || hsm.unwrap_import(domain_key, id, spec, &token, &wrapped, now);
+        let unwrap = move || {
+            hsm.seal_material(
+                domain_key,
+                id,
+                NewMaterial::Imported { spec, token: &token, wrapped: &wrapped, now },
+            )
+        };
         // Every wrapping key is an RSA key.
         let unwrapped = self.compute(ctx, KeySpec::Rsa4096, unwrap).await?;
         unwrapped.map_err(|error| import_error(&error, spec))

@@ -19,10 +19,7 @@ impl<E: Env> Keys<E> {
         key: &Key,
         material: &Material,
     ) -> Result<Arc<BackingKey>, KmsError> {
-        let cached = match key.key_type.is_symmetric_encryption() {
-            true => self.host.hsm.cached_key(&material.id),
-            false => self.host.hsm.cached_parsed_key(&material.id),
-        };
+        let cached = self.host.hsm.cached_key(key.key_type.spec, &material.id);
         // Deleted imported material stays in the cache until the next round of eviction.
         match cached.filter(|cached| cached.key_id() == key.id && key.has_token(&material.id)) {
             Some(key) => Ok(key),

@@ -12,6 +12,7 @@ use keyward_api::{
     UpdateKeyDescriptionRequest, UpdateKeyDescriptionResponse, XksKeyConfigurationType, date,
 };
 use keyward_env::Env;
+use keyward_hsm::NewMaterial;
 use keyward_model::limits::{PAGE_ALIASES, PAGE_KEYS, PAGE_TAGS, PENDING_WINDOW_DAYS_DEFAULT};
 use keyward_model::{
     AliasName, ErrorCode, KeyId, KeySpec, KeyState, KeyType, KeyUsage, KmsError, Region, key_arn,
@@ -71,7 +72,7 @@ impl<E: Env> Keys<E> {
                     spec => self.host.hsm.seal_material(
                         domain_key,
                         key,
-                        &self.generate(ctx, spec).await?,
+                        NewMaterial::Generated(&self.generate(ctx, spec).await?),
                     ),
                 };
                 let (material, token) = sealed.map_err(|e| hsm_error(&e))?;

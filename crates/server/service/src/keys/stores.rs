@@ -11,13 +11,10 @@ use keyward_api::{
     UpdateCustomKeyStoreResponse,
 };
 use keyward_env::Env;
-use keyward_key_store::{ProxyCredential, ProxyTarget};
+use keyward_hsm::{Purpose, StoreCredential};
+use keyward_key_store::ProxyTarget;
 use keyward_model::{AccountId, CustomKeyStoreId, KmsError};
-use keyward_state::{
-    KeyStore, KeyStoreCommand, Reply, SealedToken, StoreBackend, StoreChange,
-    store_credential_label,
-};
-use zeroize::Zeroizing;
+use keyward_state::{KeyStore, KeyStoreCommand, Reply, SealedToken, StoreBackend, StoreChange};
 
 use super::Keys;
 use super::context::CallContext;
@@ -59,8 +56,7 @@ impl<E: Env> Keys<E> {
         };
         ctx.state.check_key_store_command(&command)?;
         if let StoreBackend::Proxy { endpoint, path, access_key_id } = backend {
-            let secret = Zeroizing::new(secret.to_owned());
-            self.check_proxy(ctx, endpoint, path, ProxyCredential { access_key_id, secret })
+            self.check_proxy(ctx, endpoint, path, (access_key_id, StoreCredential::new(secret)))
                 .await?;
         }
         self.host.change(ctx.deadline, command.into()).await
@@ -150,8 +146,10 @@ impl<E: Env> Keys<E> {
         secret: &str,
     ) -> Result<SealedToken, KmsError> {
         let domain_key = self.host.active_domain_key(ctx.state).await?;
-        let label = store_credential_label(store);
-        self.host.hsm.seal_secret(domain_key, &label, secret.as_bytes()).map_err(|e| hsm_error(&e))
+        self.host
+            .hsm
+            .seal_secret(domain_key, Purpose::Store(store), secret.as_bytes())
+            .map_err(|e| hsm_error(&e))
     }
 
     /// Checks the proxy as a change would configure it. The stored secret only signs the request, so
@@ -169,13 +167,11 @@ impl<E: Env> Keys<E> {
         if change.endpoint.is_none() && change.path.is_none() && secret.is_none() {
             return Ok(());
         }
-        let credential = ProxyCredential {
-            access_key_id: change.access_key_id.unwrap_or(access_key_id),
-            secret: match secret {
-                Some(secret) => Zeroizing::new(secret.to_owned()),
-                None => self.stored_secret(ctx, store).await?,
-            },
+        let secret = match secret {
+            Some(secret) => StoreCredential::new(secret),
+            None => self.stored_secret(ctx, store).await?,
         };
+        let credential = (change.access_key_id.unwrap_or(access_key_id), secret);
         let (endpoint, path) = (change.endpoint.unwrap_or(endpoint), change.path.unwrap_or(path));
         self.check_proxy(ctx, endpoint, path, credential).await
     }
@@ -184,14 +180,11 @@ impl<E: Env> Keys<E> {
         &self,
         ctx: &CallContext<'_>,
         store: &KeyStore,
-    ) -> Result<Zeroizing<String>, KmsError> {
+    ) -> Result<StoreCredential, KmsError> {
         if let Some(domain_key) = store.credential.domain_key_id() {
             self.host.open_domain_key(ctx.state, domain_key).await?;
         }
-        let opened =
-            self.host.hsm.open_secret(&store.credential, &store_credential_label(store.id));
-        let opened = opened.map_err(|e| hsm_error(&e))?;
-        Ok(Zeroizing::new(String::from_utf8_lossy(opened.expose()).into_owned()))
+        self.host.hsm.open_store_credential(store.id, &store.credential).map_err(|e| hsm_error(&e))
     }
 
     async fn check_proxy(
@@ -199,7 +192,7 @@ impl<E: Env> Keys<E> {
         ctx: &CallContext<'_>,
         endpoint: String,
         path: String,
-        credential: ProxyCredential,
+        credential: (String, StoreCredential),
     ) -> Result<(), KmsError> {
         let target = ProxyTarget { endpoint, path, region: ctx.region.to_string() };
         self.key_stores

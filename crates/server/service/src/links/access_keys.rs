@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use keyward_env::Env;
-use keyward_hsm::{HsmError, SLOT_BYTES};
+use keyward_hsm::{Export, Import, Transferred};
 use keyward_model::{KmsError, PrincipalArn};
 use keyward_regions::{MATERIALS_PER_REQUEST, SIGNING_KEYS_PER_REQUEST, SealedSecret};
 use keyward_state::{
@@ -15,8 +15,7 @@ use keyward_state::{
 use super::RegionLinks;
 use super::local::transfer_error;
 use crate::errors::{hsm_error, internal_error, not_initialized};
-use crate::identities::access_keys::SECRET_LABEL;
-use crate::identities::signing_keys::{self, SIGNING_KEYS_LABEL, has_signing_keys};
+use crate::identities::signing_keys::{credential_scopes, has_signing_keys};
 
 /// Returns the context that a sealed secret is bound to: the ids of both Regions, the access key
 /// and its principal. Signing keys are bound to their scopes too.
@@ -61,7 +60,7 @@ impl<E: Env> RegionLinks<E> {
             )));
         }
         let own_id = state.region.as_ref().ok_or_else(not_initialized)?.region_id;
-        let own = self.own_region_key(state).await?;
+        self.own_region_key(state).await?;
         let may_get = |key: &AccessKey| {
             let replication = key.replication.as_ref().filter(|of| of.home_id == own_id);
             replication.is_some_and(|of| match services {
@@ -79,18 +78,11 @@ impl<E: Env> RegionLinks<E> {
                 .map(|services| state.signing_scopes(key, services.clone(), self.host.now()));
             let scopes = signing_scopes.as_ref();
             let context = context((own_id, peer.region_id), id, &key.principal, scopes);
-            let hsm = &self.host.hsm;
-            let export = || -> Result<Vec<u8>, HsmError> {
-                let to = &peer.public_key;
-                let Some(scopes) = scopes else {
-                    return hsm.export_secret(&own, to, &key.secret, SECRET_LABEL, &context);
-                };
-                let secret = hsm.open_secret(&key.secret, SECRET_LABEL)?;
-                let keys = signing_keys::derive(secret.expose(), peer.region.as_str(), scopes);
-                let keys = hsm.seal_secret(domain, SIGNING_KEYS_LABEL, &keys)?;
-                hsm.export_secret(&own, to, &keys, SIGNING_KEYS_LABEL, &context)
-            };
-            let message = export().map_err(|e| hsm_error(&e))?;
+            let scopes = scopes.map(|scopes| credential_scopes(scopes, peer.region.as_str()));
+            let what = scopes.as_deref().map_or(Transferred::AccessKey, Transferred::SigningKeys);
+            let export =
+                Export::ToRegion { region: &peer.region, what, token: &key.secret, info: &context };
+            let message = self.host.hsm.export(state, export).map_err(|e| hsm_error(&e))?;
             sealed.push(SealedSecret { id: id.clone(), message, signing_scopes });
         }
         if !sealed.is_empty() {
@@ -112,18 +104,19 @@ impl<E: Env> RegionLinks<E> {
         sealed: &SealedSecret,
     ) -> Result<SealedToken, KmsError> {
         let state = self.host.node.state();
-        let own_id = state.region.as_ref().ok_or_else(not_initialized)?.region_id;
+        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let own = self.own_region_key(&state).await?;
         let domain = self.host.active_domain_key(&state).await?;
         let scopes = sealed.signing_scopes.as_ref();
-        let context = context((peer.region_id, own_id), &view.id, &view.principal, scopes);
-        let expected = match scopes.map(signing_keys::size) {
-            Some(bytes) => (SIGNING_KEYS_LABEL, bytes..=bytes),
-            None => (SECRET_LABEL, 1..=SLOT_BYTES),
+        let context = context((peer.region_id, facts.region_id), &view.id, &view.principal, scopes);
+        let scopes = scopes.map(|scopes| credential_scopes(scopes, facts.region.as_str()));
+        let import = Import {
+            own_key: &own,
+            sender: &peer.public_key,
+            what: scopes.as_deref().map_or(Transferred::AccessKey, Transferred::SigningKeys),
+            info: &context,
+            message: &sealed.message,
         };
-        self.host
-            .hsm
-            .import_secret(&own, &peer.public_key, &sealed.message, expected, &context, domain)
-            .map_err(|e| transfer_error(peer, &e))
+        self.host.hsm.import(domain, &import).map_err(|e| transfer_error(peer, &e))
     }
 }

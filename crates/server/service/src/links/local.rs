@@ -8,7 +8,7 @@ use keyward_api::Operation;
 use keyward_authority::signing_request;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
-use keyward_hsm::HsmError;
+use keyward_hsm::{HsmError, Import, Transferred};
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, Region};
 use keyward_raft::BoxFuture;
 use keyward_regions::{
@@ -138,7 +138,11 @@ impl<E: Env> LocalRegion for RegionLinks<E> {
                 let (own, from, key, context) =
                     (own.clone(), peer.public_key.clone(), view.key, context.bytes());
                 let token = self.transfer(&peer.region, move |hsm| {
-                    hsm.import_material(&own, &from, key, material, &message, &context, domain)
+                    let (what, message) = (Transferred::Material(key, material), &message);
+                    hsm.import(
+                        domain,
+                        &Import { own_key: &own, sender: &from, what, info: &context, message },
+                    )
                 });
                 let token = token.await.map_err(|e| transfer_error(peer, &e))?;
                 tokens.push((material, token));

@@ -29,8 +29,11 @@ impl<E: Env> RegionLinks<E> {
         let state = call.state;
         if state.region_key.is_none() {
             let domain = self.host.active_domain_key(&state).await?;
-            let (public_key, private_key) =
-                self.host.hsm.generate_transfer_key(domain).map_err(|e| hsm_error(&e))?;
+            let (public_key, private_key) = self
+                .host
+                .hsm
+                .generate_region_key(domain, keyward_hsm::RegionKey::Transfer)
+                .map_err(|e| hsm_error(&e))?;
             let key = RegionKey { public_key, private_key };
             self.host.change(call.deadline, Command::SetRegionKey { key }).await?;
         }

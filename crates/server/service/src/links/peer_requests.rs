@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use keyward_audit::Value;
 use keyward_env::Env;
+use keyward_hsm::{Export, Transferred};
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, PeerAction, PeerRole, Region};
 use keyward_raft::BoxFuture;
 use keyward_regions::{
@@ -158,7 +159,7 @@ impl<E: Env> RegionLinks<E> {
     /// Seals key materials to a Region that has a replica of the key, or will have one.
     async fn export(
         &self,
-        state: &State,
+        state: &Arc<State>,
         peer: &PeerRegion,
         key: KeyId,
         materials: &[KeyMaterialId],
@@ -186,7 +187,7 @@ impl<E: Env> RegionLinks<E> {
                 format!("the material of {key} was imported, and never leaves this Region"),
             ));
         }
-        let own = self.own_region_key(state).await?;
+        self.own_region_key(state).await?;
         let mut sealed = Vec::with_capacity(materials.len());
         for material in materials {
             let token = self.host.node.token(*material).await;
@@ -210,10 +211,13 @@ impl<E: Env> RegionLinks<E> {
                 material: *material,
                 version,
             };
-            let (own, to, id, context) =
-                (own.clone(), peer.public_key.clone(), *material, context.bytes());
+            let (state, region, info) = (Arc::clone(state), peer.region.clone(), context.bytes());
+            let what = Transferred::Material(key, *material);
             let message = self.transfer(&peer.region, move |hsm| {
-                hsm.export_material(&own, &to, key, id, &token, &context)
+                hsm.export(
+                    &*state,
+                    Export::ToRegion { region: &region, what, token: &token, info: &info },
+                )
             });
             let message = message.await.map_err(|e| hsm_error(&e))?;
             sealed.push(SealedMaterial { material: *material, message });

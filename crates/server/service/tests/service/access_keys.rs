@@ -34,8 +34,13 @@ async fn an_access_key_works_until_it_is_disabled_or_deleted() {
 
     let pipeline = Pipeline::new(Arc::clone(&kms));
     let key = find(&id).await.unwrap();
+    let scope = "20260101/eu-west-1/kms/aws4_request";
+    let derived = keyward_service::SigningKey::derive(secret.as_bytes(), scope);
     let opened = key.secret.clone().unwrap();
-    assert!(key.caller.principal.as_str() == USER && **opened == *secret.as_bytes());
+    assert!(
+        key.caller.principal.as_str() == USER
+            && opened.signing_key(scope).expose() == derived.expose()
+    );
     let again = find(&id).await.unwrap();
     assert!(Arc::ptr_eq(&again.secret.unwrap(), &opened), "the secret was opened twice");
     let create_key =

@@ -4,7 +4,7 @@ use keyward_authority::{Authority, signing_request};
 use keyward_connection::{PrivateKeyPem, TlsFiles};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{NodeId, Timestamp};
-use keyward_service::{open_authority, seal_authority};
+use keyward_service::{new_authority_key, open_authority};
 use keyward_state::{RESTORED_NODE_DISTANCE, RegionFacts, RehearsalAuthority};
 use keyward_terminal::{Failure, pem};
 
@@ -51,9 +51,9 @@ impl FirstNode {
         let (hsm, entropy) = (&offline_hsm.hsm, RealEnv.entropy());
         let now = Timestamp(RealEnv.wall_now_ms());
         let (issuer, former, rehearsal) = if args.rehearsal {
-            let issuer = Authority::generate(facts.region.as_str(), &*entropy, now)
-                .map_err(Failure::from_error)?;
-            let private_key = seal_authority(hsm, facts.active_domain_key, &issuer)
+            let (key, private_key) =
+                new_authority_key(hsm, facts.active_domain_key).map_err(Failure::from_error)?;
+            let issuer = Authority::create(key, facts.region.as_str(), &*entropy, now)
                 .map_err(Failure::from_error)?;
             let certificate = issuer.certificate().to_vec();
             (issuer, Vec::new(), Some(RehearsalAuthority { certificate, private_key }))

@@ -4,12 +4,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::Hsm;
+use keyward_hsm::{Hsm, Sealed};
 use keyward_raft::read_stopped_stores;
 use keyward_snapshot::{Reader, RowControl, SnapshotError};
-use keyward_state::{
-    RegionSummary, RestoreSource, SourceRows, SourceSecret, State, store_credential_label,
-};
+use keyward_state::{RegionSummary, RestoreSource, SourceRows, SourceSecret, State};
 
 use super::RestoreArgs;
 use crate::snapshot::content::{Open, open_with};
@@ -90,11 +88,9 @@ impl Sources {
 pub fn opens(hsm: &Hsm, secret: SourceSecret<'_>) -> bool {
     match secret {
         SourceSecret::Material(key, material, token) => {
-            hsm.verify_token(key, material, token).is_ok()
+            hsm.check(Sealed::Material(key, material), token).is_ok()
         }
-        SourceSecret::Credential(store, token) => {
-            hsm.open_secret(token, &store_credential_label(store)).is_ok()
-        }
+        SourceSecret::Credential(store, token) => hsm.open_store_credential(store, token).is_ok(),
     }
 }
 

@@ -8,7 +8,7 @@ use keyward_api::{
 };
 use keyward_crypto::{SecretBytes, check_plaintext};
 use keyward_env::Env;
-use keyward_hsm::{CanonicalContext, HsmError, OuterCiphertext, ParsedCiphertext};
+use keyward_hsm::{CanonicalContext, HsmError, KeyOperation, OuterCiphertext, ParsedCiphertext};
 use keyward_model::{Algorithm, KeyId, KmsError};
 
 use super::{KeyAlgorithm, reject_dry_run};
@@ -134,9 +134,10 @@ impl<E: Env> Keys<E> {
     ) -> Result<Vec<u8>, KmsError> {
         if !cipher.is_symmetric() {
             let plaintext = SecretBytes::new(plaintext.to_vec());
-            return self
-                .with_key(ctx, cipher.key, move |key, algorithm| key.encrypt(algorithm, &plaintext))
-                .await;
+            return Ok(self
+                .with_key(ctx, cipher.key, KeyOperation::Encrypt(plaintext))
+                .await?
+                .public);
         }
         match &cipher.key.permitted.key.store {
             None => self.encrypt_once(ctx, cipher, plaintext).await,
@@ -166,9 +167,8 @@ impl<E: Env> Keys<E> {
     ) -> Result<(SecretBytes, String), KmsError> {
         if !cipher.is_symmetric() {
             let blob = blob.to_vec();
-            let plaintext =
-                self.with_key(ctx, cipher.key, move |key, algorithm| key.decrypt(algorithm, &blob));
-            return Ok((plaintext.await?, String::new()));
+            let plaintext = self.with_key(ctx, cipher.key, KeyOperation::Decrypt(blob));
+            return Ok((plaintext.await?.secret, String::new()));
         }
         match &cipher.key.permitted.key.store {
             None => self.decrypt_once(ctx, cipher, blob).await,

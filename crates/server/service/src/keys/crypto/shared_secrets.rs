@@ -1,13 +1,12 @@
 //! Key agreement (ECDH) and key encapsulation (ML-KEM).
 
-use std::sync::Arc;
-
 use keyward_api::{
     DecapsulateRequest, DecapsulateResponse, DeriveSharedSecretRequest, DeriveSharedSecretResponse,
     EncapsulateRequest, EncapsulateResponse,
 };
 use keyward_crypto::{check_kem_ciphertext, check_public_key};
 use keyward_env::Env;
+use keyward_hsm::{KeyOperation, KeyOutput};
 use keyward_model::KmsError;
 
 use super::{KeyAlgorithm, reject_dry_run};
@@ -27,7 +26,7 @@ impl<E: Env> Keys<E> {
         reject_dry_run(request.dry_run)?;
         let peer = request.public_key.clone();
         let mut secret =
-            self.with_key(ctx, key, move |key, _| key.derive_shared_secret(&peer)).await?;
+            self.with_key(ctx, key, KeyOperation::DeriveSharedSecret(peer)).await?.secret;
         Ok(DeriveSharedSecretResponse {
             key_id: key.arn(),
             shared_secret: std::mem::take(&mut *secret),
@@ -43,9 +42,8 @@ impl<E: Env> Keys<E> {
     ) -> Result<EncapsulateResponse, KmsError> {
         let key = KeyAlgorithm::new(ctx.key()?, &request.encapsulation_algorithm)?;
         reject_dry_run(request.dry_run)?;
-        let entropy = Arc::clone(&self.host.entropy);
-        let (mut secret, ciphertext) =
-            self.with_key(ctx, key, move |key, _| key.encapsulate(&*entropy)).await?;
+        let KeyOutput { mut secret, public: ciphertext } =
+            self.with_key(ctx, key, KeyOperation::Encapsulate).await?;
         Ok(EncapsulateResponse {
             key_id: key.arn(),
             shared_secret: std::mem::take(&mut *secret),
@@ -64,7 +62,7 @@ impl<E: Env> Keys<E> {
         check_kem_ciphertext(key.spec(), &ciphertext).map_err(|e| key.error(e))?;
         reject_dry_run(request.dry_run)?;
         let mut secret =
-            self.with_key(ctx, key, move |key, _| key.decapsulate(&ciphertext)).await?;
+            self.with_key(ctx, key, KeyOperation::Decapsulate(ciphertext)).await?.secret;
         Ok(DecapsulateResponse {
             key_id: key.arn(),
             shared_secret: std::mem::take(&mut *secret),

@@ -1,13 +1,12 @@
 //! Signatures and MACs.
 
-use std::sync::Arc;
-
 use keyward_api::{
     GenerateMacRequest, GenerateMacResponse, SignRequest, SignResponse, VerifyMacRequest,
     VerifyMacResponse, VerifyRequest, VerifyResponse,
 };
-use keyward_crypto::{Key, SecretBytes, check_message};
+use keyward_crypto::{SecretBytes, check_message};
 use keyward_env::Env;
+use keyward_hsm::KeyOperation;
 use keyward_model::{KmsError, MessageType};
 
 use super::{KeyAlgorithm, reject_dry_run};
@@ -41,11 +40,8 @@ impl<E: Env> Keys<E> {
         let signature = if let Some(stored) = &key.permitted.key.store {
             self.sign_in_store(ctx, key, stored, (message_type, &request.message)).await?
         } else {
-            let (message, entropy) =
-                (SecretBytes::new(request.message.clone()), Arc::clone(&self.host.entropy));
-            let sign =
-                move |key: &Key, algorithm| key.sign(algorithm, message_type, &message, &*entropy);
-            self.with_key(ctx, key, sign).await?
+            let message = SecretBytes::new(request.message.clone());
+            self.with_key(ctx, key, KeyOperation::Sign(message_type, message)).await?.public
         };
         Ok(SignResponse { key_id: key.arn(), signature, signing_algorithm: key.algorithm_name() })
     }
@@ -64,10 +60,7 @@ impl<E: Env> Keys<E> {
             self.verify_with_public_key(ctx, key, stored, message, signature).await?;
         } else {
             let message = SecretBytes::new(request.message.clone());
-            let verify = move |key: &Key, algorithm| {
-                key.verify(algorithm, message_type, &message, &signature)
-            };
-            self.with_key(ctx, key, verify).await?;
+            self.with_key(ctx, key, KeyOperation::Verify(message_type, message, signature)).await?;
         }
         Ok(VerifyResponse {
             key_id: key.arn(),
@@ -84,8 +77,7 @@ impl<E: Env> Keys<E> {
         let key = KeyAlgorithm::new(ctx.key()?, &request.mac_algorithm)?;
         reject_dry_run(request.dry_run)?;
         let message = SecretBytes::new(request.message.clone());
-        let mac =
-            self.with_key(ctx, key, move |key, algorithm| key.mac(algorithm, &message)).await?;
+        let mac = self.with_key(ctx, key, KeyOperation::Mac(message)).await?.public;
         Ok(GenerateMacResponse { key_id: key.arn(), mac, mac_algorithm: key.algorithm_name() })
     }
 
@@ -97,8 +89,7 @@ impl<E: Env> Keys<E> {
         let key = KeyAlgorithm::new(ctx.key()?, &request.mac_algorithm)?;
         reject_dry_run(request.dry_run)?;
         let (message, mac) = (SecretBytes::new(request.message.clone()), request.mac.clone());
-        self.with_key(ctx, key, move |key, algorithm| key.verify_mac(algorithm, &message, &mac))
-            .await?;
+        self.with_key(ctx, key, KeyOperation::VerifyMac(message, mac)).await?;
         Ok(VerifyMacResponse {
             key_id: key.arn(),
             mac_valid: true,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keyward_hsm::{
+use crate::{
     ArenaError, CanonicalContext, HsmError, ParsedCiphertext, ResealRequest, RootCopy, RootError,
     SealedDomainKey, SealedToken,
 };
@@ -58,14 +58,14 @@ fn a_copy_that_claims_another_root_or_another_id_does_not_open() {
 fn a_closed_domain_key_cannot_be_used() {
     let (hsm, domain) = hsm_with_domain(1);
     let (material, token) = hsm.generate_backing_key(domain, key_id(1)).unwrap();
-    let secret = hsm.seal_secret(domain, "label", b"secret").unwrap();
+    let secret = hsm.seal_labeled(domain, "label", b"secret").unwrap();
     hsm.forget_domain_key(domain);
     assert!(!hsm.has_domain_key(domain));
     let not_open =
         |error: HsmError| matches!(error, HsmError::DomainKeyNotOpen(id) if id == domain);
     assert!(not_open(hsm.generate_backing_key(domain, key_id(1)).unwrap_err()));
     assert!(not_open(hsm.unseal(key_id(1), material, &token).err().unwrap()));
-    assert!(not_open(hsm.seal_secret(domain, "label", b"secret").unwrap_err()));
+    assert!(not_open(hsm.seal_labeled(domain, "label", b"secret").unwrap_err()));
     assert!(not_open(hsm.open_secret(&secret, "label").err().unwrap()));
     let (_, request) = hsm.reseal_request();
     assert!(not_open(hsm.export_domain_key(domain, &request).unwrap_err()));
@@ -196,7 +196,7 @@ fn a_token_that_names_another_open_domain_key_does_not_open() {
     let (hsm, domain) = hsm_with_domain(1);
     let other = block_on(hsm.generate_domain_key()).unwrap().id;
     let (material, token) = hsm.generate_backing_key(domain, key_id(1)).unwrap();
-    let secret = hsm.seal_secret(domain, "label", b"secret").unwrap();
+    let secret = hsm.seal_labeled(domain, "label", b"secret").unwrap();
     let rename = |token: &SealedToken| {
         let mut bytes = token.as_bytes().to_vec();
         bytes[2..18].copy_from_slice(other.bytes());
@@ -258,19 +258,19 @@ fn a_blob_opens_under_the_same_material_sealed_in_another_region() {
 #[test]
 fn a_small_secret_opens_under_its_label_only() {
     let (hsm, domain) = hsm_with_domain(1);
-    let sealed = hsm.seal_secret(domain, "ca private key", b"-----BEGIN").unwrap();
+    let sealed = hsm.seal_labeled(domain, "ca private key", b"-----BEGIN").unwrap();
     assert_eq!(hsm.open_secret(&sealed, "ca private key").unwrap().expose(), b"-----BEGIN");
     let lasting = hsm.open_lasting_secret(&sealed, "ca private key").unwrap();
-    assert_eq!(&*lasting, b"-----BEGIN");
+    assert_eq!(lasting.expose(), b"-----BEGIN");
     for label in ["", "ca private kez", "ca private key "] {
         assert!(matches!(hsm.open_secret(&sealed, label), Err(HsmError::TokenDecryptionFailed)));
     }
     for bytes in [0, (64 << 10) + 1] {
-        let result = hsm.seal_secret(domain, "label", &vec![0; bytes]);
+        let result = hsm.seal_labeled(domain, "label", &vec![0; bytes]);
         assert!(matches!(result, Err(HsmError::Length { .. })), "{bytes}");
     }
     let largest = vec![3; 64 << 10];
-    let sealed = hsm.seal_secret(domain, "label", &largest).unwrap();
+    let sealed = hsm.seal_labeled(domain, "label", &largest).unwrap();
     assert_eq!(hsm.open_secret(&sealed, "label").unwrap().expose(), largest);
     assert!(matches!(hsm.open_lasting_secret(&sealed, "label"), Err(HsmError::Arena(_))));
 }
@@ -280,7 +280,7 @@ fn backing_keys_and_small_secrets_are_not_interchangeable() {
     let (hsm, domain) = hsm_with_domain(1);
     let (material, token) = hsm.generate_backing_key(domain, key_id(1)).unwrap();
     assert!(matches!(hsm.open_secret(&token, ""), Err(HsmError::TokenFormat(_))));
-    let secret = hsm.seal_secret(domain, "", &[0; 32]).unwrap();
+    let secret = hsm.seal_labeled(domain, "", &[0; 32]).unwrap();
     let result = hsm.unseal(key_id(1), material, &secret);
     assert!(matches!(result, Err(HsmError::TokenFormat(_))));
 }
@@ -294,7 +294,7 @@ proptest! {
         mask in 1u8..,
     ) {
         let (hsm, domain) = hsm_with_domain(4);
-        let sealed = hsm.seal_secret(domain, &label, &bytes).unwrap();
+        let sealed = hsm.seal_labeled(domain, &label, &bytes).unwrap();
         let opened = hsm.open_secret(&sealed, &label).unwrap();
         prop_assert_eq!(opened.expose(), &bytes[..]);
         let mut altered = sealed.as_bytes().to_vec();
@@ -310,15 +310,15 @@ proptest! {
 fn unsealed_keys_are_found_counted_and_evicted() {
     let (hsm, domain) = hsm_with_domain(1);
     let (material, token) = hsm.generate_backing_key(domain, key_id(1)).unwrap();
-    assert!(hsm.cached_key(&material).is_none());
+    assert!(hsm.cache.get(&material).is_none());
     let first = hsm.unseal(key_id(1), material, &token).unwrap();
     let again = hsm.unseal(key_id(1), material, &token).unwrap();
     assert!(Arc::ptr_eq(&first, &again), "one material, one slot");
-    assert!(hsm.cached_key(&material).is_some());
+    assert!(hsm.cache.get(&material).is_some());
     let stats = hsm.cache_stats();
     assert_eq!((stats.keys, stats.hits, stats.misses, stats.evictions), (1, 1, 1, 0));
     hsm.evict(&material);
-    assert!(hsm.cached_key(&material).is_none());
+    assert!(hsm.cache.get(&material).is_none());
     assert_eq!(hsm.cache_stats().keys, 0);
     // A call that already has the key can still use it.
     assert!(hsm.encrypt(&first, b"p", &CanonicalContext::empty()).is_ok());
@@ -433,7 +433,7 @@ fn many_threads_share_one_hsm() {
             scope.spawn(move || {
                 for turn in 0..400 {
                     let (key, (material, token)) = &keys[(turn * 7 + thread) % keys.len()];
-                    let open = match hsm.cached_key(material) {
+                    let open = match hsm.cache.get(material) {
                         Some(open) => open,
                         None => hsm.unseal(*key, *material, token).unwrap(),
                     };

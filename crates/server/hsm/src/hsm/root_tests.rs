@@ -7,8 +7,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use crate::common::{SeededEntropy, block_on, key_id};
-use keyward_hsm::testing::{FaultyRoot, ManualClock, RootFault};
-use keyward_hsm::{
+use crate::testing::{FaultyRoot, ManualClock, RootFault};
+use crate::{
     ARENA_BYTES_MIN, ArenaConfig, BackingKey, CanonicalContext, Hsm, HsmConfig, HsmError,
     MemoryRoot, ParsedCiphertext, ROOTS_MAX, RootError, RootHealth, RootProvider, RootWatchConfig,
     SealedToken,
@@ -94,7 +94,7 @@ impl WatchedNode {
             hsm.generate_backing_key(self.domain, key_id(2)).map(drop),
             hsm.unseal(key_id(1), self.material, &self.token).map(drop),
             hsm.reseal_token(&self.token, key_id(1), self.material, self.domain).map(drop),
-            hsm.seal_secret(self.domain, "l", b"s").map(drop),
+            hsm.seal_labeled(self.domain, "l", b"s").map(drop),
             hsm.export_domain_key(self.domain, &request).map(drop),
         ]
     }
@@ -129,7 +129,7 @@ fn open_keys_work_during_the_grace_period_then_fail_until_a_root_responds() {
     ] {
         let mut node = WatchedNode::new();
         let blob = node.hsm.encrypt(&node.open, b"p", &CanonicalContext::empty()).unwrap();
-        let sealed = node.hsm.seal_secret(node.domain, "l", b"s").unwrap();
+        let sealed = node.hsm.seal_labeled(node.domain, "l", b"s").unwrap();
         node.advance(60 * SECOND);
         node.root.set(fault);
         node.advance(3580 * SECOND);
@@ -262,7 +262,7 @@ fn for_a_root_that_never_responded_the_grace_period_counts_from_the_start() {
     let mut seal = |time| {
         clock.advance(time);
         assert!(watch.as_mut().poll(&mut context).is_pending());
-        hsm.seal_secret(domain, "l", b"s").map(drop)
+        hsm.seal_labeled(domain, "l", b"s").map(drop)
     };
     assert!(seal(Duration::ZERO).is_ok());
     assert!(seal(CONFIG.grace).is_ok());
