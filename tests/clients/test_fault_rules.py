@@ -80,6 +80,9 @@ def test_a_rule_selects_its_calls_on_every_node_and_is_shown(k, key, boto_kms):
         ("InvalidKeyUsageException", 400, "KEY key usage is SIGN_VERIFY which is not valid for Encrypt."),
         ("KMSInternalException", 500, ""),
         ("DependencyTimeoutException", 503, ""),
+        ("ServiceUnavailable", 503, ""),
+        ("InternalFailure", 500, ""),
+        ("RequestExpired", 400, ""),
     ],
 )
 def test_an_error_has_the_form_of_aws(k, key, code, status, message):

@@ -32,7 +32,7 @@ VERSIONS = {
     "a73fa9f": 13,
     "d21a691": 14,
 }
-NEWEST_VERSION = 14
+NEWEST_VERSION = 15
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -117,6 +117,7 @@ def assert_waits_for_finalizing(old, commit):
         10: ["backup", "status"],
         11: ["cluster", "retire", "1"],
         12: ["fault", "add", "--hang"],
+        14: ["fault", "add", "--error", "ServiceUnavailable"],
     }
     stderr = old.eu.run(*command[VERSIONS[commit]]).stderr
     assert error_code(stderr) == "UnsupportedOperationException"

@@ -73,6 +73,7 @@ pub fn aws_error(service: AwsService, error: &KmsError) -> AwsError {
         (Sts, E::InvalidArnException) => ("ValidationError", 400),
         (Sts, E::KMSInternalException | E::KeyUnavailableException) => ("InternalFailure", 500),
         (Iam, E::KMSInternalException | E::KeyUnavailableException) => ("ServiceFailure", 500),
+        (_, E::ServiceUnavailable | E::InternalFailure) => (short, code.http_status()),
         (_, E::DependencyTimeoutException) => ("ServiceUnavailable", 503),
         (_, E::AccessDeniedException)
         | (_, E::ExpiredTokenException | E::MissingAuthenticationTokenException) => (short, 403),

@@ -166,11 +166,26 @@ pub enum ErrorCode {
     /// The VPC endpoint service does not exist. Keyward has none.
     #[serde(with = "LaterVariant::<9>")]
     XksProxyVpcEndpointServiceNotFoundException,
+    /// Another custom key store uses the VPC endpoint service. Only a fault rule causes this.
+    #[serde(with = "LaterVariant::<15>")]
+    XksProxyVpcEndpointServiceInUseException,
+    /// The VPC endpoint service is not set up for a custom key store. Only a fault rule causes this.
+    #[serde(with = "LaterVariant::<15>")]
+    XksProxyVpcEndpointServiceInvalidConfigurationException,
+    /// The service fails for a while. Only a fault rule causes this.
+    #[serde(with = "LaterVariant::<15>")]
+    ServiceUnavailable,
+    /// The service fails for an unknown reason. Only a fault rule causes this.
+    #[serde(with = "LaterVariant::<15>")]
+    InternalFailure,
+    /// The date of the request is too far from the present. Only a fault rule causes this.
+    #[serde(with = "LaterVariant::<15>")]
+    RequestExpired,
 }
 
 impl ErrorCode {
     /// All codes, for tables and tests.
-    pub const ALL: [Self; 61] = [
+    pub const ALL: [Self; 66] = [
         Self::AccessDeniedException,
         Self::UnrecognizedClientException,
         Self::AlreadyExistsException,
@@ -232,6 +247,11 @@ impl ErrorCode {
         Self::XksProxyInvalidConfigurationException,
         Self::XksProxyInvalidResponseException,
         Self::XksProxyVpcEndpointServiceNotFoundException,
+        Self::XksProxyVpcEndpointServiceInUseException,
+        Self::XksProxyVpcEndpointServiceInvalidConfigurationException,
+        Self::ServiceUnavailable,
+        Self::InternalFailure,
+        Self::RequestExpired,
     ];
 
     /// Returns the name as AWS writes it.
@@ -302,6 +322,15 @@ impl ErrorCode {
             }
             Self::XksProxyInvalidConfigurationException => "XksProxyInvalidConfigurationException",
             Self::XksProxyInvalidResponseException => "XksProxyInvalidResponseException",
+            Self::XksProxyVpcEndpointServiceInUseException => {
+                "XksProxyVpcEndpointServiceInUseException"
+            }
+            Self::XksProxyVpcEndpointServiceInvalidConfigurationException => {
+                "XksProxyVpcEndpointServiceInvalidConfigurationException"
+            }
+            Self::ServiceUnavailable => "ServiceUnavailable",
+            Self::InternalFailure => "InternalFailure",
+            Self::RequestExpired => "RequestExpired",
             Self::XksProxyVpcEndpointServiceNotFoundException => {
                 "XksProxyVpcEndpointServiceNotFoundException"
             }
@@ -313,8 +342,10 @@ impl ErrorCode {
     #[must_use]
     pub const fn http_status(self) -> u16 {
         match self {
-            Self::KMSInternalException | Self::KeyUnavailableException => 500,
-            Self::DependencyTimeoutException => 503,
+            Self::KMSInternalException | Self::KeyUnavailableException | Self::InternalFailure => {
+                500
+            }
+            Self::DependencyTimeoutException | Self::ServiceUnavailable => 503,
             _ => 400,
         }
     }
@@ -328,6 +359,8 @@ impl ErrorCode {
                 | Self::KMSInternalException
                 | Self::KeyUnavailableException
                 | Self::ThrottlingException
+                | Self::ServiceUnavailable
+                | Self::InternalFailure
         )
     }
 }

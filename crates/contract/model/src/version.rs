@@ -36,8 +36,10 @@ impl RegionVersion {
     pub const FAULT_RULES: Self = Self(13);
     /// Added further claims and circles in trust policies, and approvals that end with their key's policy.
     pub const CLAIMS: Self = Self(14);
+    /// Auditors, further errors of fault rules, and a TPM's persistent storage key.
+    pub const AUDITORS: Self = Self(15);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::CLAIMS;
+    pub const NEWEST: Self = Self::AUDITORS;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.

@@ -26,17 +26,19 @@ const fn grpc_code(code: ErrorCode) -> Code {
         | ErrorCode::IDPRejectedClaimException
         | ErrorCode::IncompleteSignatureException
         | ErrorCode::InvalidSignatureException
+        | ErrorCode::RequestExpired
         | ErrorCode::MissingAuthenticationTokenException => Code::Unauthenticated,
         ErrorCode::AlreadyExistsException
         | ErrorCode::CustomKeyStoreNameInUseException
         | ErrorCode::CloudHsmClusterInUseException
         | ErrorCode::XksKeyAlreadyInUseException
         | ErrorCode::XksProxyUriInUseException
+        | ErrorCode::XksProxyVpcEndpointServiceInUseException
         | ErrorCode::XksProxyUriEndpointInUseException => Code::AlreadyExists,
         ErrorCode::ConflictException => Code::Aborted,
-        ErrorCode::DependencyTimeoutException | ErrorCode::KeyUnavailableException => {
-            Code::Unavailable
-        }
+        ErrorCode::DependencyTimeoutException
+        | ErrorCode::ServiceUnavailable
+        | ErrorCode::KeyUnavailableException => Code::Unavailable,
         ErrorCode::DisabledException
         | ErrorCode::DeleteConflictException
         | ErrorCode::IDPCommunicationErrorException
@@ -50,6 +52,7 @@ const fn grpc_code(code: ErrorCode) -> Code {
         | ErrorCode::XksProxyUriUnreachableException
         | ErrorCode::XksProxyInvalidConfigurationException
         | ErrorCode::XksProxyInvalidResponseException
+        | ErrorCode::XksProxyVpcEndpointServiceInvalidConfigurationException
         | ErrorCode::KMSInvalidStateException => Code::FailedPrecondition,
         ErrorCode::IncorrectKeyException
         | ErrorCode::ExpiredImportTokenException
@@ -70,7 +73,7 @@ const fn grpc_code(code: ErrorCode) -> Code {
         | ErrorCode::IncorrectTrustAnchorException
         | ErrorCode::XksProxyIncorrectAuthenticationCredentialException
         | ErrorCode::ValidationException => Code::InvalidArgument,
-        ErrorCode::KMSInternalException => Code::Internal,
+        ErrorCode::InternalFailure | ErrorCode::KMSInternalException => Code::Internal,
         ErrorCode::LimitExceededException | ErrorCode::ThrottlingException => {
             Code::ResourceExhausted
         }

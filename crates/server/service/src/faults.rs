@@ -122,6 +122,11 @@ impl<E: Env> Faults<E> {
         mut new: NewFaultRule,
     ) -> Result<Arc<FaultRule>, KmsError> {
         call.state.version().require(RegionVersion::FAULT_RULES, "a fault rule")?;
+        if let FaultEffect::Error(code) = new.effect()?
+            && code > ErrorCode::XksProxyVpcEndpointServiceNotFoundException
+        {
+            call.state.version().require(RegionVersion::AUDITORS, code.name())?;
+        }
         if !self.is_allowed.load(Ordering::Relaxed) {
             return Err(KmsError::unsupported(
                 "this node allows no fault rules. In a Region for tests, set node.allow_fault_rules \

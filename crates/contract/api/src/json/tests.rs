@@ -827,8 +827,21 @@ fn a_response_with_secrets_fits_in_its_first_buffer() {
 fn only_the_faults_of_aws_have_the_status_of_a_server_error() {
     let model = model();
     for code in ErrorCode::ALL {
-        let fault = model["shapes"][code.name()]["fault"] == true;
+        // The errors that all of AWS's services share are not in the model.
+        let fault = model["shapes"][code.name()]["fault"] == true
+            || matches!(code, ErrorCode::ServiceUnavailable | ErrorCode::InternalFailure);
         assert_eq!(code.http_status() >= 500, fault, "{code}");
+    }
+}
+
+#[test]
+fn every_error_of_aws_has_a_code() {
+    let model = model();
+    let shapes = model["shapes"].as_object().unwrap().iter();
+    let errors: Vec<_> = shapes.filter(|(_, shape)| shape["exception"] == true).collect();
+    assert!(!errors.is_empty());
+    for (name, _) in errors {
+        assert!(ErrorCode::ALL.iter().any(|code| code.name() == name), "{name}");
     }
 }
 
