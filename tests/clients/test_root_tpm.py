@@ -6,6 +6,7 @@ import shutil
 import signal
 import socketserver
 import threading
+import time
 
 import pytest
 from root_support import Swtpm, open_site, value_in, with_value, write_secret
@@ -161,7 +162,47 @@ def test_pcrs_that_bind_nothing_get_a_warning(node, tpm, tmp_path):
     printed = node.run(add(tmp_path / "root.tpm", tpm.socket, "--pcrs 4,5,10,17,23")).stderr
     assert "PCR 10 changes" in printed and "PCR 23 binds nothing" in printed
     wait_until(lambda: all(f"PCR {pcr} binds nothing" in node.log.read_text() for pcr in [5, 17]))
+    assert "PCR 5 binds nothing" in printed and "PCR 5 binds nothing" in node.root("tpm:")["Reason"]
     assert "PCR 4 " not in printed + node.log.read_text()
+
+
+def test_a_slow_tpm_is_healthy_and_rests_but_a_changed_pcr_is_noticed(node, tpm, tmp_path):
+    commands = []
+
+    def delay(command, response):
+        time.sleep(2.7 if command == UNSEAL else 0)
+        commands.append(command)
+        return response
+
+    with bus(tpm, delay) as (device, _):
+        node(add(tmp_path / "root.tpm", device, "--pcrs 7"))
+        node.wait_for("tpm:", "healthy")
+        commands.clear()
+        wait_until(lambda: len(commands) >= 3)
+        assert commands[:3] == [0x17E] * 3 and node.root("tpm:")["Health"] == "healthy"
+        tpm.extend(7)
+        node.wait_for("tpm:", "failing", "has changed")
+
+
+def test_the_persistent_storage_key_needs_no_owner_password(site, tpm):
+    def as_owner(command, handle, parameters):
+        body = bytes.fromhex(f"{command:08x} 40000001 {handle} 00000009 40000009 0000 00 0000 {parameters}")
+        connection.sendall(b"\x80\x02" + (6 + len(body)).to_bytes(4, "big") + body)
+        response = connection.recv(4096)
+        assert response[6:10] == bytes(4)
+        return response[10:14].hex()
+
+    # CreatePrimary for a storage key on P-256 that is not the one that Keyward derives, then EvictControl.
+    public = "001a 0023 000b 00030472 0000 0006 0080 0043 0010 0003 0010 0000 0000"
+    with tpm.connect() as connection:
+        as_owner(0x120, as_owner(0x131, "", f"0004 0000 0000 {public} 0000 00000000"), "81000001")
+    tpm.set_owner_password(b"unknown to the node")
+    node = site.machine(section(tpm)).initialize()
+    node.kill()
+    tpm.kill()
+    tpm.start()
+    node.start()
+    assert node.decrypts()
 
 
 def test_a_damaged_file_is_noticed_before_the_next_start(node, tpm, tmp_path):

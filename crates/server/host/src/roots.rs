@@ -142,9 +142,6 @@ fn warn_of_cycle(listed: &v1::ListRootsResponse) {
 
 /// Adds a root to a node. All paths are those of the node.
 async fn add(client: &Client, node: u64, mut spec: RootSpec) -> Result<String, Failure> {
-    if let RootSpec::Tpm(root) = &spec {
-        root.warnings().for_each(|why| keyward_terminal::output::errln!("warning: {why}"));
-    }
     let keepers = match &mut spec {
         RootSpec::Shamir(root) => {
             root.shares = Some(u8::try_from(root.keepers.len()).unwrap_or(u8::MAX));
@@ -157,6 +154,12 @@ async fn add(client: &Client, node: u64, mut spec: RootSpec) -> Result<String, F
     let added = client
         .operator(Retry::IfUnsent, request, |mut c, r| async move { c.add_root(r).await })
         .await?;
+    // The root was added, even if this call fails.
+    for root in roots(client).await.unwrap_or_default().roots {
+        if root.root_id == added.root_id && !root.reason.is_empty() {
+            keyward_terminal::output::errln!("warning: {}", root.reason);
+        }
+    }
     Ok(added.root_id)
 }
 

@@ -124,6 +124,8 @@ pub struct RootStatus {
     pub kind: RootKind,
     /// The result of its last probe.
     pub health: RootHealth,
+    /// See [`RootProvider::warning`].
+    pub warning: String,
 }
 
 /// Runs an operation on a root for at most `limit`, then drops it and returns
@@ -189,6 +191,7 @@ impl WatchedRoot {
         RootStatus {
             id: self.id().clone(),
             kind: self.provider.kind(),
+            warning: self.provider.warning(),
             health: self.health.lock().clone(),
         }
     }

@@ -10,10 +10,13 @@ const CREATE_PRIMARY: Command = Command("CreatePrimary", 0x131);
 const CREATE: Command = Command("Create", 0x153);
 const LOAD: Command = Command("Load", 0x157);
 const UNSEAL: Command = Command("Unseal", 0x15e);
+const READ_PUBLIC: Command = Command("ReadPublic", 0x173);
 const PCR_READ: Command = Command("PCR_Read", 0x17e);
 const POLICY_PCR: Command = Command("PolicyPCR", 0x17f);
 
 const OWNER: u32 = 0x4000_0001;
+/// Where the TCG's provisioning guidance, and systemd, keep a storage key.
+const PERSISTENT_KEY: u32 = 0x8100_0001;
 const KEYED_HASH: [u8; 2] = [0x00, 0x08];
 const ECC: [u8; 2] = [0x00, 0x23];
 const NIST_P256: [u8; 2] = [0x00, 0x03];
@@ -37,14 +40,18 @@ pub(crate) fn name_of(public: &[u8]) -> Vec<u8> {
     [&SHA_256[..], &sha256(&[public])].concat()
 }
 
+/// Returns the public area of a storage key, without its point.
+fn storage_key_head() -> Vec<u8> {
+    let attributes = STAYS_HERE | SENSITIVE_DATA_ORIGIN | USER_WITH_AUTH | RESTRICTED | DECRYPT;
+    let attributes = attributes.to_be_bytes();
+
+    [&ECC[..], &SHA_256, &attributes, &EMPTY, &AES_128_CFB, &NULL, &NIST_P256, &NULL].concat()
+}
+
 /// Loads the storage key. The TPM derives it from its owner seed and this template, so it is the same
 /// key until the TPM is cleared, and takes no persistent room.
 fn storage_key(link: &mut Link, owner_password: &[u8]) -> Result<StorageKey, TpmError> {
-    let attributes = STAYS_HERE | SENSITIVE_DATA_ORIGIN | USER_WITH_AUTH | RESTRICTED | DECRYPT;
-    let attributes = attributes.to_be_bytes();
-    let head =
-        [&ECC[..], &SHA_256, &attributes, &EMPTY, &AES_128_CFB, &NULL, &NIST_P256, &NULL].concat();
-    let template = [&head[..], &sized(&[0; 32]), &sized(&[0; 32])].concat();
+    let template = [&storage_key_head()[..], &sized(&[0; 32]), &sized(&[0; 32])].concat();
     let call = Call {
         command: CREATE_PRIMARY,
         entity: &Entity { handle: OWNER, name: OWNER.to_be_bytes().to_vec() },
@@ -56,7 +63,19 @@ fn storage_key(link: &mut Link, owner_password: &[u8]) -> Result<StorageKey, Tpm
         Err(error) if error.code() == Some(rc::BAD_AUTH) => return Err(TpmError::OwnerPassword),
         created => created?,
     };
-    let public = Reader(&results).sized()?;
+    read_storage_key(handle, &results)
+}
+
+/// Returns the TPM's persistent storage key, if it has one of the usual kind. It needs no password.
+fn persistent_key(link: &mut Link) -> Result<Option<StorageKey>, TpmError> {
+    match link.run(READ_PUBLIC, false, &[&PERSISTENT_KEY.to_be_bytes()]) {
+        Err(error) if error.code().is_some_and(rc::is_about_input) => Ok(None),
+        response => Ok(read_storage_key(PERSISTENT_KEY, &response?).ok()),
+    }
+}
+
+fn read_storage_key(handle: u32, results: &[u8]) -> Result<StorageKey, TpmError> {
+    let (public, head) = (Reader(results).sized()?, storage_key_head());
     let mut point = Reader(public.strip_prefix(&*head).ok_or(TpmError::Malformed)?);
     let (x, y) = (point.sized()?.to_vec(), point.sized()?.to_vec());
     Ok(StorageKey { entity: Entity { handle, name: name_of(public) }, x, y })
@@ -91,11 +110,21 @@ fn pcr_policy(link: &mut Link, pcrs: &[u8]) -> Result<Vec<u8>, TpmError> {
     Ok(sha256(&[&[0; 32], &POLICY_PCR.1.to_be_bytes(), &selected, &sha256(&[&values])]))
 }
 
+pub(crate) fn has_same_pcrs(link: &mut Link, sealed: &Sealed) -> Result<bool, TpmError> {
+    if sealed.pcrs.is_empty() {
+        return read_pcr(link, 0).map(|_| true);
+    }
+    // The policy follows the type, the hash and the attributes.
+    let mut public = Reader(sealed.public.get(8..).ok_or(TpmError::Damaged)?);
+    Ok(public.sized()? == pcr_policy(link, &sealed.pcrs)?)
+}
+
 pub(crate) fn seal(
     link: &mut Link,
     owner_password: &[u8],
     secret: &[u8],
     pcrs: &[u8],
+    may_use_persistent_key: bool,
 ) -> Result<Sealed, TpmError> {
     // Without USER_WITH_AUTH, no password can stand in for the policy.
     let (attributes, policy) = match pcrs {
@@ -106,7 +135,13 @@ pub(crate) fn seal(
         [&KEYED_HASH[..], &SHA_256, &attributes.to_be_bytes(), &sized(&policy), &NULL, &EMPTY];
     let data = Bytes::new(sized(secret));
     let sensitive = Bytes::new(sized(&Bytes::new([&EMPTY[..], &data].concat())));
-    let key = storage_key(link, owner_password)?;
+    // The derived key comes first, because other software can evict a persistent one.
+    let key = match storage_key(link, owner_password) {
+        Err(TpmError::OwnerPassword) if may_use_persistent_key && owner_password.is_empty() => {
+            persistent_key(link)?.ok_or(TpmError::OwnerPassword)?
+        }
+        key => key?,
+    };
     let call = Call {
         command: CREATE,
         entity: &key.entity,
@@ -125,7 +160,10 @@ pub(crate) fn unseal(
     owner_password: &[u8],
     sealed: &Sealed,
 ) -> Result<Bytes, TpmError> {
-    let key = storage_key(link, owner_password)?;
+    let key = match persistent_key(link)? {
+        Some(key) if key.entity.name == sealed.storage_key => key,
+        _ => storage_key(link, owner_password)?,
+    };
     // This also keeps a device on the bus from offering a key of its own for the salt.
     if key.entity.name != sealed.storage_key {
         return Err(TpmError::OtherTpm);

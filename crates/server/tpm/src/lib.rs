@@ -72,6 +72,8 @@ pub struct Tpm {
     pub owner_password: Zeroizing<Vec<u8>>,
     /// How long a socket may be silent, or the TPM busy. A device has its driver's timeouts.
     pub timeout: Duration,
+    /// Whether a new secret may be sealed under the key at 0x81000001, if the owner's password is missing.
+    pub may_use_persistent_key: bool,
 }
 
 impl Tpm {
@@ -80,12 +82,19 @@ impl Tpm {
         if !(1..=128).contains(&secret.len()) {
             return Err(TpmError::SecretLength);
         }
-        self.run(|link| commands::seal(link, &self.owner_password, secret, pcrs))
+        self.run(|link| {
+            commands::seal(link, &self.owner_password, secret, pcrs, self.may_use_persistent_key)
+        })
     }
 
     /// Returns the secret that was sealed.
     pub fn unseal(&self, sealed: &Sealed) -> Result<Zeroizing<Vec<u8>>, TpmError> {
         self.run(|link| commands::unseal(link, &self.owner_password, sealed))
+    }
+
+    /// Returns whether the PCRs still have the values that a secret needs. The TPM computes nothing for that.
+    pub fn has_same_pcrs(&self, sealed: &Sealed) -> Result<bool, TpmError> {
+        self.run(|link| commands::has_same_pcrs(link, sealed))
     }
 
     /// Returns whether anything was measured into a PCR. Each begins as all zeros or all ones.

@@ -65,6 +65,11 @@ pub trait RootProvider: Send + Sync + 'static {
     /// Returns the kind of the provider.
     fn kind(&self) -> RootKind;
 
+    /// Says why the root protects less than its options suggest. Usually empty.
+    fn warning(&self) -> String {
+        String::new()
+    }
+
     /// Checks that the provider works now and, as far as it can tell, would also work after a
     /// restart.
     ///

@@ -20,6 +20,12 @@ pub trait Sealer: Send + Sync + 'static {
 
     /// Returns the secret that was sealed.
     fn unseal<'a>(&'a self, binding: &'a RootBinding) -> RootFuture<'a, SecretVec>;
+
+    /// Like [`Sealer::unseal`], but a slow device may answer a cheaper question, and return nothing.
+    fn probe<'a>(&'a self, binding: &'a RootBinding) -> RootFuture<'a, Option<SecretVec>>;
+
+    /// See [`RootProvider::warning`].
+    fn warning(&self) -> String;
 }
 
 /// A root key that is the XOR of two random keys (SP 800-133, section 6.3). One is in the root's
@@ -94,12 +100,17 @@ impl RootProvider for TpmRoot {
         RootKind::Tpm
     }
 
+    fn warning(&self) -> String {
+        self.tpm.warning()
+    }
+
     /// Does what the next start will do: reads the file, and lets the TPM unseal.
     fn health(&self) -> RootFuture<'_, ()> {
         Box::pin(async move {
             let (file, arena) = (&self.file, self.core.arena());
             file.check_unchanged(RootKind::Tpm, arena)?;
-            let root_key = combine(&file.secret, &self.tpm.unseal(&file.binding).await?, arena)?;
+            let Some(part) = self.tpm.probe(&file.binding).await? else { return Ok(()) };
+            let root_key = combine(&file.secret, &part, arena)?;
             file.check_id(&root_id(RootKind::Tpm, &root_key)?)
         })
     }

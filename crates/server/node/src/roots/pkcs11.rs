@@ -71,8 +71,10 @@ impl RootSpec {
     /// Prepares a root that is about to be added to a node of a Region with this version. Only the
     /// token can tell whether the previous release could use it.
     pub(super) fn add_at(&mut self, version: RegionVersion) {
-        if let Self::Pkcs11(options) = self {
-            options.known.reversible = version < RegionVersion::KEY_STORES;
+        match self {
+            Self::Pkcs11(options) => options.known.reversible = version < RegionVersion::KEY_STORES,
+            Self::Tpm(options) => options.reversible = version < RegionVersion::AUDITORS,
+            _ => {}
         }
     }
 

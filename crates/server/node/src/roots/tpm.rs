@@ -1,6 +1,7 @@
 //! A root that is sealed to a TPM 2.0: its options, and the thread that calls the TPM.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::Args;
@@ -20,6 +21,9 @@ use super::spec::{OpenedRoot, RootOptions};
 const DEVICE: &str = "/dev/tpmrm0";
 /// The size of the largest digest, which limits a TPM's passwords.
 const PASSWORD_BYTES_MAX: usize = 64;
+/// After unsealing, probes only read PCRs for this many times as long. Other programs need the TPM too.
+const REST_FACTOR: u32 = 20;
+const REST_MAX: Duration = Duration::from_secs(60);
 
 /// A key that is sealed to a TPM 2.0.
 #[derive(Clone, Debug, Args, Deserialize, Serialize)]
@@ -47,18 +51,13 @@ pub struct TpmOptions {
     #[arg(long, value_name = "SECONDS", default_value_t = blocking::timeout_seconds())]
     #[serde(default = "blocking::timeout_seconds")]
     pub timeout_seconds: u64,
+    /// Whether release 0.14.0 must be able to use the root.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(super) reversible: bool,
 }
 
 impl TpmOptions {
-    /// Returns a warning for each PCR that binds nothing, or does not last, on any machine.
-    pub fn warnings(&self) -> impl Iterator<Item = String> {
-        self.pcrs.iter().filter_map(|pcr| match pcr {
-            10 => Some(format!("PCR {pcr} changes while Linux runs with IMA, and the root then stays closed: leave it out")),
-            16 | 23 => Some(format!("PCR {pcr} binds nothing, because software can reset it: use others, such as 0 and 7")),
-            _ => None,
-        })
-    }
-
     fn address(&self) -> Address {
         let device = || Address::Path(self.device.clone().unwrap_or_else(|| DEVICE.into()));
         self.port.map_or_else(device, Address::Port)
@@ -73,9 +72,14 @@ impl RootOptions for TpmOptions {
         let mut options = self.clone();
         options.pcrs.sort_unstable();
         options.pcrs.dedup();
-        options.warnings().for_each(|warning| tracing::warn!("{warning}"));
         let timeout = blocking::timeout(self.timeout_seconds)?;
-        let tpm = Box::new(TpmSealer { options, timeout, unsealing: Mutex::new(None) });
+        let tpm = Box::new(TpmSealer {
+            options,
+            timeout,
+            probing: Mutex::new(None),
+            rest_until: Arc::default(),
+            warning: OnceLock::new(),
+        });
         let (path, entropy) = (&self.path, RealEnv.entropy());
         match create && !path.exists() {
             true => blocking::open(TpmRoot::create(path, tpm, entropy, allow_unlocked)),
@@ -108,7 +112,25 @@ struct TpmSealer {
     timeout: Duration,
     /// A call that its caller stopped waiting for. The next caller takes its result. So a TPM that
     /// hangs costs one thread, and one that is slower than a probe's timeout still passes probes.
-    unsealing: Mutex<Option<Running<SecretVec>>>,
+    probing: Mutex<Option<Running<Option<SecretVec>>>>,
+    rest_until: Arc<parking_lot::Mutex<Duration>>,
+    warning: OnceLock<String>,
+}
+
+/// Names the PCRs that bind nothing, or do not last.
+fn warning(tpm: &Tpm, pcrs: &[u8]) -> Result<String, TpmError> {
+    let mut warnings = Vec::new();
+    for &pcr in pcrs {
+        let why = match pcr {
+            10 => "changes while Linux runs with IMA, and the root then stays closed: leave it out",
+            16 | 23 => "binds nothing, because software can reset it: use others, such as 0 and 7",
+            _ if tpm.is_measured(pcr)? => continue,
+            _ => "binds nothing: this machine does not use it",
+        };
+        tracing::warn!("PCR {pcr} {why}");
+        warnings.push(format!("PCR {pcr} {why}"));
+    }
+    Ok(warnings.join(". "))
 }
 
 fn failed(address: &Address, error: &TpmError) -> RootError {
@@ -131,9 +153,15 @@ impl TpmSealer {
     ) -> Result<Running<T>, RootError> {
         let (address, timeout) = (self.options.address(), self.timeout);
         let password_file = self.options.owner_password_file.clone();
+        let may_use_persistent_key = !self.options.reversible;
         let run = move || {
             let password = password_file.as_deref().map(read_password).transpose()?;
-            let tpm = Tpm { address, owner_password: password.unwrap_or_default(), timeout };
+            let tpm = Tpm {
+                address,
+                owner_password: password.unwrap_or_default(),
+                timeout,
+                may_use_persistent_key,
+            };
             work(&tpm).map_err(|error| failed(&tpm.address, &error))
         };
         let (sender, receiver) = oneshot::channel();
@@ -189,14 +217,7 @@ impl Sealer for TpmSealer {
     fn seal(&self, secret: SecretVec) -> RootFuture<'_, RootBinding> {
         Box::pin(async move {
             let pcrs = self.options.pcrs.clone();
-            let mut call = self.start(move |tpm| {
-                for &pcr in &pcrs {
-                    if !tpm.is_measured(pcr)? {
-                        tracing::warn!("PCR {pcr} binds nothing: this machine does not use it");
-                    }
-                }
-                tpm.seal(secret.expose(), &pcrs)
-            })?;
+            let mut call = self.start(move |tpm| tpm.seal(secret.expose(), &pcrs))?;
             let sealed = self.wait(&mut call).await??;
             Ok(RootBinding::from([
                 ("pcrs".to_owned(), self.pcrs()),
@@ -210,14 +231,38 @@ impl Sealer for TpmSealer {
     fn unseal<'a>(&'a self, binding: &'a RootBinding) -> RootFuture<'a, SecretVec> {
         Box::pin(async move {
             let sealed = self.sealed(binding)?;
-            let mut unsealing = self.unsealing.lock().await;
-            let call = match unsealing.take() {
-                Some(call) => call,
-                None => self.start(move |tpm| Ok(SecretVec::new(tpm.unseal(&sealed)?.to_vec())))?,
+            let mut call = self.start(move |tpm| {
+                Ok((SecretVec::new(tpm.unseal(&sealed)?.to_vec()), warning(tpm, &sealed.pcrs)?))
+            })?;
+            let (secret, warning) = self.wait(&mut call).await??;
+            self.warning.get_or_init(|| warning);
+            Ok(secret)
+        })
+    }
+
+    fn probe<'a>(&'a self, binding: &'a RootBinding) -> RootFuture<'a, Option<SecretVec>> {
+        Box::pin(async move {
+            let (sealed, rest_until) = (self.sealed(binding)?, Arc::clone(&self.rest_until));
+            let probe = move |tpm: &Tpm| {
+                let (began, mut rest_until) = (RealEnv.boot_now(), rest_until.lock());
+                if began < *rest_until && tpm.has_same_pcrs(&sealed).unwrap_or(false) {
+                    return Ok(None);
+                }
+                // After a failure, only unsealing shows that the root works again.
+                *rest_until = Duration::ZERO;
+                let secret = SecretVec::new(tpm.unseal(&sealed)?.to_vec());
+                *rest_until = began + REST_MAX.min((RealEnv.boot_now() - began) * REST_FACTOR);
+                Ok(Some(secret))
             };
-            let result = self.wait(unsealing.insert(call)).await?;
-            *unsealing = None;
+            let mut probing = self.probing.lock().await;
+            let call = probing.take().map_or_else(|| self.start(probe), Ok)?;
+            let result = self.wait(probing.insert(call)).await?;
+            *probing = None;
             result
         })
+    }
+
+    fn warning(&self) -> String {
+        self.warning.get().cloned().unwrap_or_default()
     }
 }

@@ -288,14 +288,15 @@ impl<E: Env> Cluster<E> {
             .into_iter()
             .map(|stored| {
                 let status = open.iter().find(|status| status.id == stored.id);
+                let warning = status.map(|status| status.warning.clone()).unwrap_or_default();
                 let (health, reason) = match status.map(|status| &status.health) {
                     None => {
                         let why = self.roots.open_error(&stored.id);
                         let why = why.map(|why| format!(": {why}")).unwrap_or_default();
                         ("absent", format!("the root could not be opened, and is retried{why}"))
                     }
-                    Some(RootHealth::Unknown) => ("unknown", String::new()),
-                    Some(RootHealth::Healthy { .. }) => ("healthy", String::new()),
+                    Some(RootHealth::Unknown) => ("unknown", warning),
+                    Some(RootHealth::Healthy { .. }) => ("healthy", warning),
                     Some(RootHealth::Failing { reason, .. }) => ("failing", reason.clone()),
                 };
                 let missing = state.domain_keys_without(&stored.id).len() as u64;
