@@ -465,8 +465,10 @@ def test_the_kubernetes_plugin_uses_an_external_key(store):
         assert plugin.decrypt(plugin.encrypt(SEED)) == SEED
 
 
-def test_a_failing_health_check_alone_fails_no_call(store):
-    store.proxy.only, store.proxy.error = "health", "InternalException"
+@pytest.mark.parametrize("fault", [("error", "InternalException"), ("mode", "slow")])
+def test_a_failing_health_check_alone_fails_no_call(store, fault):
+    store.proxy.only = "health"
+    setattr(store.proxy, *fault)
     assert store.is_down()
     assert store.decrypt(store.encrypt()) == PLAINTEXT
     assert store.is_down()

@@ -242,10 +242,8 @@ impl<E: Env> KeyStores<E> {
             match link.as_ref().map(|link| (link, link.status())) {
                 Some((link, Status::Up(backend))) => return Ok((Arc::clone(link), backend)),
                 Some((link, Status::Down(error))) => {
-                    // A proxy that fails only some requests must still serve its keys. Trying costs
-                    // little, unless the proxy hangs.
-                    let is_worth_trying = key.is_some() && error.fault != Fault::Timeout;
-                    let proxy = link.proxy.read().clone().filter(|_| is_worth_trying);
+                    // A proxy that fails only some requests, such as its health checks, must still serve.
+                    let proxy = link.proxy.read().clone().filter(|_| key.is_some());
                     let proxy = proxy.ok_or(Failure::Down(error.fault))?;
                     return Ok((Arc::clone(link), Backend::Proxy(proxy)));
                 }
