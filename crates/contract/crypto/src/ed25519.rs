@@ -1,13 +1,13 @@
 //! Ed25519 and Ed25519ph (RFC 8032).
 //!
-//! For Ed25519ph the caller sends a SHA-512 digest. Like AWS KMS, Keyward treats that digest as the
-//! message of RFC 8032 and hashes it again.
+//! Like AWS KMS, Ed25519ph hashes a `DIGEST` again, and takes only a `PRE_HASH` as it is.
 
+use ed25519_dalek::ed25519::signature::digest::{self, Output};
 use ed25519_dalek::{
     Digest, SECRET_KEY_LENGTH, Sha512, Signature, Signer, SigningKey, VerifyingKey,
 };
 use keyward_env::Entropy;
-use keyward_model::{Algorithm, KeySpec};
+use keyward_model::{Algorithm, KeySpec, MessageType};
 use pkcs8::der::{Tag, Tagged};
 
 use crate::CryptoError::{InvalidKeyMaterial, InvalidPublicKey, InvalidSignature, Library};
@@ -43,10 +43,41 @@ pub(crate) fn parse_private(material: &[u8]) -> Result<ParsedPair> {
     Ok((key, public))
 }
 
+/// A finished SHA-512 digest. The library takes one only from a hash function.
+#[derive(Default)]
+struct PreHash(Output<Sha512>);
+
+impl PreHash {
+    fn of(input: &SigningInput<'_>) -> Self {
+        match (input.message_type, input.message.try_into()) {
+            (MessageType::PreHash, Ok(digest)) => Self(digest),
+            _ => Self(Sha512::digest(input.message)),
+        }
+    }
+}
+
+impl digest::HashMarker for PreHash {}
+
+impl digest::OutputSizeUser for PreHash {
+    type OutputSize = digest::consts::U64;
+}
+
+impl digest::Update for PreHash {
+    fn update(&mut self, _: &[u8]) {
+        unreachable!("the library only finalizes the hash of a message")
+    }
+}
+
+impl digest::FixedOutput for PreHash {
+    fn finalize_into(self, out: &mut Output<Self>) {
+        *out = self.0;
+    }
+}
+
 impl SecretOperations for SigningKey {
     fn sign(&self, input: &SigningInput<'_>, _entropy: &dyn Entropy) -> Result<Vec<u8>> {
         let signature = if input.algorithm == Algorithm::Ed25519Ph {
-            self.sign_prehashed(Sha512::new_with_prefix(input.message), None)
+            self.sign_prehashed(PreHash::of(input), None)
         } else {
             self.try_sign(input.message)
         };
@@ -62,7 +93,7 @@ impl PublicOperations for VerifyingKey {
     fn verify(&self, input: &SigningInput<'_>, signature: &[u8]) -> Result<()> {
         let signature = Signature::from_slice(signature).map_err(|_| InvalidSignature)?;
         let result = if input.algorithm == Algorithm::Ed25519Ph {
-            self.verify_prehashed_strict(Sha512::new_with_prefix(input.message), None, &signature)
+            self.verify_prehashed_strict(PreHash::of(input), None, &signature)
         } else {
             self.verify_strict(input.message, &signature)
         };

@@ -14,18 +14,18 @@ pub fn check_message(
     message_type: MessageType,
     message: &[u8],
 ) -> Result<()> {
-    use MessageType::{Digest, ExternalMu, Raw};
+    use MessageType::{Digest, ExternalMu, PreHash, Raw};
     let expected = match (algorithm, message_type) {
-        (Algorithm::Ed25519 | Algorithm::MlDsa, Raw) => return Ok(()),
+        (Algorithm::Ed25519 | Algorithm::Ed25519Ph | Algorithm::MlDsa, Raw) => return Ok(()),
         (Algorithm::MlDsa, ExternalMu) => MU_BYTES,
-        (Algorithm::Ed25519Ph, Digest) => digest::SHA512_OUTPUT_LEN,
+        (Algorithm::Ed25519Ph, Digest | PreHash) => digest::SHA512_OUTPUT_LEN,
         (Algorithm::Ed25519 | Algorithm::Ed25519Ph | Algorithm::MlDsa, _) => {
             return Err(CryptoError::UnsupportedMessageType);
         }
         _ => match (hash_function(algorithm)?, message_type) {
             (_, Raw) => return Ok(()),
             (hash, Digest) => hash.output_len(),
-            (_, ExternalMu) => return Err(CryptoError::UnsupportedMessageType),
+            (_, ExternalMu | PreHash) => return Err(CryptoError::UnsupportedMessageType),
         },
     };
     if message.len() == expected { Ok(()) } else { Err(CryptoError::MessageLength { expected }) }

@@ -180,6 +180,7 @@ aws_enum! {
         Raw = "RAW",
         Digest = "DIGEST",
         ExternalMu = "EXTERNAL_MU",
+        PreHash = "PRE_HASH",
     }
 }
 

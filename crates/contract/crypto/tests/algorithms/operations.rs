@@ -93,7 +93,7 @@ fn message_types_and_lengths_are_checked() {
         (Algorithm::RsaPssSha256, [Ok(()), length(32), wrong_type]),
         (Algorithm::EcdsaSha384, [Ok(()), length(48), wrong_type]),
         (Algorithm::Ed25519, [Ok(()), wrong_type, wrong_type]),
-        (Algorithm::Ed25519Ph, [wrong_type, length(64), wrong_type]),
+        (Algorithm::Ed25519Ph, [Ok(()), length(64), wrong_type]),
         (Algorithm::MlDsa, [Ok(()), wrong_type, length(64)]),
         (Algorithm::HmacSha256, [Err(UnsupportedAlgorithm); 3]),
     ] {

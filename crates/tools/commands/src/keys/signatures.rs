@@ -25,7 +25,7 @@ pub enum SignatureCommand {
         #[command(flatten)]
         message: MessageArgs,
         /// Whether the input is the message itself, its digest, or ML-DSA's mu
-        #[arg(long, default_value = "RAW", value_parser = ["RAW", "DIGEST", "EXTERNAL_MU"])]
+        #[arg(long, default_value = "RAW", value_parser = ["RAW", "DIGEST", "EXTERNAL_MU", "PRE_HASH"])]
         message_type: String,
     },
     /// Verify a signature. A wrong signature ends with exit status 3
@@ -36,7 +36,7 @@ pub enum SignatureCommand {
         #[command(flatten)]
         message: MessageArgs,
         /// Whether the input is the message itself, its digest, or ML-DSA's mu
-        #[arg(long, default_value = "RAW", value_parser = ["RAW", "DIGEST", "EXTERNAL_MU"])]
+        #[arg(long, default_value = "RAW", value_parser = ["RAW", "DIGEST", "EXTERNAL_MU", "PRE_HASH"])]
         message_type: String,
         /// File with the signature, in base64
         #[arg(long, value_name = "FILE")]
