@@ -3,6 +3,7 @@
 mod as_caller;
 pub(crate) mod explain;
 mod identity_search;
+mod indirect;
 mod key_access;
 mod key_search;
 mod lint;

@@ -15,6 +15,7 @@ use serde_json::{Value as Json, json};
 use self::calls::KeyCalls;
 use self::subjects::Subject;
 use super::Analyses;
+use super::indirect::{NOT_INCLUDED, Roles};
 use super::policies::{Analysis, SEARCH_TIME, kms_actions};
 use crate::access::authorize::conditions::NO_CONTEXT;
 use crate::access::authorize::{Check, Requester, spellings};
@@ -127,23 +128,25 @@ impl Analysis {
             };
             is_shown && one.arn.to_lowercase().contains(&text)
         });
+        let roles = Roles::new(self);
         let mut response = self.page_of(("Principals", 'c'), &subjects, |subject| {
             let can = self.can(target, subject);
             let is_listed = match show {
                 "unused" => can.iter().any(|((operation, _), ..)| operation.plane() == Plane::Use),
                 _ => !can.is_empty() || (subject.calls_of.is_none() && !subject.calls.is_empty()),
             };
-            is_listed.then(|| self.row(target, subject, &can, calls.is_some()))
+            is_listed.then(|| self.row(target, &roles, subject, &can, calls.is_some()))
         })?;
         response["KeyArn"] = target.arn.as_str().into();
         response["KeyState"] = sees_access.then(|| self.state.key_state(&target.key).name()).into();
+        response["NotIncluded"] = NOT_INCLUDED.into();
         response["AccessHidden"] = (!sees_access).into();
         KeyCalls::describe(calls, &mut response);
         Ok(response)
     }
 
     /// Returns the verdict of [`Self::could`].
-    fn reach(&self, check: &Check<'_>) -> Reach {
+    pub(super) fn reach(&self, check: &Check<'_>) -> Reach {
         match self.break_glass(check) {
             _ if check.link_denial().is_some() => Reach::Never,
             Some(true) => Reach::Always,
@@ -173,6 +176,7 @@ impl Analysis {
     fn row(
         &self,
         target: &Target,
+        roles: &Roles<'_>,
         subject: &Subject<'_>,
         can: &[(KeyAction, Reach, &Requester<'_>)],
         sees_calls: bool,
@@ -191,8 +195,14 @@ impl Analysis {
         let has_trust = |one: &Requester<'_>| {
             !self.is_hidden(one) && one.identity.entity.is_some_and(|role| role.trust.is_some())
         };
+        // The link of an assumer limits keys, and no single action on them.
+        let check = can.first().map(|(action, _, one)| target.check(one, *action));
+        let steps = check.map(|check| roles.steps_to(&check)).unwrap_or_default();
         json!({
             "Arn": subject.arn,
+            "AssumableBy": roles.names(&steps),
+            "TrustedTokens": check.map(|check| roles.trusted_tokens(&check, &steps)).unwrap_or_default(),
+            "CanChangePolicy": can.iter().any(|((operation, _), ..)| *operation == Operation::PutKeyPolicy),
             "Can": actions.collect::<Json>(),
             "Reasons": self.reasons(target, can),
             "Assumable": subject.requesters.iter().any(has_trust),

@@ -161,7 +161,8 @@ impl WhoCanArgs {
         let request =
             Request::new("WhoCan").with("KeyId", &self.key_id).with("ActionName", &self.action);
         let mut found = actions.all_pages(request, "Principals").await?;
-        let summary = ["KeyArn", "KeyState", "Action", "Principals"];
+        let summary =
+            ["KeyArn", "KeyState", "Action", "Principals", "CanChangePolicy", "NotIncluded"];
         if actions.format == Format::Json {
             actions.print_object(&found, &summary);
             return Ok(());

@@ -58,7 +58,7 @@ impl KeyAccessArgs {
             print_json(found);
             return Ok(());
         }
-        actions.print_object(&found, &["KeyArn", "KeyState", "Since"]);
+        actions.print_object(&found, &["KeyArn", "KeyState", "Since", "NotIncluded"]);
         outln!("");
         let mut columns = vec!["Principal"];
         if found["AccessHidden"] != true {
@@ -70,6 +70,14 @@ impl KeyAccessArgs {
         let row = |one: &Value| columns.iter().map(|column| cell(one, column)).collect();
         let rows: Vec<_> = items(&found["Principals"]).iter().map(row).collect();
         print_list(actions.format, "Principals", &columns, &rows);
+        for role in items(&found["Principals"]) {
+            for other in items(&role["AssumableBy"]).iter().chain(items(&role["TrustedTokens"])) {
+                outln!("{} can assume {}", text(other), text(&role["Arn"]));
+            }
+            if role["HasMoreAssumers"] == true {
+                outln!("and more: see `keyward key who-can`");
+            }
+        }
         Ok(())
     }
 }

@@ -13,11 +13,8 @@ use super::{Analysis, PAGE_MAX, findings};
 use crate::access::authorize::conditions::NO_CONTEXT;
 use crate::access::authorize::spellings::could;
 use crate::access::authorize::{AllowAll, Check, Requester, principals};
-use crate::analysis::web_identities::subjects_that_pass;
+use crate::analysis::indirect::{NOT_INCLUDED, Roles};
 use crate::resolve;
-
-/// The most subjects that `who-can` lists for a role.
-const WEB_IDENTITIES_MAX: usize = 200;
 
 /// Hides the name and tags of another account's principal, which conditions could otherwise probe.
 struct UnknownPrincipal<'a>(&'a dyn Context);
@@ -48,12 +45,13 @@ impl Analysis {
             self.key_for(operation)?.ok_or_else(|| KmsError::missing("keyId"))?;
         let policy = self.state.key_policy(key);
         let named = self.named(key, &[policy]);
-        let all = self.requesters(String::new());
+        let roles = Roles::new(self);
         let sessions = self.sessions(&named);
         // The marker is a number, because the ARNs of other accounts are not the caller's to see.
         let first = resolve::marker::<usize>('w', self.request.get("Marker"))?.unwrap_or(0);
         let (mut found, mut listed_subjects, mut marker) = (BTreeMap::new(), 0, None);
-        for (index, requester) in all.iter().copied().chain(sessions).enumerate().skip(first) {
+        for (index, requester) in roles.all.iter().copied().chain(sessions).enumerate().skip(first)
+        {
             if index > first && (found.len() + listed_subjects >= PAGE_MAX.1 || !self.has_time()) {
                 marker = Some(resolve::marker_of('w', &index.to_string()));
                 break;
@@ -65,38 +63,13 @@ impl Analysis {
             else {
                 continue;
             };
-            let role = requester
-                .identity
-                .entity
-                .filter(|role| role.trust.is_some() && self.sees(role.account));
-            let assumers = role.iter().flat_map(|role| {
-                self.until_late(&all)
-                    // A session has the limits of its source's link.
-                    .filter(|one| Check { requester: one, ..check }.link_denial().is_none())
-                    .map(|one| one.role_check("sts:AssumeRole", role))
-                    .filter_map(|step| Some((self.could(&step, false)?.0, step)))
-            });
-            let assumers: Vec<_> = assumers.collect();
-            let chained = assumers
-                .iter()
-                .filter(|(_, step)| self.sees(step.requester.account()))
-                .map(|(_, step)| (step, Some(&check)));
-            let mut subjects: Vec<_> = self
-                .until_late(role.map(|_| (&check, None)).into_iter().chain(chained))
-                .flat_map(|(first, next)| subjects_that_pass(first, next))
-                .take(WEB_IDENTITIES_MAX + 1)
-                .collect();
-            let has_more = subjects.len() > WEB_IDENTITIES_MAX;
-            subjects.truncate(WEB_IDENTITIES_MAX);
-            listed_subjects += subjects.len();
-            let entry = json!({
-                "Arn": shown,
-                "Conditional": explanation.conditional,
-                "Findings": findings(explanation),
-                "AssumableBy": BTreeSet::from_iter(assumers.iter().map(|(arn, _)| arn)),
-                "WebIdentities": subjects,
-                "HasMoreWebIdentities": has_more,
-            });
+            let mut entry = roles.ways_into(&check);
+            let count = |list: &str| entry[list].as_array().map_or(0, Vec::len);
+            // A name takes far less room than a row.
+            listed_subjects += count("WebIdentities") + count("AssumableBy") / 50;
+            entry["Arn"] = shown.as_str().into();
+            entry["Conditional"] = explanation.conditional.into();
+            entry["Findings"] = findings(explanation).into();
             found.insert(shown, entry);
         }
         Ok(json!({
@@ -104,6 +77,8 @@ impl Analysis {
             "KeyState": self.state.key_state(key).name(),
             "Action": action,
             "Principals": found.into_values().collect::<Json>(),
+            "CanChangePolicy": marker.is_none().then(|| roles.policy_changers(key, &arn, &named)),
+            "NotIncluded": NOT_INCLUDED,
             "Marker": marker,
         }))
     }

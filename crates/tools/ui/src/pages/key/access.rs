@@ -180,7 +180,10 @@ fn results(visit: &Visit, key: &Key, query: &Query<'_>, found: &Value) -> Markup
         } @else {
             (pager(visit, marker))
         }
-        @if count > 0 && table.has_can { (table.legend()) }
+        @if count > 0 && table.has_can {
+            (table.legend())
+            p.muted.small { (text(&found["NotIncluded"])) }
+        }
     };
     live("principals", &more.map_or(Follow::Nothing, Follow::MoreRows), content)
 }

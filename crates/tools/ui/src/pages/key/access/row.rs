@@ -21,6 +21,10 @@ pub(super) struct Row<'a> {
     arn: &'a str,
     can: &'a [Value],
     reasons: &'a [Value],
+    /// The principals and the tokens that can assume it.
+    assumers: Vec<&'a Value>,
+    can_change_policy: bool,
+    has_more_assumers: bool,
     /// `role` or `account`, if usage does not tell this principal's calls from those of others.
     calls_of: Option<&'a str>,
     /// Denials first, and then by the number of calls.
@@ -40,7 +44,19 @@ impl<'a> Row<'a> {
         let mut did: Vec<_> = items(&found["Did"]).iter().collect();
         did.sort_by_key(|it| Reverse((denied(it) > 0, it["Group"] == "use", allowed(it))));
         let (can, reasons) = (items(&found["Can"]), items(&found["Reasons"]));
-        Self { arn: text(&found["Arn"]), can, reasons, calls_of: found["CallsOf"].as_str(), did }
+        Self {
+            arn: text(&found["Arn"]),
+            can,
+            reasons,
+            assumers: items(&found["AssumableBy"])
+                .iter()
+                .chain(items(&found["TrustedTokens"]))
+                .collect(),
+            has_more_assumers: found["HasMoreAssumers"] == true,
+            can_change_policy: found["CanChangePolicy"] == true,
+            calls_of: found["CallsOf"].as_str(),
+            did,
+        }
     }
 
     /// Returns the actions of a group, those in use first.
@@ -128,6 +144,18 @@ impl Table<'_> {
                     @for (name, actions) in &groups {
                         span.label { (name) }
                         (self.actions(row, actions))
+                    }
+                    @if row.can_change_policy {
+                        span.label { "Also" }
+                        div { "Can change the key policy, and so get any access." }
+                    }
+                    @if !row.assumers.is_empty() {
+                        span.label { "Also" }
+                        details open[row.assumers.len() <= SHOWN] {
+                            summary { "Others can assume this role" }
+                            @for other in &row.assumers { div.mono { (verbatim(text(other))) } }
+                            @if row.has_more_assumers { div { "And more. The access review has all." } }
+                        }
                     }
                     @if let Some((first, rest)) = row.reasons.split_first() {
                         span.label { "Why" }
