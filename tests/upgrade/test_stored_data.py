@@ -156,8 +156,8 @@ def test_data_directories_keep_their_contents_before_and_after_finalizing(old, c
         for link in call.response["Links"] if call.arguments == ["region", "status"] else []:
             if "LinkVersion" in link:
                 link["LinkVersion"] = newest
-        # Version 6 adds managed policies of AWS, which nothing uses yet.
-        if call.arguments == ["policy", "list"] and VERSIONS[commit] < 6:
+        # Versions 6 and 15 add managed policies, which nothing uses yet.
+        if call.arguments == ["policy", "list"] and VERSIONS[commit] < 15:
             known = {policy["Arn"] for policy in call.response["Policies"]}
             added = [policy for policy in call.send(old)["Policies"] if policy["Arn"] not in known]
             assert added and all(":aws:policy/" in one["Arn"] and one["AttachmentCount"] == 0 for one in added)

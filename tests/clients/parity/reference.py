@@ -116,7 +116,10 @@ def message_types(public, algorithm, message):
     if algorithm == "ED25519_SHA_512":
         return {"RAW": message}
     digest = {"DIGEST": hashlib.new(hash_of(algorithm).name, message).digest()}
-    return digest if algorithm == "ED25519_PH_SHA_512" else {"RAW": message, **digest}
+    if algorithm == "ED25519_PH_SHA_512":
+        # All three sign the digest as their message.
+        return {**digest, "RAW": digest["DIGEST"], "PRE_HASH": ed25519_prehash(message).digest()}
+    return {"RAW": message, **digest}
 
 
 def signature_parameters(algorithm):

@@ -66,7 +66,7 @@ const fn one_of(name: &'static str, values: &'static [&'static str]) -> Paramete
     parameter
 }
 
-static PARAMETERS: [Parameter; 57] = [
+static PARAMETERS: [Parameter; 59] = [
     text("Account SourceAccount ResourceAccount", 12, 12, "[0-9]+"),
     only_in(
         "CreateUser AttachUserPolicy DetachUserPolicy ListAttachedUserPolicies \
@@ -111,7 +111,7 @@ static PARAMETERS: [Parameter; 57] = [
     unrecorded(text("CaCertificates", 1, 65_536, ANY)),
     unrecorded(text("KeySet", 1, 131_072, ANY)),
     text("GroupBy Since Until UsedSince UnusedSince", 1, 64, PRINTABLE),
-    text("Text", 1, 256, ONE_LINE),
+    text("Text Issuer Subject EventName ErrorCode", 1, 256, ONE_LINE),
     text("TagKey", 1, 128, ANY),
     text("TagValue", 0, 256, ANY),
     text("KeyState", 1, 64, PRINTABLE),
@@ -125,13 +125,15 @@ static PARAMETERS: [Parameter; 57] = [
     unrecorded(text("AccessKeyId", 1, 128, NAME)),
     // The first can contain a session token. The second would be in the record of every request.
     unrecorded(text("CanonicalRequest ResourcePolicy", 1, 20_480, ANY)),
+    text("NodeId", 1, 19, "[0-9]+"),
+    one_of("Outcome", &["success", "failure", "denied"]),
     number("Threshold", 2, 16),
     number("MaxItems", 1, 1000),
     number("MaxSessionDuration", 3600, 43_200),
     only_in("AssumeRole AssumeRoleWithWebIdentity", number("DurationSeconds", 900, 43_200)),
     number("DurationSeconds", 900, 129_600),
     number("ValidSeconds", 60, 7 * 86_400),
-    one_of("SetAsDefault OnlyAttached Unrestricted", &["true", "false"]),
+    one_of("SetAsDefault OnlyAttached Unrestricted NewestFirst Continue", &["true", "false"]),
     one_of("Status", &["Active", "Inactive", "Expired"]),
     one_of("Scope", &["All", "AWS", "Local"]),
     one_of("EntityFilter", &["User", "Role", "Group", "LocalManagedPolicy", "AWSManagedPolicy"]),

@@ -43,6 +43,9 @@ pub enum Handler {
     CheckPermissions,
     ListKeyAccess,
     PreviewKeyPolicy,
+    LookupEvents,
+    VerifyTrail,
+    ReviewAccess,
     SetApprovalRule,
     ListApprovals,
     ApproveRequest,
@@ -143,6 +146,9 @@ impl Action {
                 | H::CheckPermissions
                 | H::ListKeyAccess
                 | H::PreviewKeyPolicy
+                | H::LookupEvents
+                | H::VerifyTrail
+                | H::ReviewAccess
                 | H::ListApprovals
                 | H::ListBreakGlass
                 | H::ListServiceScopes
@@ -323,6 +329,10 @@ pub static ACTIONS: &[Action] = &[
     action("keyward:ListKeyAccess", H::ListKeyAccess, "KeyId", "Text Show Since Marker MaxItems"),
     action("keyward:PreviewKeyPolicy", H::PreviewKeyPolicy,
         "KeyId PolicyDocument", "Marker MaxItems"),
+    action("keyward:LookupEvents", H::LookupEvents, "",
+        "NodeId Since Until Principal Issuer Subject KeyId EventName ErrorCode Outcome NewestFirst Marker MaxItems"),
+    action("keyward:VerifyTrail", H::VerifyTrail, "", "NodeId Continue"),
+    action("keyward:ReviewAccess", H::ReviewAccess, "", "Principal Since Until Marker MaxItems"),
     action("keyward:SetApprovalRule", H::SetApprovalRule, "", "Operations Approvers ValidSeconds"),
     action("keyward:ListApprovals", H::ListApprovals, "", "Marker"),
     action("keyward:ApproveRequest", H::ApproveRequest, "ApprovalId", "HolderKeySha256 Reason"),

@@ -4,6 +4,7 @@
 //! A record stores each fact once, in the form that all versions can read. What follows from these
 //! facts is added here, when a record is read. So it costs calls nothing, and old records get it too.
 
+pub(crate) mod account;
 mod identity;
 mod parameters;
 #[cfg(test)]
@@ -248,11 +249,7 @@ fn with_owners(mut event: Json) -> Vec<Json> {
 
 /// The owner sees neither the caller's name and credentials, nor the names of its policies.
 fn for_owner(event: &Json, owner: Json) -> Json {
-    let only = |object: &Json, names: &[&str]| -> Json {
-        let present = names.iter().filter_map(|name| Some((name.to_string(), object.get(name)?)));
-        present.map(|(name, value)| (name, value.clone())).collect::<Map<_, _>>().into()
-    };
-    let (mut copy, data) = (event.clone(), &event["additionalEventData"]);
+    let mut copy = event.clone();
     copy["eventID"] = derived_id(event, &text(&owner));
     copy["recipientAccountId"] = owner;
     if event["userIdentity"]["type"] != "AWSService" {
@@ -260,8 +257,19 @@ fn for_owner(event: &Json, owner: Json) -> Json {
             only(&event["userIdentity"], &["principalId", "accountId", "invokedBy"]);
         copy["userIdentity"]["type"] = "AWSAccount".into();
     }
-    copy["additionalEventData"] = only(data, &["keyMaterialId", "grantId"]);
-    copy["additionalEventData"]["keyward"] =
-        only(&data["keyward"], &["nodeId", "sequence", "milliseconds", "outcomeUnknown"]);
+    copy["additionalEventData"] = shared_data(&event["additionalEventData"]);
     copy
+}
+
+/// Returns the part of `additionalEventData` that each side of a call may see.
+fn shared_data(data: &Json) -> Json {
+    let mut shared = only(data, &["keyMaterialId", "grantId"]);
+    shared["keyward"] =
+        only(&data["keyward"], &["nodeId", "sequence", "milliseconds", "outcomeUnknown"]);
+    shared
+}
+
+fn only(object: &Json, names: &[&str]) -> Json {
+    let present = names.iter().filter_map(|name| Some((name.to_string(), object.get(name)?)));
+    present.map(|(name, value)| (name, value.clone())).collect::<Map<_, _>>().into()
 }

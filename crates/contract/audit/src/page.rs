@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cloudtrail::account::event_for;
 use crate::error::ReadError;
 use crate::index::may_match;
 use crate::read::{Filter, Order, TrailEntry, TrailReader, segments};
@@ -54,8 +55,14 @@ pub(crate) fn read_page(
             let part = Filter { sequences: Some(left.clone()), limit: None, ..filter.clone() };
             for item in TrailReader::new(Arc::clone(&trail.files), dir, vec![(first, next)], part) {
                 match item {
-                    Ok(entry) => {
+                    Ok(mut entry) => {
                         skip(&mut left, entry.sequence..entry.sequence + 1);
+                        if let Some(account) = filter.account {
+                            let Some(event) = event_for(account, &entry.line, filter) else {
+                                continue;
+                            };
+                            entry.line = event;
+                        }
                         bytes += entry.line.len();
                         page.records.push(entry);
                     }

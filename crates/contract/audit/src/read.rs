@@ -94,6 +94,9 @@ pub struct Filter {
     /// The issuer and the subject. Earlier releases lack it, so nodes send it beside the filter.
     #[serde(skip)]
     pub token: TokenFilter,
+    /// Makes a page have the events that this account may read, instead of records. Nodes send it beside the filter too.
+    #[serde(skip)]
+    pub account: Option<keyward_model::AccountId>,
 }
 
 /// A record from the trail.

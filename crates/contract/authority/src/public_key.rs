@@ -62,7 +62,7 @@ impl Entropy for SameSerial {
     }
 }
 
-impl Authority {
+impl<K: rcgen::SigningKey> Authority<K> {
     /// Issues a certificate for a public key (SubjectPublicKeyInfo, DER). Only a node has `hosts`.
     pub fn issue_for_key(
         &self,

@@ -33,6 +33,7 @@ pub const LATER_POLICIES: &[&str] = &[
     "job-function/DatabaseAdministrator",
     "job-function/DataScientist",
     "job-function/NetworkAdministrator",
+    "KeywardAuditor",
 ];
 
 /// What precedes the node id in the ARN of the operator that a restore creates.

@@ -35,7 +35,7 @@ pub(crate) struct Permission<'a> {
 /// The result of all policies of one type.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Outcome<'a> {
-    has_policy: bool,
+    pub(crate) has_policy: bool,
     /// The first Allow among those with the most specific principal.
     pub(crate) allow: Option<Permission<'a>>,
     pub(crate) deny_count: usize,
@@ -53,15 +53,19 @@ pub(crate) struct Evaluation<'a, 'r> {
 }
 
 impl<'a, 'r> Evaluation<'a, 'r> {
-    pub(crate) fn run(request: &'r Request<'a, 'r>, mode: Mode, budget: &Budget) -> Self {
-        let matcher = Matcher::of(request, mode, budget);
-        let mut evaluation = Self {
+    pub(crate) fn new(request: &'r Request<'a, 'r>) -> Self {
+        Self {
             request,
             action: Action::new(request.action),
             outcomes: Default::default(),
             grant: None,
             exhausted_in: None,
-        };
+        }
+    }
+
+    pub(crate) fn run(request: &'r Request<'a, 'r>, mode: Mode, budget: &Budget) -> Self {
+        let matcher = Matcher::of(request, mode, budget);
+        let mut evaluation = Self::new(request);
         visit_policies(request, |policy_type, policy| {
             evaluation.add_policy(policy_type, policy, &matcher)
         });
@@ -131,6 +135,11 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         if !statement.actions.matches(self.action, matcher) {
             return Match::No;
         }
+        self.matches_any_action(statement, matcher)
+    }
+
+    /// Tests the resource and the conditions of a statement.
+    pub(crate) fn matches_any_action(&self, statement: &Statement, matcher: &Matcher<'_>) -> Match {
         match self.matches_resource(statement, matcher) {
             Match::No => Match::No,
             result => result.min(Match::all(&statement.conditions, |condition| {

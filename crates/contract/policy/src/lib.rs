@@ -33,6 +33,7 @@ mod further_claims;
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
 mod grant;
+mod likeness;
 mod lint;
 mod matcher;
 mod parse;
@@ -56,6 +57,7 @@ pub use evaluate::evaluate;
 pub use explain::{Explanation, Finding, Side, could, explain};
 pub use further_claims::{FurtherClaims, ROLE_AUTHORIZED_BY_IDP};
 pub use grant::{GrantConstraint, GrantOperations, GrantSet, GrantTerms, GrantUse};
+pub use likeness::Shapes;
 pub use lint::Warning;
 pub use policy::{Policy, PolicyKind};
 pub use principal::{Level, NamedPrincipal, Principal, PrincipalName, is_aws_service};

@@ -9,6 +9,7 @@ mod gap;
 mod hour;
 pub mod prices;
 mod report;
+pub mod review;
 mod series;
 
 pub use gap::{Gap, GapKind, time_text};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
+use keyward_terminal::csv_field;
 use serde::Serialize;
 
 use super::definition::{Drill, SpannedString};
@@ -221,17 +222,6 @@ impl DrillHistory {
             );
         }
         text
-    }
-}
-
-/// Quotes a field of CSV if necessary (RFC 4180). A spreadsheet must not take it for a formula.
-fn csv_field(text: &str) -> Cow<'_, str> {
-    if text.trim_start().starts_with(['=', '+', '-', '@']) {
-        return Cow::Owned(csv_field(&format!("'{text}")).into_owned());
-    }
-    match text.contains([',', '"', '\n', '\r']) {
-        true => Cow::Owned(format!("\"{}\"", text.replace('"', "\"\""))),
-        false => Cow::Borrowed(text),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Actions that explain: who can do what, why a call was denied, and what was used.
 
+mod account_trail;
 mod as_caller;
 pub(crate) mod explain;
 mod identity_search;
@@ -10,6 +11,7 @@ mod lint;
 mod own_permissions;
 pub(crate) mod policies;
 mod policy_preview;
+mod review;
 pub(crate) mod usage;
 mod web_identities;
 

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use keyward_audit::{Filter, RecordPage, TokenFilter, Verification};
 use keyward_hsm::{ResealRequest, RootId};
-use keyward_model::{DomainKeyId, KeyId, KeyMaterialId, KmsError, NodeId, PeerAction, Region};
+use keyward_model::{
+    AccountId, DomainKeyId, KeyId, KeyMaterialId, KmsError, NodeId, PeerAction, Region,
+};
 use keyward_state::{ChangeToken, Cursor, DiskCounter, Timers};
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +46,7 @@ pub(crate) enum AppRequest {
         request_id: String,
         timeout: Duration,
         #[serde(with = "keyward_state::codec::Requires::<5>")]
-        account: Option<keyward_model::AccountId>,
+        account: Option<AccountId>,
     },
     /// Asks what has failed on the receiver.
     Faults(#[serde(with = "keyward_state::codec::Requires::<7>")] ()),
@@ -209,6 +211,17 @@ pub(crate) enum TrailRequest {
     Verify(Box<Verification>),
     QueryByToken(#[serde(with = "keyward_state::codec::Requires::<8>")] Box<(Filter, TokenFilter)>),
     Prune(#[serde(with = "keyward_state::codec::Requires::<12>")] Pruning),
+    /// A query of an auditor, which gets the events of its account.
+    Events(
+        #[serde(with = "keyward_state::codec::Requires::<15>")]
+        Box<(AccountId, Filter, TokenFilter)>,
+    ),
+    /// A step of a verification whose progress the node keeps.
+    VerifyFor {
+        #[serde(with = "keyward_state::codec::Requires::<15>")]
+        account: AccountId,
+        continues: bool,
+    },
 }
 
 /// Which audit records may be removed.

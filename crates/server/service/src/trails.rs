@@ -20,6 +20,10 @@ use events::RecordedChanges;
 pub struct Trails<E: Env> {
     host: Arc<Host<E>>,
     searches: Arc<Searches<E>>,
+    /// The unfinished verification of each account. It names files and hashes, so auditors do not get it.
+    verifications: parking_lot::Mutex<
+        std::collections::BTreeMap<keyward_model::AccountId, keyward_audit::Verification>,
+    >,
     /// `None` until the node has compared its files with the committed heads.
     chain: Mutex<Option<ChainProgress>>,
     recorded_changes: Mutex<RecordedChanges>,
@@ -31,6 +35,7 @@ impl<E: Env> Trails<E> {
         Arc::new(Self {
             host: Arc::clone(host),
             searches: Arc::clone(searches),
+            verifications: Default::default(),
             chain: Mutex::default(),
             authors: Mutex::default(),
             recorded_changes: Mutex::new(RecordedChanges::at_start(&host.node)),

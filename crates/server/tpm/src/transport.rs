@@ -265,7 +265,8 @@ mod tests {
             drop(link().flush_leftovers());
             // No script knows the session's key.
             assert!(crate::commands::unseal(&mut link(), b"", &sealed).is_err());
-            let error = crate::commands::seal(&mut link(), b"", b"secret", &[0]).unwrap_err();
+            let error =
+                crate::commands::seal(&mut link(), b"", b"secret", &[0], false).unwrap_err();
             assert!(!error.to_string().is_empty());
             matches!(error, TpmError::Altered)
         });

@@ -41,3 +41,13 @@ pub async fn with_spinner<T: Send>(what: &'static str, task: impl Future<Output 
     spinner.finish_and_clear();
     result
 }
+
+/// Returns a callback that shows the latest step of a task that takes long.
+pub fn status_line() -> impl FnMut(String) + Send {
+    let (began, mut line) = (RealEnv.boot_now(), None);
+    move |step| {
+        if RealEnv.boot_now() - began > PROGRESS_DELAY {
+            line.get_or_insert_with(ProgressBar::new_spinner).set_message(step);
+        }
+    }
+}

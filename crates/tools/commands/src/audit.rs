@@ -2,10 +2,12 @@
 
 mod cloudtrail;
 pub mod coverage;
+mod events;
 mod export;
 mod prune;
 mod query;
 pub mod remote;
+pub mod review;
 mod signing;
 mod verify;
 mod verify_export;
@@ -27,7 +29,7 @@ use keyward_terminal::{ConnectArgs, Exit, Failure};
 use serde_json::Value;
 
 use crate::LocalNode;
-use crate::access::parse_issuer;
+use crate::access::{Request, parse_issuer};
 use crate::keys::by_alias::{is_alias, resolve};
 use crate::usage::parse_time;
 
@@ -57,6 +59,19 @@ pub enum AuditCommand {
   keyward audit query --subject system:serviceaccount:shop:orders
   keyward audit query --directory /var/lib/keyward/audit --event ScheduleKeyDeletion")]
     Query(query::QueryArgs),
+    /// Search and export the events of your account
+    #[command(after_help = "Examples:
+  keyward audit events --key-id alias/orders --newest --limit 20
+  keyward audit events --since 2026-11-01 --until 2026-12-01 --output json > november.jsonl
+
+Needs the managed policy KeywardAuditor.")]
+    Events(events::EventsArgs),
+    /// Show for each key of your account who can use and manage it, and who did
+    #[command(after_help = "Example:
+  keyward audit review --since 2026-10-01 --save review.html --save review.csv
+
+The default period is the last 90 days. Needs the managed policy KeywardAuditor.")]
+    Review(review::ReviewArgs),
     /// Check that no record was changed or removed
     #[command(after_help = "Examples:
   keyward audit verify
@@ -90,6 +105,12 @@ pub struct TimeRange {
 }
 
 impl TimeRange {
+    fn add_to(&self, request: Request) -> Result<Request, Failure> {
+        let Filter { since, until, .. } = self.restrict(Filter::default())?;
+        let text = |time: Timestamp| format_time(time.0 / 1000);
+        Ok(request.optional("Since", since.map(text)).optional("Until", until.map(text)))
+    }
+
     fn restrict(&self, filter: Filter) -> Result<Filter, Failure> {
         if self.since.zip(self.until).is_some_and(|(since, until)| since >= until) {
             return Err(Failure::usage("--since must be earlier than --until"));
@@ -260,6 +281,9 @@ fn print_row(line: &str) {
     };
     let identity = &record["userIdentity"];
     let caller = identity["arn"].as_str().or(identity["invokedBy"].as_str());
+    // The owner of a key sees only the account of a caller from outside.
+    let caller =
+        caller.or(identity["accountId"].as_str().filter(|_| identity["type"] == "AWSAccount"));
     // The quotes keep a subject from posing as further columns.
     let token = RecordedToken::of(identity)
         .map(|RecordedToken { issuer, subject, .. }| format!("{subject:?} of https://{issuer}"));
@@ -286,6 +310,8 @@ pub async fn audit(
 ) -> Result<(), Failure> {
     match command {
         AuditCommand::Query(args) => query::query(connect, node, args).await,
+        AuditCommand::Events(args) => events::events(connect, args).await,
+        AuditCommand::Review(args) => review::review(connect, args).await,
         AuditCommand::Verify(args) => verify::verify(connect, args).await,
         AuditCommand::Heads(args) => verify::save_heads(connect, args).await,
         AuditCommand::Prune(args) => prune::prune(connect, args).await,

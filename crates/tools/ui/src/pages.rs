@@ -9,4 +9,5 @@ pub(crate) mod key;
 pub(crate) mod keys;
 pub(crate) mod overview;
 pub(crate) mod quotas;
+pub(crate) mod review;
 pub(crate) mod simulator;

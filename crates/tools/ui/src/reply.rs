@@ -13,6 +13,7 @@ pub(crate) type Outcome = Result<Reply, Problem>;
 pub(crate) enum Reply {
     Page(Box<Page>),
     Redirect { to: Link, done: Option<Markup> },
+    File { disposition: &'static str, content: String },
 }
 
 impl Reply {
@@ -56,5 +57,13 @@ pub(crate) fn redirect(to: &str) -> Response<Bytes> {
     response
         .headers_mut()
         .insert(header::LOCATION, location.unwrap_or(HeaderValue::from_static("/")));
+    response
+}
+
+pub(crate) fn file(disposition: &'static str, content: String) -> Response<Bytes> {
+    let mut response = with_type("application/octet-stream", content.into());
+    response
+        .headers_mut()
+        .insert(header::CONTENT_DISPOSITION, HeaderValue::from_static(disposition));
     response
 }

@@ -5,7 +5,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::html::Link;
 use crate::pages::{approvals, audit, cost, explanation, identities, key, keys};
-use crate::pages::{overview, quotas, simulator};
+use crate::pages::{overview, quotas, review, simulator};
 use crate::problem::Problem;
 use crate::reply::Outcome;
 use crate::visit::Visit;
@@ -45,6 +45,8 @@ pub(crate) async fn respond(visit: &Visit) -> Outcome {
         (GET, ["approvals"]) => Box::pin(approvals::list(visit)),
         (GET, ["approvals", id]) => Box::pin(approvals::show(visit, id)),
         (POST, ["approvals", id]) => Box::pin(approvals::decide(visit, id)),
+        (GET, ["review"]) => Box::pin(review::show(visit)),
+        (POST, ["review"]) => Box::pin(review::download(visit)),
         (GET, ["quotas"]) => Box::pin(quotas::show(visit)),
         (GET, ["cost"]) => Box::pin(cost::show(visit)),
         _ => {

@@ -228,6 +228,9 @@ impl Connection {
             detached(async move { Ok((routes::respond(&visit).await, visit)) }).await?;
         let page = match outcome {
             Ok(Reply::Page(page)) => *page,
+            Ok(Reply::File { disposition, content }) => {
+                return Ok(reply::file(disposition, content));
+            }
             Ok(Reply::Redirect { to, done }) => {
                 visit.session.remember(done);
                 return Ok(reply::redirect(&to.to_string()));

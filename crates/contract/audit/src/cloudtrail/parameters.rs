@@ -22,7 +22,12 @@ pub(super) fn convert(event: &mut Json) {
     } else {
         // An operator names the account in which it acts.
         let account = take(&mut event["requestParameters"], "account");
-        if let Some(account) = account.as_ref().filter(|_| event["errorCode"].is_null()) {
+        // These ignore it, so any caller could move their events into another account.
+        let is_ignored = event["eventSource"] == super::STS
+            || matches!(event["eventName"].as_str(), Some("ApproveRequest" | "DenyRequest"));
+        if let Some(account) =
+            account.as_ref().filter(|_| !is_ignored && event["errorCode"].is_null())
+        {
             event["recipientAccountId"] = account.clone();
         }
         set_aside(event, "account", account);

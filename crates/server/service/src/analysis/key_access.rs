@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use keyward_api::{KeyName, Operation, Plane};
 use keyward_env::Env;
-use keyward_model::{KeyId, KeyUsage, KmsError, key_arn};
+use keyward_model::{KeyId, KeyUsage, KmsError, Region, key_arn};
 use keyward_policy::{GrantUse, Reach, Request};
 use keyward_state::Key;
 use serde_json::{Value as Json, json};
@@ -24,6 +24,8 @@ use crate::resolve::{self, KeyResolver};
 
 /// The most reasons in a row.
 const REASONS_MAX: usize = 8;
+/// The most principals, and the most tokens, that a row names as able to assume its role.
+const ASSUMERS_MAX: usize = 20;
 
 /// An operation, and one of the actions that it needs.
 pub(super) type KeyAction = (Operation, &'static str);
@@ -46,13 +48,17 @@ impl Target {
             .filter(|_| ctx.requester.identity.is_operator());
         let key = KeyResolver { state, region, account: account.unwrap_or(ctx.account) }
             .own_key(&KeyName { text, member: "keyId", alias: true })?;
+        Ok(Self::new(region, key))
+    }
+
+    pub(super) fn new(region: &Region, key: &Arc<Key>) -> Self {
         let mut actions: Vec<_> = kms_actions().filter(|(one, _)| applies(*one, key)).collect();
         actions.sort_by_key(|(operation, _)| match operation.plane() {
             Plane::Use => 0,
             Plane::Manage => 1,
             Plane::Read => 2,
         });
-        Ok(Self { key: Arc::clone(key), arn: key_arn(region, key.account, key.id), actions })
+        Self { key: Arc::clone(key), arn: key_arn(region, key.account, key.id), actions }
     }
 
     pub(super) fn check<'a>(&'a self, one: &'a Requester<'a>, action: KeyAction) -> Check<'a> {
@@ -91,7 +97,7 @@ impl<E: Env> Analyses<E> {
     pub(crate) async fn list_key_access(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
         let target = Target::of(ctx)?;
         let sees_access = self.permits(ctx, "keyward:WhoCan").await?;
-        let calls = self.calls_on(ctx, target.key.id).await?;
+        let calls = self.calls_on(ctx, &[target.key.id]).await?;
         let show = ctx.request.get("Show").unwrap_or("all");
         let missing = match show {
             "unused" if !sees_access => Some("keyward:WhoCan"),
@@ -198,10 +204,13 @@ impl Analysis {
         // The link of an assumer limits keys, and no single action on them.
         let check = can.first().map(|(action, _, one)| target.check(one, *action));
         let steps = check.map(|check| roles.steps_to(&check)).unwrap_or_default();
+        let tokens = check.map(|check| roles.trusted_tokens(&check, &steps)).unwrap_or_default();
+        let principals = roles.names(&steps);
         json!({
             "Arn": subject.arn,
-            "AssumableBy": roles.names(&steps),
-            "TrustedTokens": check.map(|check| roles.trusted_tokens(&check, &steps)).unwrap_or_default(),
+            "HasMoreAssumers": principals.len().max(tokens.len()) > ASSUMERS_MAX,
+            "AssumableBy": principals.into_iter().take(ASSUMERS_MAX).collect::<Json>(),
+            "TrustedTokens": tokens.into_iter().take(ASSUMERS_MAX).collect::<Json>(),
             "CanChangePolicy": can.iter().any(|((operation, _), ..)| *operation == Operation::PutKeyPolicy),
             "Can": actions.collect::<Json>(),
             "Reasons": self.reasons(target, can),

@@ -47,7 +47,7 @@ impl<E: Env> Analyses<E> {
         document.check_new(false, ctx.state.version())?;
         let policy = principals::bind(ctx.state, document, &[ctx.requester.identity.home])?;
         let locks_out_caller = locks_out(&ctx.requester, &target, &policy);
-        let calls = self.calls_on(ctx, target.key.id).await?;
+        let calls = self.calls_on(ctx, &[target.key.id]).await?;
         let preview = move |analysis: &Analysis| analysis.preview(&target, &policy, calls.as_ref());
         let mut response = self.analyze_for(ctx, SEARCH_TIME, preview).await?;
         response["LocksOutCaller"] = locks_out_caller.into();

@@ -98,24 +98,25 @@ impl<E: Env> Analyses<E> {
 }
 
 impl ActionContext<'_> {
+    pub(super) fn time(&self, parameter: &str) -> Result<Option<Timestamp>, KmsError> {
+        let parse = |text| match OffsetDateTime::parse(text, &Rfc3339) {
+            Ok(time) => Ok(Timestamp(time.unix_timestamp() * 1000)),
+            Err(_) => Err(KmsError::validation(format!(
+                "'{text}' is not a time: use RFC 3339, as in 2026-11-25T12:00:00Z"
+            ))),
+        };
+        self.request.get(parameter).map(parse).transpose()
+    }
+
     /// Returns the retained hours that overlap the requested period, and its part before them.
     /// `default` ends with the current hour.
     pub(super) fn period(
         &self,
         default: &Range<Hour>,
     ) -> Result<(Range<Hour>, Option<Gap>), KmsError> {
-        let time = |name| {
-            let parse = |text| match OffsetDateTime::parse(text, &Rfc3339) {
-                Ok(time) => Ok(Timestamp(time.unix_timestamp() * 1000)),
-                Err(_) => Err(KmsError::validation(format!(
-                    "'{text}' is not a time: use RFC 3339, as in 2026-11-25T12:00:00Z"
-                ))),
-            };
-            self.request.get(name).map(parse).transpose()
-        };
         let retained = Hour(default.end.0.saturating_sub(1)).oldest_retained()..default.end;
-        let start = time("Since")?.map_or(default.start, Hour::of);
-        let end = time("Until")?.map_or(retained.end, Hour::at_or_after);
+        let start = self.time("Since")?.map_or(default.start, Hour::of);
+        let end = self.time("Until")?.map_or(retained.end, Hour::at_or_after);
         let hours = start.max(retained.start)..end.min(retained.end);
         if hours.is_empty() {
             return Err(KmsError::validation(format!(
@@ -143,7 +144,7 @@ impl ActionContext<'_> {
     }
 
     /// Resolves a key, which may be deleted. A mistyped id must not look like an unused key.
-    fn reported_key(&self, text: &str) -> Result<KeyId, KmsError> {
+    pub(super) fn reported_key(&self, text: &str) -> Result<KeyId, KmsError> {
         let (state, region) = (&**self.state, self.requester.region);
         if let Ok(id) = text.rsplit_once(":key/").map_or(text, |(_, id)| id).parse()
             && let Some(owner) = state

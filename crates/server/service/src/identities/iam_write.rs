@@ -39,7 +39,10 @@ impl ActionContext<'_> {
             .into_iter()
             .filter_map(|parameter| self.request.get(parameter))
             .filter(|arn| is_later_built_in(arn, version))
-            .try_for_each(|arn| version.require(RegionVersion::SAFE_RETRIES, arn))
+            .try_for_each(|arn| match is_later_built_in(arn, RegionVersion::SAFE_RETRIES) {
+                true => version.require(RegionVersion::AUDITORS, arn),
+                false => version.require(RegionVersion::SAFE_RETRIES, arn),
+            })
     }
 
     /// Rejects an entity that this Region cannot change.

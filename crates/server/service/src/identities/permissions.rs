@@ -39,6 +39,7 @@ const fn permissions_of(handler: Handler) -> Rule {
         }
         Handler::SearchIdentities => Rule::AnyOf(&["iam:ListUsers", "iam:ListRoles"]),
         Handler::ListKeyAccess => Rule::AnyOf(&["keyward:WhoCan", "keyward:GetUsage"]),
+        Handler::VerifyTrail => Rule::AnyOf(&["keyward:LookupEvents", "keyward:ReviewAccess"]),
         // A policy of the caller's choice can probe principals, as a simulation can.
         Handler::PreviewKeyPolicy => Rule::AllOf(&["keyward:WhoCan", "keyward:SimulateRequest"]),
         _ => Rule::Policies,

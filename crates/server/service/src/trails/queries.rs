@@ -1,4 +1,4 @@
-//! Operators' queries and verifications of the trail of any member.
+//! Queries and verifications of the trail of any member.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use super::commits::chain_head;
 use crate::access::call::OperatorCall;
 use crate::errors::{internal_error, invalid_state};
 use crate::messages::{AppRequest, AppResponse, TrailRequest, TrailResponse};
+use crate::searches::Searcher;
 
 /// After this time, a request reads no further segment.
 const READ_TIME: Duration = Duration::from_millis(400);
@@ -115,7 +116,7 @@ impl<E: Env> Trails<E> {
         }
     }
 
-    pub(super) async fn read_trail(
+    pub(crate) async fn read_trail(
         &self,
         node: NodeId,
         request: TrailRequest,
@@ -149,26 +150,58 @@ impl<E: Env> Trails<E> {
         let filter = match request {
             TrailRequest::Query(filter) => *filter,
             TrailRequest::QueryByToken(both) => Filter { token: both.1, ..both.0 },
-            TrailRequest::Verify(mut check) => {
-                let verified = self.read_files(timeout, |trail, goes_on| {
-                    trail.verify(&mut check, goes_on).map(|()| check)
-                });
-                return verified.await.map(TrailResponse::Verified);
+            TrailRequest::Events(all) => Filter { account: Some(all.0), token: all.2, ..all.1 },
+            TrailRequest::VerifyFor { account, continues } => {
+                let begun = self.verifications.lock().remove(&account).filter(|_| continues);
+                let begin = || {
+                    Verification::new(&committed_heads(
+                        &self.host.node.state(),
+                        self.host.node.id(),
+                    ))
+                };
+                let check = self
+                    .verify_further(
+                        Searcher::Account(account),
+                        begun.unwrap_or_else(begin),
+                        timeout,
+                    )
+                    .await?;
+                self.verifications.lock().extend((!check.done).then(|| (account, check.clone())));
+                return Ok(TrailResponse::Verified(Box::new(check)));
+            }
+            TrailRequest::Verify(check) => {
+                let check = self.verify_further(Searcher::Operator, *check, timeout).await?;
+                return Ok(TrailResponse::Verified(Box::new(check)));
             }
             TrailRequest::Prune(pruning) => {
                 let deadline = self.host.boot_now() + keyward_model::limits::working_time(timeout);
                 return self.prune_own_trail(pruning, deadline).await.map(TrailResponse::Pruned);
             }
         };
-        let mut page =
-            self.read_files(timeout, move |trail, goes_on| trail.query(&filter, goes_on)).await?;
+        let searcher = filter.account.map_or(Searcher::Operator, Searcher::Account);
+        let mut page = self
+            .read_files(searcher, timeout, move |trail, goes_on| trail.query(&filter, goes_on))
+            .await?;
         let alarm = "the trail does not match its committed heads";
         page.damage.extend(self.is_chain_broken().then(|| alarm.to_owned()));
         Ok(TrailResponse::Page(page))
     }
 
+    async fn verify_further(
+        &self,
+        searcher: Searcher,
+        mut check: Verification,
+        timeout: Duration,
+    ) -> Result<Verification, KmsError> {
+        self.read_files(searcher, timeout, |trail, goes_on| {
+            trail.verify(&mut check, goes_on).map(|()| check)
+        })
+        .await
+    }
+
     async fn read_files<T: Send + 'static>(
         &self,
+        searcher: Searcher,
         timeout: Duration,
         read: impl FnOnce(&Trail, &dyn Fn() -> bool) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, KmsError> {
@@ -177,7 +210,7 @@ impl<E: Env> Trails<E> {
             trail.ok_or_else(|| invalid_state("this node has no audit trail".to_owned()))?;
         let (env, began) = (self.host.env().clone(), self.host.boot_now());
         self.searches
-            .search(crate::searches::Searcher::Operator, began + timeout, move || {
+            .search(searcher, began + timeout, move || {
                 let result = read(&trail, &|| env.boot_now() < began + READ_TIME);
                 result.map_err(|error| invalid_state(format!("{error}: check the node's disk")))
             })

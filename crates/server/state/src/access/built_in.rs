@@ -26,10 +26,11 @@ const OLDEST_COUNT: usize = 8;
 pub fn built_in_policies(version: RegionVersion) -> &'static [Arc<Entity>] {
     static BEFORE_KEY_STORES: LazyLock<Vec<Arc<Entity>>> =
         LazyLock::new(|| all(RegionVersion::WEB_IDENTITY));
-    static POLICIES: LazyLock<Vec<Arc<Entity>>> = LazyLock::new(|| all(RegionVersion::KEY_STORES));
+    static POLICIES: LazyLock<Vec<Arc<Entity>>> = LazyLock::new(|| all(RegionVersion::AUDITORS));
     match version {
         _ if version < RegionVersion::SAFE_RETRIES => &BEFORE_KEY_STORES[..OLDEST_COUNT],
         _ if version < RegionVersion::KEY_STORES => &BEFORE_KEY_STORES,
+        _ if version < RegionVersion::AUDITORS => &POLICIES[..POLICIES.len() - 1],
         _ => &POLICIES,
     }
 }
@@ -58,7 +59,14 @@ fn all(version: RegionVersion) -> Vec<Arc<Entity>> {
         policy("AdministratorAccess", "Allow", &["*"]),
     ];
     let later = aws_policies::all().map(|(name, statements)| with_statements(name, &statements));
-    oldest.into_iter().chain(later).collect()
+    let of_auditors = (version >= RegionVersion::AUDITORS).then(|| {
+        policy(
+            "KeywardAuditor",
+            "Allow",
+            &[&auditor[..], &["keyward:LookupEvents", "keyward:ReviewAccess"]].concat(),
+        )
+    });
+    oldest.into_iter().chain(later).chain(of_auditors).collect()
 }
 
 /// Returns whether the ARN is that of a built-in policy which Regions of this version lack.
@@ -129,5 +137,6 @@ mod tests {
         assert_eq!(before, of(RegionVersion::OLDEST));
         assert!(before.iter().all(|action| !action.contains("CustomKeyStore")));
         assert_eq!(of(RegionVersion::KEY_STORES).len(), before.len() + 6);
+        assert_eq!(of(RegionVersion::KEY_STORES), of(RegionVersion::AUDITORS));
     }
 }

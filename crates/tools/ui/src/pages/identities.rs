@@ -2,6 +2,7 @@
 
 pub(crate) mod iam;
 mod identity;
+mod reach;
 
 use keyward_commands::Request;
 use maud::{Markup, html};

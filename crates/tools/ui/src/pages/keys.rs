@@ -117,7 +117,8 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
         _ => page,
     };
     let body = html! { (form(visit)) (or_why(found)) };
-    Ok(page.actions(create).body(body).command(search.command()).into())
+    let actions = html! { a.button href="/review" { "Access review" } (create) };
+    Ok(page.actions(actions).body(body).command(search.command()).into())
 }
 
 fn form(visit: &Visit) -> Markup {

@@ -1,6 +1,7 @@
-//! The calls on one key, by principal and operation.
+//! The calls on keys, by principal and operation.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use keyward_api::{Operation, Plane};
@@ -70,6 +71,22 @@ impl Calls {
         self.0.values().any(|total| total.counts.denied > 0)
     }
 
+    /// Returns the operations with a call that was not denied.
+    pub(in crate::analysis) fn operations(&self) -> impl Iterator<Item = Operation> {
+        self.0.iter().filter_map(|(operation, total)| total.last.and(Some(*operation)))
+    }
+
+    /// Returns the numbers of all calls and of the denied ones, and the hour of the last.
+    pub(in crate::analysis) fn sum(&self) -> (u64, u64, Option<Hour>) {
+        let mut counts = Counts::default();
+        self.0.values().for_each(|total| counts += total.counts);
+        (
+            all_of(counts),
+            counts.denied,
+            self.0.values().filter_map(|it| it.last.max(it.last_denied)).max(),
+        )
+    }
+
     pub(super) fn to_json(&self) -> Json {
         let show = |(operation, Total { counts, last, last_denied }): (&Operation, &Total)| {
             json!({
@@ -90,12 +107,11 @@ fn all_of(Counts { succeeded, denied, throttled, failed }: Counts) -> u64 {
     [succeeded, denied, throttled, failed].into_iter().fold(0, u64::saturating_add)
 }
 
-/// The calls on a key in a period.
+/// The calls on some keys in a period.
 pub(in crate::analysis) struct KeyCalls {
-    key: KeyId,
-    since: Hour,
-    pub(super) by_principal: BTreeMap<PrincipalArn, Calls>,
-    /// Calls that may have been on this key.
+    pub(in crate::analysis) hours: Range<Hour>,
+    pub(in crate::analysis) by_key: BTreeMap<KeyId, BTreeMap<PrincipalArn, Calls>>,
+    /// Calls that may have been on these keys.
     without_details: u64,
     not_covered: Vec<String>,
 }
@@ -106,28 +122,28 @@ impl KeyCalls {
             self.without_details = self.without_details.saturating_add(all_of(counts));
             return;
         };
-        if series.key.is_some_and(|(key, _)| key == self.key) {
+        if let Some(callers) = series.key.and_then(|(key, _)| self.by_key.get_mut(&key)) {
             let last = (all_of(counts) > counts.denied).then_some(hour);
             let total = Total { counts, last, last_denied: (counts.denied > 0).then_some(hour) };
-            self.by_principal.entry(principal).or_default().add(series.operation, total);
+            callers.entry(principal).or_default().add(series.operation, total);
         }
     }
 
     /// Adds the members that say what a response knows about calls.
     pub(in crate::analysis) fn describe(calls: Option<&Self>, response: &mut Json) {
         response["UsageHidden"] = calls.is_none().into();
-        response["Since"] = calls.map(|calls| calls.since.to_string()).into();
+        response["Since"] = calls.map(|calls| calls.hours.start.to_string()).into();
         response["NotCovered"] = calls.map_or(&[][..], |calls| &calls.not_covered).into();
     }
 }
 
 impl<E: Env> Analyses<E> {
-    /// Returns the calls on a key of an account that the caller sees. `None` if the caller may not
+    /// Returns the calls on some keys of an account that the caller sees. `None` if the caller may not
     /// read usage.
     pub(in crate::analysis) async fn calls_on(
         &self,
         ctx: &ActionContext<'_>,
-        key: KeyId,
+        keys: &[KeyId],
     ) -> Result<Option<KeyCalls>, KmsError> {
         let end = self.usage.usage_query(Grouping::Principal)?.hours.end;
         let (hours, removed) = ctx.period(&(Hour(end.0.saturating_sub(DEFAULT_HOURS + 1))..end))?;
@@ -136,9 +152,8 @@ impl<E: Env> Analyses<E> {
         }
         let missing = self.flush_all_nodes(ctx, FLUSH_TIMEOUT).await?;
         let none = KeyCalls {
-            key,
-            since: hours.start,
-            by_principal: BTreeMap::new(),
+            hours: hours.clone(),
+            by_key: keys.iter().map(|key| (*key, BTreeMap::new())).collect(),
             without_details: 0,
             not_covered: Vec::new(),
         };

@@ -44,6 +44,7 @@ impl Analysis {
         named: Option<&BTreeSet<&'a str>>,
         calls: Option<&KeyCalls>,
     ) -> Vec<Subject<'a>> {
+        let calls = calls.and_then(|of_one_key| of_one_key.by_key.values().next());
         let is_named = |arn: &str| named.is_some_and(|named| named.contains(arn));
         let mut subjects = BTreeMap::<&str, Subject<'a>>::new();
         let mut accounts = BTreeMap::<AccountId, Subject<'a>>::new();
@@ -64,7 +65,7 @@ impl Analysis {
                 known.push(one);
             }
         }
-        for (arn, calls) in calls.into_iter().flat_map(|calls| &calls.by_principal) {
+        for (arn, calls) in calls.into_iter().flatten() {
             let subject = subjects.entry(arn.as_str()).or_default();
             (subject.calls, subject.is_secret) = (calls.clone(), false);
             // A caller of another account gets its account's access, whether it still exists or not.
@@ -79,8 +80,7 @@ impl Analysis {
         for (_, session) in subjects.iter_mut().filter(|(arn, _)| arn.starts_with("arn:aws:sts:")) {
             session.calls_of = Some("role");
             let role = session.requesters.first().map(|one| &one.identity.principal.arn);
-            if let Some(calls) = calls.zip(role).and_then(|(all, role)| all.by_principal.get(role))
-            {
+            if let Some(calls) = calls.zip(role).and_then(|(all, role)| all.get(role)) {
                 session.calls = calls.clone();
             }
         }

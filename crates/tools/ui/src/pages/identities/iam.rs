@@ -9,7 +9,10 @@ use crate::html::{Shell, account_of, items, short_name, text};
 use crate::problem::Problem;
 use crate::visit::Visit;
 
-const ACTIONS: [&str; 12] = [
+const ACTIONS: [&str; 15] = [
+    "keyward:ReviewAccess",
+    "iam:ListAccessKeys",
+    "iam:GetAccessKeyLastUsed",
     "keyward:SearchIdentities",
     "keyward:ExplainRequest",
     "keyward:SimulateRequest",

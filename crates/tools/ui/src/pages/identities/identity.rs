@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::iam::{Entity, Held, Holder, Reader, is_built_in};
+use super::reach::{access_keys, usable_keys};
 use super::{expiry, kind_of, state};
 use crate::html::{Link, Page, Section, Shell, Tone, badge, card, empty, facts, items, key_name};
 use crate::html::{notice, number, or_why, plural, short_name, table, text, times, verbatim};
@@ -29,6 +30,10 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
     let (policies, keys) =
         tokio::join!(policies(visit, &reader, &entity), keys(visit, &reader, arn, period));
     let uses_keys = !matches!(text(&row["Kind"]), "operator" | "backup");
+    let holdings = match uses_keys {
+        true => Some(tokio::join!(usable_keys(&reader, arn), access_keys(&reader, arn))),
+        false => None,
+    };
     let body = html! {
         @if name.starts_with("arn:aws:sts:") {
             (notice(Tone::Info, html! { (verbatim(short_name(name))) " is a session of this role." }))
@@ -41,9 +46,11 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
         }
         div.identity {
             div.stack {
-                @if uses_keys {
+                @if let Some((usable, access_keys)) = holdings {
                     (card("Keys that it called", period.chooser(visit), or_why(keys)))
                     (policies)
+                    (card("Keys that it can use", "In this account. A ? depends on conditions", or_why(usable)))
+                    @if let Some(list) = access_keys { (card("Access keys", "", or_why(list))) }
                 } @else {
                     section.card {
                         (empty("It has no policies", "Its kind decides what it may do. It cannot use keys."))

@@ -116,7 +116,7 @@ pub(super) async fn show(
         @if !rates.is_empty() {
             div.rates { @for line in &rates { (line.chart(&samples, account, visit.now())) } }
         }
-        (card(HEADING, format!("{}, the fullest first", plural(lines.len() as u64, "limit")), list))
+        (card(HEADING, format!("{} in use, the fullest first", plural(lines.len() as u64, "limit")), list))
     };
     let is_measuring = shown.iter().any(|line| line.used.is_none());
     let delay = if is_measuring { FIRST_REFRESH_MS } else { STEP_MS as u32 };

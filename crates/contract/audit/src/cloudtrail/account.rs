@@ -1,0 +1,69 @@
+//! What one account may read of a record.
+
+use keyward_api::actions::Action;
+use keyward_model::AccountId;
+use serde_json::Value as Json;
+
+use super::{cloudtrail_events, shared_data};
+use crate::Filter;
+use crate::connection::account_in;
+
+/// Returns the account's event for a record that matches the filter. No criterion may match what
+/// the event hides, or a search would reveal it.
+pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Option<String> {
+    let account = &account.to_string();
+    if !line.contains(account) {
+        return None;
+    }
+    let (place, mut event) = cloudtrail_events(line)
+        .into_iter()
+        .enumerate()
+        .find(|(_, event)| owner(event) == Some(account))?;
+    let hides_caller = place > 0;
+    if hides_caller && (filter.principal.is_some() || !filter.token.is_empty()) {
+        return None;
+    }
+    // The rest can name the statements of another account's policies.
+    let serial = event.pointer("/additionalEventData/keyward/certificateSerial").cloned();
+    event["additionalEventData"] = shared_data(&event["additionalEventData"]);
+    super::set_aside(&mut event, "certificateSerial", serial);
+    // A call that fails does not learn which keys another account has.
+    if (hides_caller || event["errorCode"].is_string())
+        && let Some(Json::Array(resources)) = event.get_mut("resources")
+    {
+        resources.retain(|resource| resource["accountId"] == *account);
+    }
+    Some(event.to_string()).filter(|text| filter.key.as_ref().is_none_or(|key| text.contains(key)))
+}
+
+/// An operator's ARN has an account too, but its calls concern the Region, or the accounts that they name.
+fn owner(event: &Json) -> Option<&str> {
+    let (recipient, parameters) =
+        (event["recipientAccountId"].as_str(), &event["requestParameters"]);
+    // Only an operator's call in another account gets past authorization, and then fails.
+    let chosen = event["additionalEventData"]["keyward"]["account"].as_str();
+    if chosen.is_some_and(|it| Some(it) != recipient)
+        && event["eventSource"] != super::STS
+        && event["errorCode"].as_str().is_some_and(|code| code != "AccessDenied")
+    {
+        return None;
+    }
+    if event["eventSource"] != "operator.keyward" {
+        return recipient;
+    }
+    match Action::named(event["eventName"].as_str()?).is_some_and(|it| it.service() == "keyward") {
+        true => recipient.filter(|own| names_only(parameters, own)),
+        false => account_in(parameters["arn"].as_str().filter(|_| event["errorCode"].is_null())?),
+    }
+}
+
+fn names_only(value: &Json, account: &str) -> bool {
+    match value {
+        Json::String(text) if text.starts_with("arn:") => {
+            account_in(text).is_none_or(|it| it == account)
+        }
+        Json::Array(all) => all.iter().all(|one| names_only(one, account)),
+        Json::Object(all) => all.values().all(|one| names_only(one, account)),
+        _ => true,
+    }
+}

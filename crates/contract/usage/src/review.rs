@@ -1,0 +1,121 @@
+//! A page of ReviewAccess. Many principals have the same access to many keys, so a page has each
+//! name, and each set of names, once, and refers to them by their places.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The place of a set in [`ReviewPage::sets`].
+pub type SetId = usize;
+
+/// Some keys of an account, with who can use them and who did.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ReviewPage {
+    /// Principals, subjects of tokens, and actions. An action that depends on conditions ends with `?`.
+    pub names: Vec<String>,
+    /// Places in `names`.
+    pub sets: Vec<Vec<usize>>,
+    /// In the order of their ids.
+    pub keys: Vec<ReviewedKey>,
+    /// For each role with access, who can assume it.
+    pub assumable_by: BTreeMap<String, SetId>,
+}
+
+/// One key.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ReviewedKey {
+    /// Its ARN.
+    pub arn: String,
+    /// Its aliases.
+    pub aliases: Vec<String>,
+    /// Its description.
+    pub description: String,
+    /// As in DescribeKey.
+    pub key_state: String,
+    /// `None` without automatic rotation.
+    pub rotation_period_in_days: Option<u32>,
+    /// The hour of its last rotation.
+    pub last_rotated: Option<String>,
+    /// Who can use or manage it now.
+    pub access: Vec<SharedAccess>,
+    /// Who has called it in the period.
+    pub callers: Vec<KeyCaller>,
+}
+
+/// Principals with the same access to a key.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct SharedAccess {
+    /// Who they are.
+    pub principals: SetId,
+    /// Their cryptographic actions.
+    pub can_use: SetId,
+    /// Their actions that change the key.
+    pub can_manage: SetId,
+    /// Those of both that none of them has called in the period.
+    pub unused: SetId,
+    /// Whether they can give themselves any other access.
+    pub can_change_policy: bool,
+}
+
+/// A principal that has called a key.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct KeyCaller {
+    /// Its ARN.
+    pub arn: String,
+    /// The operations with a call that was not denied.
+    pub called: SetId,
+    /// What it can do, and has not called.
+    pub unused: SetId,
+    /// All its calls.
+    pub calls: u64,
+    /// Those that were denied.
+    pub denied: u64,
+    /// The hour of the last one.
+    pub last_hour: Option<String>,
+}
+
+/// Gives each value one place in a list.
+#[derive(Debug, Default)]
+pub struct Places<T> {
+    places: BTreeMap<T, usize>,
+}
+
+impl<T: Ord> Places<T> {
+    /// Returns the place of a value, and adds it if it is new.
+    pub fn of(&mut self, value: T) -> usize {
+        let next = self.places.len();
+        *self.places.entry(value).or_insert(next)
+    }
+
+    /// Returns the number of values.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.places.len()
+    }
+
+    /// Returns the list.
+    #[must_use]
+    pub fn into_list(self) -> Vec<T> {
+        let by_place: BTreeMap<_, _> =
+            self.places.into_iter().map(|(value, place)| (place, value)).collect();
+        by_place.into_values().collect()
+    }
+}
+
+impl Places<String> {
+    /// Returns the place of a name that is there.
+    #[must_use]
+    pub fn find(&self, name: &str) -> Option<usize> {
+        self.places.get(name).copied()
+    }
+
+    /// Returns the places of the names with this prefix.
+    pub fn starting_with(&self, prefix: &str) -> impl Iterator<Item = usize> {
+        let later = self.places.range(prefix.to_owned()..);
+        later.map_while(move |(name, place)| name.starts_with(prefix).then_some(*place))
+    }
+}

@@ -1,0 +1,171 @@
+//! LookupEvents and VerifyTrail: the audit trail as one account may see it. Each call concerns one
+//! node, and names the others.
+
+use keyward_audit::{Filter, Order, TokenFilter};
+use keyward_env::Env;
+use keyward_model::{ErrorCode, KeyId, KmsError, NodeId, Timestamp};
+use keyward_state::RegionVersion;
+use keyward_usage::{Gap, GapKind};
+use serde_json::{Value as Json, json};
+
+use super::Analyses;
+use crate::identities::context::ActionContext;
+use crate::messages::{TrailRequest, TrailResponse};
+use crate::resolve;
+use crate::trails::Trails;
+
+impl<E: Env> Analyses<E> {
+    pub(crate) async fn lookup_events(
+        &self,
+        ctx: &ActionContext<'_>,
+        trails: &Trails<E>,
+    ) -> Result<Json, KmsError> {
+        let filter = ctx.event_filter()?;
+        let period = (filter.since, filter.until);
+        let token = filter.token.clone();
+        let request = TrailRequest::Events(Box::new((ctx.account, filter, token)));
+        let (node, found) = self.ask_node(ctx, trails, request).await?;
+        let page = match found {
+            Some(TrailResponse::Page(page)) => Some(page),
+            _ => None,
+        };
+        let is_whole = page.as_ref().is_some_and(|page| page.damage.is_empty());
+        let (mut response, page) =
+            (self.coverage(ctx, node, is_whole, period), page.unwrap_or_default());
+        // As texts, like AWS's `CloudTrailEvent`.
+        response["Events"] = page.records.into_iter().map(|record| record.line).collect();
+        response["Marker"] = page
+            .remaining
+            .map(|left| resolve::marker_of('e', &format!("{} {}", left.start, left.end)))
+            .into();
+        Ok(response)
+    }
+
+    pub(crate) async fn verify_trail(
+        &self,
+        ctx: &ActionContext<'_>,
+        trails: &Trails<E>,
+    ) -> Result<Json, KmsError> {
+        let continues = ctx.request.text("Continue") == "true";
+        let (node, found) = self
+            .ask_node(ctx, trails, TrailRequest::VerifyFor { account: ctx.account, continues })
+            .await?;
+        let mut response = self.coverage(ctx, node, found.is_some(), (None, None));
+        response["Status"] = match found {
+            Some(TrailResponse::Verified(check)) if !check.findings.is_empty() => "broken",
+            Some(TrailResponse::Verified(check)) if check.done => "intact",
+            Some(TrailResponse::Verified(_)) => "running",
+            _ => "not checked",
+        }
+        .into();
+        Ok(response)
+    }
+
+    /// Returns `None` instead of a node's error, which names addresses and files.
+    async fn ask_node(
+        &self,
+        ctx: &ActionContext<'_>,
+        trails: &Trails<E>,
+        request: TrailRequest,
+    ) -> Result<(NodeId, Option<TrailResponse>), KmsError> {
+        ctx.state.version().require(RegionVersion::AUDITORS, ctx.request.action.name())?;
+        let node = match ctx.request.get("NodeId").and_then(|text| text.parse().ok()) {
+            None if ctx.request.get("Marker").is_some() => {
+                return Err(KmsError::validation("a Marker needs the NodeId of its response"));
+            }
+            named => named.unwrap_or(self.host.node.id()),
+        };
+        match trails.read_trail(node, request, self.host.remaining(ctx.deadline) * 3 / 4).await {
+            Err(error)
+                if matches!(
+                    error.code,
+                    ErrorCode::NotFoundException | ErrorCode::ThrottlingException
+                ) =>
+            {
+                Err(error)
+            }
+            result => Ok((node, result.ok())),
+        }
+    }
+
+    /// Returns the members of a response that say what it covers.
+    fn coverage(
+        &self,
+        ctx: &ActionContext<'_>,
+        node: NodeId,
+        is_whole: bool,
+        (since, until): (Option<Timestamp>, Option<Timestamp>),
+    ) -> Json {
+        let (state, mut gaps) = (ctx.state, Vec::new());
+        if !is_whole {
+            let why =
+                format!("node {node} does not respond, or its trail is damaged: tell an operator");
+            gaps.push(Gap::new(GapKind::Unavailable, node, why));
+        }
+        if state.audit_chains.get(&node).is_some_and(|chain| chain.first > 1) {
+            gaps.push(Gap::new(
+                GapKind::Retention,
+                node,
+                format!("retention has removed old records of node {node}"),
+            ));
+        }
+        for crash in state.losses().filter(|loss| loss.node == Some(node) && !loss.was_removed) {
+            let why = format!("node {node} has crashed, and may lack its last records before that");
+            gaps.push(
+                Gap::new(GapKind::Crash, node, why)
+                    .during(None, Some(crash.wall_until.plus_days(1))),
+            );
+        }
+        let known: std::collections::BTreeSet<_> =
+            state.audit_chains.keys().chain(state.lost.keys()).copied().collect();
+        for former in known.into_iter().filter(|other| !self.host.node.has_member(*other)) {
+            let why = format!("only operators can read the records of the former node {former}");
+            let removed = state.removed_by(former).filter(|_| !state.lost.contains_key(&former));
+            gaps.push(Gap::new(GapKind::FormerMember, former, why).during(None, removed));
+        }
+        gaps.retain(|gap| gap.overlaps(since, until));
+        let nodes: Vec<_> = self.host.node.members().iter().map(|member| member.node).collect();
+        json!({"NodeId": node, "Nodes": nodes, "NotCovered": gaps})
+    }
+}
+
+impl ActionContext<'_> {
+    fn event_filter(&self) -> Result<Filter, KmsError> {
+        let text = |name| self.request.get(name).map(str::to_owned);
+        let range = |marker: String| {
+            let (start, end) = marker.split_once(' ')?;
+            Some(start.parse().ok()?..end.parse().ok()?)
+        };
+        // The account's own calls can name a key of another one.
+        let key = |name: &str| match name.rsplit_once(":key/") {
+            Some((_, id)) if id.parse::<KeyId>().is_ok() => Ok(name.to_owned()),
+            _ => self.reported_key(name).map(|id| id.to_string()),
+        };
+        let marker = resolve::marker('e', self.request.get("Marker"))?;
+        Ok(Filter {
+            sequences: marker
+                .map(|marker| range(marker).ok_or_else(resolve::invalid_marker))
+                .transpose()?,
+            since: self.time("Since")?,
+            until: self.time("Until")?,
+            principal: text("Principal"),
+            key: self.request.get("KeyId").map(key).transpose()?,
+            name: text("EventName"),
+            error: text("ErrorCode"),
+            outcome: self
+                .request
+                .get("Outcome")
+                .map(str::parse)
+                .transpose()
+                .map_err(KmsError::validation)?,
+            limit: Some(self.max_items()),
+            order: if self.request.text("NewestFirst") == "true" {
+                Order::NewestFirst
+            } else {
+                Order::OldestFirst
+            },
+            token: TokenFilter { issuer: text("Issuer"), subject: text("Subject") },
+            account: Some(self.account),
+        })
+    }
+}
