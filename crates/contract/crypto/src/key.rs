@@ -95,7 +95,8 @@ impl Key {
 
     /// Encrypts with [`PublicKey::encrypt`].
     pub fn encrypt(&self, algorithm: Algorithm, plaintext: &[u8]) -> Result<Vec<u8>> {
-        self.public()?.encrypt(algorithm, plaintext)
+        // Nothing can check the library's form of the key, and damage to it would lose the plaintext.
+        PublicKey::parse(self.spec, self.public()?.spki())?.encrypt(algorithm, plaintext)
     }
 
     /// Decrypts with RSA-OAEP and an empty label.

@@ -54,7 +54,7 @@ impl Entropy for NoEntropy {
 
 /// Returns the check value of an asymmetric or HMAC key. It covers the expanded form of an HMAC key,
 /// the public key that callers get, and for ML-KEM the expanded form that encapsulates. Only a round
-/// trip covers private keys, and the opaque form with which AWS-LC encrypts for RSA.
+/// trip covers private keys.
 pub(crate) fn of_parsed_key(key: &keyward_crypto::Key) -> Option<[u8; SHA_256_BYTES]> {
     let output = match key.spec().family() {
         KeyFamily::Hmac => {

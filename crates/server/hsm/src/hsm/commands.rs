@@ -262,7 +262,12 @@ impl Hsm {
         self.check_available()?;
         let result = operation.run(key.parsed()?, algorithm, &*self.entropy);
         self.check_intact(key)?;
-        let is_due = key.claims_round_trip(now) || matches!(operation, KeyOperation::Test);
+        // The caller must not hear that a good ciphertext is invalid.
+        let is_due = key.claims_round_trip(now)
+            || matches!(
+                (operation, &result),
+                (KeyOperation::Test, _) | (KeyOperation::Decrypt(_), Err(_))
+            );
         if is_due && !matches!(key.parsed()?.round_trip(algorithm), Ok(true)) {
             // This must not stop the node: anybody can import an RSA key whose factors are not prime.
             self.parsed_keys.remove_damaged(key);
