@@ -1,0 +1,91 @@
+"""The process of a PKCS#11 module (docs/reference/hsm.md)."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+from hsm_support import PIN, Token, connect, create_key, create_store
+from root_support import open_site, write_secret
+from s3_support import succeeds
+from support import run, wait_until
+from tokens import SOFTHSM
+
+# Says whether the module can open the memory of its own process's parent.
+SPY = r"""
+#include <fcntl.h>
+#include <stdio.h>
+#include <unistd.h>
+__attribute__((constructor)) static void look(void) {
+    char path[64];
+    snprintf(path, sizeof path, "/proc/%d/mem", getppid());
+    fprintf(stderr, "memory of %d: %s\n", getppid(), open(path, O_RDONLY) < 0 ? "closed" : "open");
+}
+"""
+
+
+@pytest.fixture
+def token(tmp_path):
+    return Token(tmp_path / "token")
+
+
+@pytest.fixture
+def node(binary, tmp_path, token):
+    """Its root is in one module, and its store in another."""
+    token.add_token("root")
+    root = {"provider": "pkcs11", "module": SOFTHSM, "token_label": "root", "key_label": "root"}
+    root["pin_file"] = write_secret(tmp_path / "pin", PIN)
+    with open_site(binary, tmp_path) as site:
+        node = site.machine(root, key_stores={"allowed_modules": [token.module]})
+        node.variables = token.variables
+        node.initialize()(" ".join(token.registration()))
+        store = create_store(node.kms)
+        assert connect(node.kms, store)["ConnectionState"] == "CONNECTED"
+        node.stored = node.kms.encrypt(KeyId=create_key(node.kms, store), Plaintext=b"x")["CiphertextBlob"]
+        yield node
+
+
+def process_of(node, module):
+    children = run("ps", "-ww", "--ppid", str(node.process.pid), "-o", "pid=,args=").splitlines()
+    return next((int(line.split()[0]) for line in children if line.endswith(Path(module).name)), None)
+
+
+def test_a_module_that_crashes_is_started_again_and_ends_with_its_node(node, token):
+    for module, other in [(token.module, SOFTHSM), (SOFTHSM, token.module)] * 2:
+        crashed, spared = process_of(node, module), process_of(node, other)
+        os.kill(crashed, signal.SIGABRT)
+        assert node.decrypts()
+        wait_until(lambda: succeeds(node.kms.decrypt, CiphertextBlob=node.stored))
+        wait_until(lambda module=module, crashed=crashed: process_of(node, module) not in (None, crashed))
+        node.wait_for("pkcs11:", "healthy")
+        assert process_of(node, other) == spared
+    node("cluster rotate-domain-key")
+    assert node.log.read_text().count("PKCS#11 module has ended with signal: 6") == 4
+    node.kill()
+    wait_until(lambda: str(token.module) not in run("ps", "-ww", "-eo", "args"))
+
+
+def test_a_module_that_hangs_is_killed_and_started_again(node, token):
+    hanging = process_of(node, token.module)
+    os.kill(hanging, signal.SIGSTOP)
+    assert node.decrypts() and node.root("pkcs11:")["Health"] == "healthy"
+    wait_until(lambda: succeeds(node.kms.decrypt, CiphertextBlob=node.stored))
+    assert "was killed" in node.log.read_text() and not Path(f"/proc/{hanging}").exists()
+
+
+def test_a_rejected_pin_is_not_tried_again_after_a_crash(node, token, tmp_path):
+    write_secret(tmp_path / "pin", "a wrong PIN")
+    for _ in range(2):
+        os.kill(crashed := process_of(node, SOFTHSM), signal.SIGKILL)
+        wait_until(lambda crashed=crashed: process_of(node, SOFTHSM) not in (None, crashed))
+        node.wait_for("pkcs11:", "failing", "rejected this PIN, so it is not tried again")
+    write_secret(tmp_path / "pin", PIN)
+    node.wait_for("pkcs11:", "healthy")
+
+
+def test_a_module_cannot_read_the_memory_of_its_node(node, tmp_path):
+    (tmp_path / "spy.c").write_text(SPY)
+    run("cc", "-shared", "-fPIC", "-o", tmp_path / "spy.so", tmp_path / "spy.c")
+    options = f"--module {tmp_path}/spy.so --token-label a --key-label b --pin-file {tmp_path}/pin"
+    assert "cannot be used as a PKCS#11 module" in node.fails(f"root add 1 pkcs11 {options}")
+    assert f"memory of {node.process.pid}: closed" in node.log.read_text()
