@@ -144,6 +144,13 @@ BENCHMARKS = [
         "One node, 100 keys and 8 principals. A search finds nothing, and is compared with one that parses all records.",
         ["make", "bench-trail"],
     ),
+    Benchmark(
+        "review",
+        "An access review",
+        "One node, 10,000 keys and 1,000 users, each with a policy of its own. Every user has access to every key.\n"
+        "The ratio is to `key list --long`.",
+        ["make", "bench-review"],
+    ),
     Benchmark("hsm", "Cryptography", "The software HSM without a server.", example("keyward-hsm", "call_cost")),
     region("roots", "Roots and deletion", "Three nodes with 10,000 keys."),
     region(

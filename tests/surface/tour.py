@@ -344,6 +344,8 @@ def records(k: Shell, key: str, config: pathlib.Path) -> None:
     denied = k("audit query --event DisableKey --error AccessDeniedException")
     k.script(f"""
         explain {denied["requestID"]}
+        audit events --event Encrypt --limit 1
+        audit review
         audit verify
         audit heads --out heads --signing-key audit.key
         audit export --out export --signing-key audit.key

@@ -1,0 +1,134 @@
+"""The events and the access review of one account (docs/govern/auditors.md)."""
+
+import csv
+import json
+
+import pytest
+import test_key_access
+from console_support import Console, segment
+from parity.access import DEV, OTHER_ACCOUNT, allow, deny, key_policy, root, trust
+from support import REGION
+from test_key_access import access, person_with
+
+regions, dev, operator = test_key_access.regions, test_key_access.dev, test_key_access.operator
+
+
+@pytest.fixture(scope="module")
+def auditor(operator):
+    new = operator.new_user()
+    operator(f"policy attach KeywardAuditor {new.user}")
+    return new
+
+
+@pytest.fixture(scope="module")
+def outsider(operator):
+    return person_with(operator, allow(["kms:*", "keyward:*"]), account=OTHER_ACCOUNT)
+
+
+def events(person, options=""):
+    return [json.loads(line) for line in person.run(f"audit events --output json {options}").stdout.splitlines()]
+
+
+def test_an_auditor_reads_only_the_events_of_its_account(dev, operator, auditor, outsider):
+    shared = dev.key(Policy=key_policy(allow("kms:Encrypt", to=root(OTHER_ACCOUNT)) | {"Sid": "SecretName"}))
+    private = outsider("key create")["Arn"]
+    for node in operator.env["KEYWARD_ENDPOINTS"].split(","):
+        outsider(f"key encrypt {shared} --endpoint {node}")
+    outsider.fails(f"key describe {shared}")
+    operator.fails(f"user create {outsider.name} --account {OTHER_ACCOUNT}")
+    operator(f"key access {private}")
+
+    mine, theirs = events(auditor), events(outsider)
+    for secret in [outsider.name, private, "InitializeRegion"]:
+        assert secret not in json.dumps(mine)
+    assert "SecretName" not in json.dumps(theirs) and auditor.name not in json.dumps(theirs)
+    assert {"CreateUser", "IssueCertificate", "CreateKey", "DescribeKey"} <= {event["eventName"] for event in theirs}
+    uses = events(auditor, f"--key-id {shared} --event Encrypt")
+    assert [event["userIdentity"]["accountId"] for event in uses] == [OTHER_ACCOUNT] * 3
+    assert events(auditor, f"--key-id {shared} --event Encrypt --newest --limit 2") == uses[:0:-1]
+    assert events(auditor, f"--principal {outsider.arn}") == events(auditor, f"--key-id {private}") == []
+
+    assert "only operators" in auditor.fails(f"audit events --account {OTHER_ACCOUNT}")
+    auditor.fails("audit query")
+    nobody = operator.new_user()
+    assert "keyward:LookupEvents" in nobody.fails("audit events")
+    assert "keyward:ReviewAccess" in nobody.fails("audit review")
+
+
+def reviewed(person, key):
+    review = person("audit review")
+    return review, next(one for one in review["Keys"] if one["Arn"] == key)
+
+
+def test_a_review_agrees_with_the_access_of_each_key(dev, auditor, outsider):
+    tagged = {"StringEquals": {"aws:ResourceTag/team": "a"}}
+    users = [
+        dev.user(allow("kms:*", **tagged)),
+        dev.user(allow("kms:*"), deny("kms:Decrypt", StringEquals={"kms:EncryptionContext:a": "b"})),
+        dev.user(allow("kms:*"), deny("kms:*", NumericLessThan={"kms:TrailingDaysWithoutKeyUsage": "30"})),
+        dev.user(allow("kms:*"), PermissionsBoundary="arn:aws:iam::aws:policy/KeywardKeyUser"),
+        dev.user(),
+        dev.user(),
+    ]
+    keys = [
+        dev.key(),
+        dev.key(Tags=[{"TagKey": "team", "TagValue": "a"}]),
+        dev.key("HMAC_256"),
+        dev.key(Policy=key_policy(allow("kms:Decrypt", to=[users[4].arn, outsider.arn]))),
+        dev.key(Policy=key_policy(allow("kms:Encrypt", to="*"), deny("kms:*", to=users[0].arn))),
+    ]
+    dev.CreateGrant(KeyId=keys[0], GranteePrincipal=users[5].arn, Operations=["Encrypt", "Decrypt"])
+    users[5].Encrypt(KeyId=keys[0], Plaintext=b"x")
+
+    def names(row):
+        return {can["Action"][4:] + "?" * can["Conditional"] for can in row["Can"] if can["Group"] != "read"}
+
+    for key in reversed(keys):
+        review, found = reviewed(auditor, key)
+        sets = review["Sets"]
+        can = {
+            arn: {*sets[row["CanUse"]], *sets[row["CanManage"]]}
+            for row in found["Access"]
+            for arn in sets[row["Principals"]]
+        }
+        assert can == {arn: names(row) for arn, row in access(auditor, key).items() if names(row)}
+    [caller] = [one for one in found["Callers"] if one["Arn"] == users[5].arn]
+    assert (sets[caller["Called"]], sets[caller["Unused"]], caller["Calls"]) == (["Encrypt"], ["Decrypt"], 1)
+    assert review["Trails"] == dict.fromkeys("123", "intact")
+
+
+def test_every_answer_has_those_who_assume_a_role_or_change_the_policy(regions, dev, auditor):
+    user = dev.user()
+    first = dev.role(trust(user.arn))
+    second = dev.role(trust(first))
+    key = dev.key(Policy=key_policy(allow(["kms:Decrypt", "kms:PutKeyPolicy"], to=second)))
+    (review, _), who_can = reviewed(auditor, key), auditor(f"key who-can {key} decrypt")
+    [listed] = [one for one in who_can["Principals"] if one["Arn"] == second]
+    assert listed["AssumableBy"] == access(auditor, key)[second]["AssumableBy"] == [first, user.arn]
+    assert review["Sets"][review["AssumableBy"][second]] == [first, user.arn]
+    assert set(who_can["CanChangePolicy"]) == {DEV, second, first, user.arn}
+    with Console(regions.binary, auditor.env, cwd=regions.data) as console:
+        assert user.arn in console.client.get(f"/keys/{key.split('/')[1]}").text
+        page = console.client.get(f"/identities/{segment(user.arn)}")
+        assert second.split(":")[-1] in page.one(".card", "Keys that it can use").text
+        assert "AKIA" in page.one(".card", "Access keys").text
+
+
+def test_the_text_of_users_stays_text(regions, dev, auditor, tmp_path):
+    key = dev.key(Description='=1+1,"<script>')
+    auditor(f"audit review --save {tmp_path}/a.csv --save {tmp_path}/a.html")
+    assert "&lt;script&gt;" in (page := (tmp_path / "a.html").read_text()) and "<script" not in page
+    with Console(regions.binary, auditor.env, cwd=regions.data) as console:
+        downloaded = console.client.press(console.client.get("/review"), "Download CSV")
+    for text in [(tmp_path / "a.csv").read_text(), downloaded.body]:
+        [row] = [row for row in csv.DictReader(text.splitlines()) if (row["Row"], row["Key"]) == ("key", key)]
+        assert row["Note"] == "'=1+1,\"<script>"
+
+
+def test_a_node_that_is_down_fails_the_search_and_the_review(regions, auditor):
+    regions.fault("down", f"{REGION}/3")
+    try:
+        for command in ["events", "review"]:
+            assert "node 3 does not respond" in auditor.fails(f"audit {command}", status=1)
+    finally:
+        regions.fault("heal", "--wait")
