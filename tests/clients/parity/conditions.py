@@ -79,7 +79,7 @@ RESOURCES = {
     "path": named("iam", "ListGroups ListRoles ListUsers ListVirtualMFADevices"),
     "none": named("kms", "CreateKey GenerateRandom ListAliases ListKeys")
     + named("kms", "CreateCustomKeyStore DescribeCustomKeyStores", *ON_STORES)
-    + named("iam", "ListOpenIDConnectProviders ListPolicies"),
+    + named("iam", "ListAccountAliases ListOpenIDConnectProviders ListPolicies"),
     "needs no permission": named("sts", "GetCallerIdentity GetSessionToken"),
 }
 

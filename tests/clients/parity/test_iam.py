@@ -213,7 +213,7 @@ def test_access_keys(kms):
     assert listed(kms, "ListAccessKeys", "AccessKeyId", **user) == [keys[1]["AccessKeyId"]]
 
 
-@shows(*ABSENT, "ListInstanceProfilesForRole", "ListVirtualMFADevices", "DeleteLoginProfile")
+@shows(*ABSENT, "ListInstanceProfilesForRole", "ListVirtualMFADevices", "DeleteLoginProfile", "ListAccountAliases")
 def test_absent_objects(kms):
     for action in ABSENT:
         assert listed(kms, action, UserName="dev") == []
@@ -221,4 +221,5 @@ def test_absent_objects(kms):
     assert listed(kms, "ListServiceSpecificCredentials", ServiceName="codecommit.amazonaws.com") == []
     assert listed(kms, "ListInstanceProfilesForRole", **create(kms, "Role")) == []
     assert listed(kms, "ListVirtualMFADevices", AssignmentStatus="Any") == []
+    assert listed(kms, "ListAccountAliases") == []
     kms.fails("NotFound", "DeleteLoginProfile", UserName="dev")

@@ -26,6 +26,7 @@ pub enum Handler {
     Read(EntityKind, Read),
     Write(EntityKind, Write),
     ListVirtualMfaDevices,
+    ListAccountAliases,
     GetCallerIdentity,
     AssumeRole,
     AssumeRoleWithWebIdentity,
@@ -134,6 +135,7 @@ impl Action {
             H::List(_)
                 | H::Read(..)
                 | H::ListVirtualMfaDevices
+                | H::ListAccountAliases
                 | H::GetCallerIdentity
                 | H::AuthorizeRequest
                 | H::GetUsage
@@ -300,6 +302,7 @@ pub static ACTIONS: &[Action] = &[
         "", "UserName Marker MaxItems"),
     action("iam:ListVirtualMFADevices", H::ListVirtualMfaDevices,
         "", "AssignmentStatus Marker MaxItems"),
+    action("iam:ListAccountAliases", H::ListAccountAliases, "", "Marker MaxItems"),
     action("iam:DeleteLoginProfile", H::Read(User, Read::LoginProfile), "", "UserName"),
     // Sessions.
     action("sts:GetCallerIdentity", H::GetCallerIdentity, "", ""),

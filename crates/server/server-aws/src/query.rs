@@ -12,7 +12,7 @@ use serde_json::Value as Json;
 use zeroize::Zeroizing;
 
 use crate::request::is_post_to_root;
-use crate::sigv4::Service;
+use crate::sigv4::{Service, URL_SIGNATURE};
 
 const fn namespace(service: Service) -> &'static str {
     match service {
@@ -54,6 +54,7 @@ pub(crate) fn decode(service: Service, body: &[u8]) -> Result<ActionRequest, Kms
     }
     // Each service has only one version.
     parameters.remove("Version");
+    parameters.retain(|name, _| !URL_SIGNATURE.contains(&name.as_str()));
     let name = parameters.remove("Action").unwrap_or_default();
     let action = Action::named(&name)
         .filter(|action| (action.service() == "sts") == (service == Service::Sts));

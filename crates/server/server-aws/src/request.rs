@@ -36,7 +36,7 @@ use crate::proxied::Proxy;
 use crate::query;
 use crate::response::Protocol;
 use crate::retries::{invocation_id, mention_earlier_attempts};
-use crate::sigv4::{Service, SignedRequest};
+use crate::sigv4::{Service, SignedRequest, presigned};
 use crate::web_identity;
 
 static NEEDS: HeaderName = HeaderName::from_static(keyward_service::NEEDS_HEADER);
@@ -333,7 +333,8 @@ impl Client {
             return Err(KmsError::new(ErrorCode::UnknownOperationException, message));
         }
         let Services { kms, region, .. } = &*self.services;
-        let mut signed = SignedRequest::parse(head)?;
+        let url = presigned(head);
+        let mut signed = SignedRequest::parse(head, url.as_ref())?;
         let other_region = match (signed.region(), &self.forwarded_by) {
             (Some(name), None) if name != region.as_str() => {
                 signed.is_for_any_region = kms.identities.accepts_any_credentials();
@@ -586,7 +587,8 @@ impl Client {
 /// Returns the access key id in a request, if it has the form of one. Other text could be a secret
 /// that the client has put there by mistake.
 fn claimed_access_key(head: &Parts) -> Option<String> {
-    let id = SignedRequest::parse(head).ok()?.access_key_id;
+    let url = presigned(head);
+    let id = SignedRequest::parse(head, url.as_ref()).ok()?.access_key_id;
     (id.len() == 20 && (id.starts_with("AKIA") || id.starts_with("ASIA"))).then(|| id.to_owned())
 }
 

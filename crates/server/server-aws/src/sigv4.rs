@@ -10,8 +10,9 @@ use http::{HeaderMap, HeaderName};
 use keyward_api::AwsService;
 use keyward_model::{ErrorCode, KmsError, Region, Text, Timestamp};
 use keyward_sigv4::{
-    Authorization, Credential, ParseError, SigningKey, TERMINATOR, basic_date, canonical_query,
-    canonical_request, find_parameters, parse_query, sha256_digits, string_to_sign, visible,
+    Authorization, Credential, ParseError, Query, SigningKey, TERMINATOR, basic_date,
+    canonical_query, canonical_request, find_parameters, parse_query, sha256_digits,
+    string_to_sign, visible,
 };
 
 use crate::proxied::looks_proxied;
@@ -61,7 +62,8 @@ impl Service {
     pub(crate) fn of_request(head: &Parts) -> Self {
         let is_form = head.uri.query().is_some()
             && ![AUTHORIZATION, X_AMZ_TARGET].iter().any(|name| head.headers.contains_key(name));
-        if is_form { Self::Sts } else { Self::of(&head.headers) }
+        let of_url = || Self::named(presigned(head)?.get("X-Amz-Credential")?.split('/').nth(3)?);
+        if is_form { of_url().unwrap_or(Self::Sts) } else { Self::of(&head.headers) }
     }
 
     /// Returns the service in the credential scope of a request. Without one, a form is taken as a
@@ -78,6 +80,23 @@ impl Service {
     }
 }
 
+/// The parameters with which a URL is signed. As at AWS, it is valid as long as any other signature.
+pub(crate) const URL_SIGNATURE: [&str; 7] = [
+    "X-Amz-Algorithm",
+    "X-Amz-Credential",
+    "X-Amz-Date",
+    "X-Amz-Expires",
+    "X-Amz-Security-Token",
+    "X-Amz-Signature",
+    "X-Amz-SignedHeaders",
+];
+
+/// Returns the query of a presigned URL.
+pub(crate) fn presigned(head: &Parts) -> Option<Query> {
+    let query = head.uri.query().filter(|_| !head.headers.contains_key(AUTHORIZATION))?;
+    parse_query(query).filter(|query| query.contains_key("X-Amz-Signature"))
+}
+
 /// A signed request. Its signature is not verified yet.
 pub(crate) struct SignedRequest<'a> {
     head: &'a Parts,
@@ -90,14 +109,19 @@ pub(crate) struct SignedRequest<'a> {
     authorization: Authorization<'a>,
     /// The canonical query.
     query: String,
+    presigned: Option<&'a Query>,
     /// Whether the Region in the scope does not matter.
     pub(crate) is_for_any_region: bool,
 }
 
 impl<'a> SignedRequest<'a> {
-    /// Reads the signature from the headers of a request.
-    pub(crate) fn parse(head: &'a Parts) -> Result<Self, KmsError> {
-        let authorization = Authorization::from_headers(&head.headers).map_err(malformed)?;
+    /// Reads the signature from the query that [`presigned`] has returned, or else from the headers.
+    pub(crate) fn parse(head: &'a Parts, presigned: Option<&'a Query>) -> Result<Self, KmsError> {
+        let authorization = match presigned {
+            Some(query) => Authorization::from_query(query),
+            None => Authorization::from_headers(&head.headers),
+        }
+        .map_err(malformed)?;
         // Otherwise, someone who has seen a request could repeat it with another operation.
         if head.headers.contains_key(X_AMZ_TARGET) && !authorization.signs(&X_AMZ_TARGET) {
             let message = "'X-Amz-Target' must be a 'SignedHeader' in the AWS Authorization.";
@@ -108,7 +132,9 @@ impl<'a> SignedRequest<'a> {
         let query = match head.uri.query().map(parse_query) {
             None => String::new(),
             // The canonical form leaves that parameter out.
-            Some(Some(query)) if !query.contains_key("X-Amz-Signature") => canonical_query(&query),
+            Some(Some(query)) if presigned.is_some() || !query.contains_key("X-Amz-Signature") => {
+                canonical_query(&query)
+            }
             Some(_) => {
                 return Err(mismatch(
                     "The query repeats a parameter, is not UTF-8, or has a second signature.",
@@ -118,6 +144,7 @@ impl<'a> SignedRequest<'a> {
         Ok(Self {
             head,
             query,
+            presigned,
             access_key_id,
             scope,
             scope_parts,
@@ -185,7 +212,10 @@ impl<'a> SignedRequest<'a> {
 
     /// Returns the session token of temporary credentials.
     pub(crate) fn session_token(&self) -> Option<&'a [u8]> {
-        self.head.headers.get(X_AMZ_SECURITY_TOKEN).map(http::HeaderValue::as_bytes)
+        match self.presigned {
+            Some(query) => query.get("X-Amz-Security-Token").map(String::as_bytes),
+            None => self.head.headers.get(X_AMZ_SECURITY_TOKEN).map(http::HeaderValue::as_bytes),
+        }
     }
 
     /// Returns whether a signing key is for the credential scope of this request.
@@ -302,7 +332,7 @@ mod tests {
     fn sign(mut head: Parts, scope: &str, signed_headers: &str) -> Parts {
         authorize(&mut head, scope, signed_headers, "");
         let signature = {
-            let request = SignedRequest::parse(&head).expect("a signature");
+            let request = SignedRequest::parse(&head, None).expect("a signature");
             let text = request.string_to_sign(&sha256_digits(BODY));
             SigningKey::derive(SECRET, request.scope).sign(&text)
         };
@@ -311,14 +341,15 @@ mod tests {
     }
 
     fn verify(head: &Parts, body: &[u8]) -> Result<(), KmsError> {
-        let request = SignedRequest::parse(head)?;
+        let request = SignedRequest::parse(head, None)?;
         request.verify(&SigningKey::derive(SECRET, request.scope), body)
     }
 
     /// Does all checks, and returns the error.
     fn error_of(head: &Parts, now: Timestamp) -> KmsError {
         let region = "us-east-1".parse().expect("a Region");
-        let checked = SignedRequest::parse(head).and_then(|request| request.check(&region, now));
+        let checked =
+            SignedRequest::parse(head, None).and_then(|request| request.check(&region, now));
         checked.and_then(|_| verify(head, BODY)).expect_err("an invalid request")
     }
 
@@ -400,7 +431,7 @@ mod tests {
     fn a_request_is_valid_for_five_minutes_before_and_after_its_date() {
         let region = "us-east-1".parse().expect("a Region");
         let head = sign(kms_headers(), SCOPE, SIGNED);
-        let request = SignedRequest::parse(&head).expect("a signature");
+        let request = SignedRequest::parse(&head, None).expect("a signature");
         let check = |seconds: i64| request.check(&region, Timestamp(NOW.0 + seconds * 1000));
         for seconds in [-300, 0, 300] {
             assert_eq!(check(seconds), Ok(Service::Kms));
@@ -531,7 +562,7 @@ mod tests {
             let Some(head) = crate::fuzz_head::head(bytes) else { return false };
             let guessed = Service::of(&head.headers);
             let checked =
-                SignedRequest::parse(&head).and_then(|request| request.check(&region, NOW));
+                SignedRequest::parse(&head, None).and_then(|request| request.check(&region, NOW));
             checked.map(|service| assert_eq!(service, guessed)).is_ok()
         });
     }

@@ -12,6 +12,9 @@ use hyper::rt::{Sleep, Timer};
 use hyper_util::rt::TokioTimer;
 use parking_lot::Mutex;
 
+/// Only a connection that has sent a request is worth keeping for longer.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
+
 type BoxSleep = Pin<Box<dyn Sleep>>;
 
 /// A timer for one connection. Each sleep replaces the one before.
@@ -26,7 +29,11 @@ impl Timer for IdleTimer {
     fn sleep_until(&self, deadline: Instant) -> BoxSleep {
         match &mut *self.0.lock() {
             Some(sleep) => TokioTimer::new().reset(sleep, deadline),
-            none => *none = Some(TokioTimer::new().sleep_until(deadline)),
+            none => {
+                *none = Some(
+                    TokioTimer::new().sleep_until(deadline.min(self.now() + FIRST_REQUEST_TIMEOUT)),
+                )
+            }
         }
         Box::pin(self.clone())
     }

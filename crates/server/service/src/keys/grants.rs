@@ -238,6 +238,10 @@ impl<'a> CallContext<'a> {
         // Policies test the text. So an account must have only one spelling.
         let (name, arn) = principal_name(member, text)?;
         let entities = principals::find(self.state, &name, &[self.requester.identity.home])
+            // Like a policy, a grant gives a later role with that name nothing.
+            .or_else(|| {
+                (matches!(name, PrincipalName::Arn(_)) && name.is_provided_by_aws()).then(Vec::new)
+            })
             .filter(|_| arn == text);
         Ok((
             arn,

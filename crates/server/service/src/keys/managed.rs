@@ -34,7 +34,10 @@ impl<'a> CallContext<'a> {
             Some(SessionKind::Forwarded { service, .. }) => {
                 (service.arn.as_str().strip_prefix(SERVICE_ARN_PREFIX)?, true)
             }
-            _ => (service_data::own_service(&self.requester)?, false),
+            _ => match service_data::own_service(&self.requester) {
+                Some(service) => (service, false),
+                None => (self.described_service()?, true),
+            },
         };
         let name =
             self.request.key().filter(|name| name.alias && name.text.contains("alias/aws/"))?;
@@ -49,6 +52,26 @@ impl<'a> CallContext<'a> {
             && (is_for_caller || self.is_for_service_data(account));
         let via = is_missing.then(|| via_service(service, self.region))??;
         Some(MissingKey { alias, service: short_name(service), account, via })
+    }
+
+    /// As in AWS, DescribeKey creates the key of a service too.
+    fn described_service(&self) -> Option<&'a str> {
+        let request: &Request = self.request;
+        let Request::DescribeKey(request) = request else { return None };
+        let (alias, identity) =
+            (&request.key_id[request.key_id.find("alias/aws/")?..], &self.requester.identity);
+        if identity.is_operator()
+            || identity.is_backup()
+            || identity.service().is_some()
+            || self.requester.narrow_links().next().is_some()
+        {
+            return None;
+        }
+        let mut services = self
+            .state
+            .entities_in(AccountId::NONE)
+            .filter_map(|one| one.arn.strip_prefix(SERVICE_ARN_PREFIX));
+        services.find(|service| service_data::managed_alias(service).eq(alias.chars()))
     }
 
     /// Returns whether a service asks for a data key of its own, in an account that is in use.

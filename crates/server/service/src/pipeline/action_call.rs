@@ -133,6 +133,7 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
             Handler::Write(kind, Write::Create) => kms.identities.create_entity(ctx, kind).await,
             Handler::Write(_, write) => kms.identities.write_entity(ctx, write).await,
             Handler::ListVirtualMfaDevices => ctx.page("VirtualMFADevices", [], |()| Json::Null),
+            Handler::ListAccountAliases => ctx.page("AccountAliases", [], |()| Json::Null),
             Handler::GetCallerIdentity => Ok(ctx.caller_identity()),
             Handler::AssumeRole => kms.identities.assume_role(ctx).await,
             Handler::AssumeRoleWithWebIdentity => unreachable!("it is denied as a signed call"),
