@@ -377,6 +377,7 @@ def approvals(k: Shell, key: str) -> None:
     k(f"approval require DisableKey --approver {USER}/bob")
     for decision, command in [("deny", f"key disable {key}"), ("approve", "approval off")]:
         approval = re.search(r"approval id (\w+)", k(command, status=3)["Error"]["Message"])[1]
+        k(f"approval justify {approval} needed")
         k(f"approval show {approval}")
         k(f"approval {decision} {approval}", **signed_by("second"))
     k("approval list")

@@ -19,6 +19,7 @@ fn filter(request: v1::QueryAuditTrailRequest) -> Result<Filter, KmsError> {
     }
     let outcome = request.outcome.as_deref().map(str::parse).transpose();
     Ok(Filter {
+        account: None,
         sequences: request.sequences.map(|range| range.start..range.end),
         since: request.since_ms.map(Timestamp),
         until: request.until_ms.map(Timestamp),

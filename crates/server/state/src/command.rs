@@ -788,6 +788,14 @@ pub enum Command {
     AddFaultRule(std::sync::Arc<crate::FaultRule>),
     /// Removes the fault rule with this id, or all.
     ClearFaultRules(#[serde(with = "crate::codec::Requires::<13>")] Option<String>),
+    /// Gives a waiting request its requester's reason.
+    JustifyApproval {
+        /// The approval id.
+        id: String,
+        /// Why the requester wants the call.
+        #[serde(with = "crate::codec::Requires::<15>")]
+        reason: String,
+    },
 }
 
 impl Command {

@@ -24,7 +24,10 @@ pub(super) fn convert(event: &mut Json) {
         let account = take(&mut event["requestParameters"], "account");
         // These ignore it, so any caller could move their events into another account.
         let is_ignored = event["eventSource"] == super::STS
-            || matches!(event["eventName"].as_str(), Some("ApproveRequest" | "DenyRequest"));
+            || matches!(
+                event["eventName"].as_str(),
+                Some("ApproveRequest" | "DenyRequest" | "JustifyRequest")
+            );
         if let Some(account) =
             account.as_ref().filter(|_| !is_ignored && event["errorCode"].is_null())
         {

@@ -71,7 +71,12 @@ impl PurgedMaterial {
                             ));
                         }
                     }
-                    if running.kms.hsm().cached_key(material).is_some() {
+                    if running
+                        .kms
+                        .hsm()
+                        .cached_key(keyward_model::KeySpec::SymmetricDefault, material)
+                        .is_some()
+                    {
                         let (node, key) = (cluster.id(index), tombstone.key);
                         model
                             .add_violation(format!("NOT PURGED: key {key} is open on node {node}"));

@@ -369,6 +369,7 @@ impl<E: Env> Identities<E> {
             holders: holders_of(state, caller),
             approver_holders: keyward_state::Holders::default(),
             used_by: invocation::call_id(),
+            reason: String::new(),
         };
         let reason =
             match self.host.change(deadline, Command::UseApproval(Box::new(approval))).await? {
@@ -436,6 +437,15 @@ impl<E: Env> Identities<E> {
         };
         self.host
             .change(ctx.deadline, Command::DecideApproval { id, by, approved, proof })
+            .await
+            .map(|_| json!({}))
+    }
+
+    pub(crate) async fn justify_request(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+        ctx.state.version().require(RegionVersion::AUDITORS, "the reason of a request")?;
+        let (id, reason) = (ctx.approval()?.id.clone(), ctx.request.text("Reason").to_owned());
+        self.host
+            .change(ctx.deadline, Command::JustifyApproval { id, reason })
             .await
             .map(|_| json!({}))
     }
@@ -539,6 +549,7 @@ impl<'a> ActionContext<'a> {
                     "Operation": one.operation,
                     "Parameters": parameters,
                     "Status": status,
+                    "Reason": Some(&one.reason).filter(|reason| !reason.is_empty()),
                     "DecidedBy": by,
                     "Expiration": date(one.expires),
                     "PresentPolicy": self.present_policy(one),

@@ -96,6 +96,12 @@ impl ActionContext<'_> {
                 self.why_not_open_break_glass().map_or(Rule::Allowed, Rule::Denied)
             }
             (H::ApproveRequest | H::DenyRequest, _) => Rule::Approver,
+            (H::JustifyRequest, _) => require(
+                self.approval().is_ok_and(|one| {
+                    one.requester == identity.reference() && one.source == identity.source().arn
+                }),
+                "it has no open request with this id",
+            ),
             _ if identity.is_operator() => Rule::Allowed,
             (H::CloseBreakGlass, _) => require(
                 self.has_opened_break_glass() || self.is_keeper(),

@@ -161,6 +161,7 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
             Handler::SetApprovalRule => kms.identities.set_approval_rule(ctx).await,
             Handler::ListApprovals => ctx.list_approvals(),
             Handler::ApproveRequest => kms.identities.decide_approval(ctx, true).await,
+            Handler::JustifyRequest => kms.identities.justify_request(ctx).await,
             Handler::DenyRequest => kms.identities.decide_approval(ctx, false).await,
             Handler::SealBreakGlass => kms.identities.seal_break_glass(ctx).await,
             Handler::OpenBreakGlass => kms.identities.open_break_glass(ctx).await,

@@ -51,6 +51,9 @@ pub struct Approval {
     /// use the approval again. In a command, the call that asks.
     #[serde(with = "crate::codec::Since::<6>")]
     pub used_by: Option<crate::CallId>,
+    /// Why the requester wants the call. Empty if it has not said.
+    #[serde(with = "crate::codec::Since::<15>")]
+    pub reason: String,
 }
 
 impl Approval {
@@ -121,6 +124,7 @@ mod tests {
             holders: Holders::default(),
             approver_holders: Holders::default(),
             used_by: None,
+            reason: String::new(),
         };
         let call = |obtained_by| Approval {
             digest: Some([1; 32]),

@@ -158,4 +158,16 @@ impl Tx<'_> {
         self.put_approval(Approval { status, approver_holders, ..Approval::clone(known) });
         DONE
     }
+
+    /// A reason cannot change, because an approver may have read it.
+    pub(super) fn justify_approval(&mut self, id: &str, reason: &str) -> Outcome {
+        let is_open = |one: &Approval| {
+            one.status == ApprovalStatus::Pending && (one.reason.is_empty() || one.reason == reason)
+        };
+        let Some(known) = self.state.approvals.get(id).filter(|one| is_open(one)) else {
+            return invalid_state(format!("request {id} is decided, or has a reason already"));
+        };
+        self.put_approval(Approval { reason: reason.to_owned(), ..Approval::clone(known) });
+        DONE
+    }
 }

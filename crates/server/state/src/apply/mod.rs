@@ -157,6 +157,7 @@ impl Tx<'_> {
             Command::CreateSession(session) => self.create_session(session),
             Command::SetApprovalRule(rule) => self.set_approval_rule(rule.as_ref()),
             Command::UseApproval(approval) => self.use_approval(approval),
+            Command::JustifyApproval { id, reason } => self.justify_approval(id, reason),
             Command::DecideApproval { id, by, approved, proof } => {
                 self.decide_approval(id, by, *approved, proof)
             }

@@ -254,7 +254,11 @@ impl Charged for Approval {
             self.parameters.iter().map(|(name, value)| 96 + strings([name, value])).sum::<usize>();
         (
             self.requester.arn.account(),
-            (2048 + parameters + holders(&self.holders) + holders(&self.approver_holders)) as u64,
+            (2048
+                + parameters
+                + self.reason.len()
+                + holders(&self.holders)
+                + holders(&self.approver_holders)) as u64,
         )
     }
 }

@@ -229,6 +229,7 @@ fn an_approval_ends_when_its_approver_is_disabled() {
             holders: keyward_state::Holders::default(),
             approver_holders: keyward_state::Holders::default(),
             used_by: None,
+            reason: String::new(),
         }))
     };
     for command in [

@@ -38,6 +38,16 @@ two operators. While it is on, changing it needs an approval too.")]
         /// Approval id, from `keyward approval list`
         id: String,
     },
+    /// Tell the approvers why you ask. A request takes one reason
+    #[command(
+        after_help = "Example:\n  keyward approval justify 3f9c0c6a7f4c2b1e 'The shop is closed, ticket 4711'"
+    )]
+    Justify {
+        /// Approval id of your own request
+        id: String,
+        /// One line of at most 1,000 characters
+        reason: String,
+    },
     /// Allow one call of another person's request
     #[command(after_help = "Example:\n  keyward approval approve 3f9c0c6a7f4c2b1e")]
     Approve {
@@ -74,6 +84,16 @@ impl ApprovalCommand {
             Self::Off => (Request::new("SetApprovalRule"), "the two-person rule is off"),
             Self::List => return list(actions).await,
             Self::Show { id } => return show(connect, actions, &id).await,
+            Self::Justify { id, reason } => {
+                let request =
+                    Request::new("JustifyRequest").with("ApprovalId", &id).with("Reason", &reason);
+                let requester = &find(actions, &id).await?["Requester"];
+                // With two certificates, the request can be that of either.
+                let is_preferred =
+                    actions.call(Request::new("GetCallerIdentity")).await?["Arn"] == *requester;
+                let caller = if is_preferred { actions } else { &Actions::as_principal(connect)? };
+                return caller.change(request, "the approvers see your reason").await;
+            }
             Self::Approve { id, holder_key, reason } => (
                 Request::new("ApproveRequest")
                     .with("ApprovalId", &id)
@@ -116,13 +136,18 @@ fn new_key_policy(approval: &Value) -> Option<(&str, &str)> {
     parameter("keyArn").zip(parameter("policy")).filter(|_| approval["Operation"] == "PutKeyPolicy")
 }
 
-async fn show(connect: &ConnectArgs, actions: &Actions, id: &str) -> Result<(), Failure> {
+async fn find(actions: &Actions, id: &str) -> Result<Value, Failure> {
     let all = actions.list(Request::new("ListApprovals"), "Approvals").await?;
     let approval = items(&all).iter().find(|one| one["ApprovalId"] == id).ok_or_else(|| {
         Failure::new(format!("you can see no request {id}"))
             .with_exit(Exit::Rejected)
             .next("see `keyward approval list`")
     })?;
+    Ok(approval.clone())
+}
+
+async fn show(connect: &ConnectArgs, actions: &Actions, id: &str) -> Result<(), Failure> {
+    let approval = &find(actions, id).await?;
     let review = match new_key_policy(approval) {
         Some((key, policy)) => policy_review::fetch(connect, actions, approval, key, policy).await,
         None => Value::Null,
@@ -148,6 +173,7 @@ fn print(actions: &Actions, mut approval: Value) {
             "Status",
             "Requester",
             "Holders",
+            "Reason",
             "Operation",
             "Parameters",
             "DecidedBy",

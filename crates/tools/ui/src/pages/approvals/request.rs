@@ -114,6 +114,11 @@ async fn send(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Result<S
     }
     let request = Request::new(if approves { "ApproveRequest" } else { "DenyRequest" })
         .with("ApprovalId", approval.get("ApprovalId"))
+        .optional(
+            "Reason",
+            Some(visit.field("reason").trim().replace(char::is_control, " "))
+                .filter(|reason| !reason.is_empty()),
+        )
         .optional("HolderKeySha256", holder_key);
     decider.actor.call(request).await?;
     let [name, requester] = [decider.actor.arn(), approval.get("Requester")].map(short_name);
@@ -183,6 +188,7 @@ fn origin(visit: &Visit, approval: &Approval) -> Markup {
     let others = items(&approval.json["Holders"]).iter().filter(|one| text(one) != requester);
     let others: Value = others.cloned().collect();
     let mut rows = vec![("Requester", person(visit, requester))];
+    rows.extend(approval.json["Reason"].as_str().map(|reason| ("Their reason", verbatim(reason))));
     if !items(&others).is_empty() {
         let note = html! { p.muted.small { "They could hold the same credential, so they cannot approve." } };
         rows.push(("Also counts as", html! { (people(visit, &others)) (note) }));
@@ -213,6 +219,13 @@ fn decision(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Markup {
                 },
             }
             @if approves && approval.parameter(PUBLIC_KEY).is_some() { (holder_key(visit)) }
+            @if !able.is_empty() {
+                label.field {
+                    span { "Your reason, for the audit trail (optional)" }
+                    // Enter in a text field would press Approve.
+                    textarea name="reason" rows="2" maxlength="1000" { (visit.field("reason")) }
+                }
+            }
             div.buttons {
                 @if approval.is_pending() {
                     button.primary name="decision" value="approve" disabled[!approves] { "Approve" }

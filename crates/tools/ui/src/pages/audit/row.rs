@@ -33,15 +33,18 @@ const SUBJECTS: [&str; 9] = [
 ];
 
 /// Calls that read metadata, although their names do not begin like it.
-const OTHER_READS: [&str; 10] = [
+const OTHER_READS: [&str; 13] = [
     "CheckPermissions",
     "ClusterStatus",
     "ExplainRequest",
     "LintPolicies",
+    "LookupEvents",
     "PreviewKeyPolicy",
     "QueryAuditTrail",
+    "ReviewAccess",
     "SimulateRequest",
     "VerifyAuditTrail",
+    "VerifyTrail",
     "WaitForChange",
     "WhoCan",
 ];
