@@ -55,6 +55,26 @@ def test_an_auditor_reads_only_the_events_of_its_account(dev, operator, auditor,
     assert "keyward:ReviewAccess" in nobody.fails("audit review")
 
 
+def test_an_operators_change_of_an_access_key_belongs_to_its_account(operator, auditor, outsider):
+    key = operator(f"access-key create {outsider.arn}")["AccessKeyId"]
+    operator(f"access-key disable {key}")
+    operator(f"access-key delete {key}")
+    seen = [event["eventName"] for event in events(outsider) if key in json.dumps(event)]
+    assert seen == ["CreateAccessKey", "SetAccessKeyStatus", "DeleteAccessKey"]
+    assert key not in json.dumps(events(auditor))
+
+
+def test_neither_a_session_nor_re_encrypt_reveals_the_other_account(dev, operator, auditor):
+    person = person_with(operator, allow("*"), account=OTHER_ACCOUNT)
+    caller, shared = dev.client_of(person.arn), dev.key(Policy=key_policy(allow("kms:*", to=root(OTHER_ACCOUNT))))
+    blob, private = caller.Encrypt(KeyId=shared, Plaintext=b"x")["CiphertextBlob"], caller.key()
+    caller.ReEncrypt(CiphertextBlob=blob, DestinationKeyId=private, DestinationEncryptionContext={"a": "private"})
+    [seen] = map(json.dumps, events(auditor, "--event ReEncrypt"))
+    assert shared in seen and private not in seen and "private" not in seen
+    caller.assume(dev.role(trust(root(OTHER_ACCOUNT)))).GetCallerIdentity()
+    assert events(auditor, f"--principal {person.arn}") == []
+
+
 def reviewed(person, key):
     review = person("audit review")
     return review, next(one for one in review["Keys"] if one["Arn"] == key)
@@ -86,6 +106,7 @@ def test_a_review_agrees_with_the_access_of_each_key(dev, auditor, outsider):
     for key in reversed(keys):
         review, found = reviewed(auditor, key)
         sets = review["Sets"]
+        assert found["WasUsed"] is (key == keys[0])
         can = {
             arn: {*sets[row["CanUse"]], *sets[row["CanManage"]]}
             for row in found["Access"]

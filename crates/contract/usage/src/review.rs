@@ -36,7 +36,9 @@ pub struct ReviewedKey {
     pub key_state: String,
     /// `None` without automatic rotation.
     pub rotation_period_in_days: Option<u32>,
-    /// The hour of its last rotation.
+    /// Whether a cryptographic call was allowed in the period.
+    pub was_used: bool,
+    /// The day of its last rotation, in UTC.
     pub last_rotated: Option<String>,
     /// Who can use or manage it now.
     pub access: Vec<SharedAccess>,

@@ -20,7 +20,10 @@ pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Opti
         .enumerate()
         .find(|(_, event)| owner(event) == Some(account))?;
     let hides_caller = place > 0;
-    if hides_caller && (filter.principal.is_some() || !filter.token.is_empty()) {
+    // That would also match the sessions which a stranger has begun here.
+    let names_stranger =
+        filter.principal.as_deref().is_some_and(|arn| account_in(arn) != Some(account));
+    if names_stranger || hides_caller && (filter.principal.is_some() || !filter.token.is_empty()) {
         return None;
     }
     // The rest can name the statements of another account's policies.
@@ -31,7 +34,14 @@ pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Opti
     if (hides_caller || event["errorCode"].is_string())
         && let Some(Json::Array(resources)) = event.get_mut("resources")
     {
-        resources.retain(|resource| resource["accountId"] == *account);
+        let foreign =
+            resources.extract_if(.., |resource| resource["accountId"] != *account).count();
+        // These describe both keys of a ReEncrypt.
+        if hides_caller && foreign > 0 {
+            super::take(&mut event, "errorMessage");
+            event["requestParameters"] = Json::Null;
+            event["additionalEventData"] = super::only(&event["additionalEventData"], &["keyward"]);
+        }
     }
     Some(event.to_string()).filter(|text| filter.key.as_ref().is_none_or(|key| text.contains(key)))
 }
@@ -53,7 +63,11 @@ fn owner(event: &Json) -> Option<&str> {
     }
     match Action::named(event["eventName"].as_str()?).is_some_and(|it| it.service() == "keyward") {
         true => recipient.filter(|own| names_only(parameters, own)),
-        false => account_in(parameters["arn"].as_str().filter(|_| event["errorCode"].is_null())?),
+        false => {
+            let named =
+                parameters["arn"].as_str().or(event["responseElements"]["principalArn"].as_str());
+            account_in(named.filter(|_| event["errorCode"].is_null())?)
+        }
     }
 }
 

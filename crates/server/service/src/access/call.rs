@@ -253,7 +253,7 @@ pub struct OperatorCall<C = Arc<Caller>> {
     pub(crate) state: Arc<State>,
     /// Whether an approver has confirmed that the holder of a new certificate made its key.
     pub(crate) is_holder_key: bool,
-    /// Identifies the credential that the call issues, as a member of its record's `responseElements`.
+    /// Identifies the credential that the call issues or changes, as a member of its record's `responseElements`.
     pub(crate) issued: Arc<parking_lot::Mutex<Option<(&'static str, String)>>>,
     pub(crate) deadline: Duration,
 }

@@ -280,7 +280,11 @@ impl<'a> Review<'a> {
             description: key.description.clone(),
             key_state: state.key_state(key).name().to_owned(),
             rotation_period_in_days: key.rotation.enabled.then_some(key.rotation.period_days),
-            last_rotated: rotations.max().map(|time| Hour::of(time).to_string()),
+            last_rotated: rotations.max().map(|time| format!("{:.10}", Hour::of(time).to_string())),
+            was_used: calls
+                .values()
+                .flat_map(Calls::operations)
+                .any(|one| one.plane() == Plane::Use),
             access: alike.into_iter().rev().map(shared).collect(),
             callers,
         };

@@ -149,6 +149,12 @@ fn active_key<'a>(state: &'a State, id: &str) -> Option<&'a AccessKey> {
     state.access_key(id).map(|key| &**key).filter(|key| key.active)
 }
 
+/// The request names only an id, and the record must say whose access key that is.
+fn record_owner(call: &OperatorCall, id: &str) {
+    *call.issued.lock() =
+        call.state.access_key(id).map(|key| ("principalArn", key.principal.to_string()));
+}
+
 fn has_token(key: &AccessKey, token: Option<&[u8]>) -> bool {
     match (&key.session, token) {
         (Some(session), Some(token)) => sha256(token).ct_eq(&session.token_hash).into(),
@@ -339,6 +345,7 @@ impl<E: Env> Identities<E> {
         id: String,
         status: &str,
     ) -> Result<(), KmsError> {
+        record_owner(&call, &id);
         let active = match status {
             "Active" => true,
             "Inactive" => false,
@@ -352,6 +359,7 @@ impl<E: Env> Identities<E> {
 
     /// Deletes an access key. Once this returns, no node of this Region accepts the access key.
     pub async fn delete_access_key(&self, call: OperatorCall, id: String) -> Result<(), KmsError> {
+        record_owner(&call, &id);
         self.host.change(call.deadline, Command::DeleteAccessKey { id }).await.map(drop)
     }
 }

@@ -148,8 +148,11 @@ impl Review {
             ("Since", self.since.clone()),
             ("Until", self.until.clone()),
             ("Keys", self.keys.len().to_string()),
-            ("Keys without calls", count(&|key| key.callers.is_empty())),
-            ("Keys without rotation", count(&|key| key.rotation_period_in_days.is_none())),
+            ("Keys without use", count(&|key| !key.was_used)),
+            (
+                "Keys without automatic rotation",
+                count(&|key| key.rotation_period_in_days.is_none()),
+            ),
             ("Audit trail", trails.collect::<Vec<_>>().join(", ")),
             ("Not included", self.not_included.clone()),
         ]

@@ -164,7 +164,8 @@ impl Review {
                 table { @for (name, value) in self.summary() { tr { th { (name) } td { (value) } } } }
                 p {
                     "Permissions are those of today, and a ? marks one that depends on conditions. "
-                    "A principal that is not under “Who did” has used none of them in the period."
+                    "A principal that is not under “Who did” has used none of them in the period. "
+                    "An account (root) stands for all its principals, and a session's calls count as its role's."
                 }
                 h2 { "Keys" }
                 @for key in &self.keys {
@@ -193,7 +194,7 @@ impl Review {
                                     td { (what(caller.called)) }
                                     td {
                                         (caller.calls) ", with " (caller.denied) " denied"
-                                        @if let Some(hour) = &caller.last_hour { div { "last: " (hour) } }
+                                        @if let Some(hour) = &caller.last_hour { div { "last in the hour from " (hour) } }
                                     }
                                     td { (what(caller.unused)) }
                                 }
