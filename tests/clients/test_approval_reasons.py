@@ -17,6 +17,7 @@ def test_a_requester_gives_one_reason_and_the_approver_another(binary):
         assert requester("approval list")["Approvals"][0].get("PresentPolicy") is None
 
         assert "no open request" in second.fails(f"approval justify {request} forged")
+        assert "is blank" in dev.fails(f"approval justify {request}", " ")
         dev(f"approval justify {request}", "<b>ticket 1")
         assert "has a reason already" in dev.fails(f"approval justify {request} other")
         assert "<b>ticket 1" in second.run(f"approval show {request}").stdout

@@ -443,7 +443,11 @@ impl<E: Env> Identities<E> {
 
     pub(crate) async fn justify_request(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
         ctx.state.version().require(RegionVersion::AUDITORS, "the reason of a request")?;
-        let (id, reason) = (ctx.approval()?.id.clone(), ctx.request.text("Reason").to_owned());
+        let (id, reason) =
+            (ctx.approval()?.id.clone(), ctx.request.text("Reason").trim().to_owned());
+        if reason.is_empty() {
+            return Err(KmsError::validation("the reason is blank: say why you ask"));
+        }
         self.host
             .change(ctx.deadline, Command::JustifyApproval { id, reason })
             .await
