@@ -68,9 +68,11 @@ def test_a_module_that_crashes_is_started_again_and_ends_with_its_node(node, tok
 def test_a_module_that_hangs_is_killed_and_started_again(node, token):
     hanging = process_of(node, token.module)
     os.kill(hanging, signal.SIGSTOP)
+    node.run("hsm list")
     assert node.decrypts() and node.root("pkcs11:")["Health"] == "healthy"
     wait_until(lambda: succeeds(node.kms.decrypt, CiphertextBlob=node.stored))
     assert "was killed" in node.log.read_text() and not Path(f"/proc/{hanging}").exists()
+    assert "cannot list" not in node.run("hsm list").stdout
 
 
 def test_a_rejected_pin_is_not_tried_again_after_a_crash(node, token, tmp_path):

@@ -57,7 +57,9 @@ pub fn open_store_token(
             let module = Module::load(path, Duration::ZERO).map_err(|error| {
                 let cause = Pkcs11Error::of_module(path, &error);
                 match error {
-                    Error::NotLoaded(_) => StoreError::new(Fault::Configuration, cause.to_string()),
+                    Error::NotLoaded(_) | Error::Ended(_) => {
+                        StoreError::new(Fault::Configuration, cause.to_string())
+                    }
                     _ => login::not_initialized(&cause),
                 }
             });

@@ -240,6 +240,8 @@ fn mark_up(slot: &Slot, link: &Link, backend: &Backend) {
     if let Status::Connecting | Status::Down(_) = link.set(Status::Up(backend.clone())) {
         let mut troubles = slot.troubles.lock();
         (troubles.connection, troubles.call) = (None, None);
+        drop(troubles);
+        slot.inventory.lock().retry_if_failed();
         tracing::info!(store = %slot.id, "connected to a custom key store");
     }
 }

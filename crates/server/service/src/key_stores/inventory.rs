@@ -82,6 +82,15 @@ fn compare(store: &KeyStore, listed: Vec<TokenKey>, [before, after]: [&State; 2]
     }
 }
 
+impl Inventory {
+    /// A failure says nothing about a new connection, so the next inventory is due at once.
+    pub(super) fn retry_if_failed(&mut self) {
+        if self.failure.take().is_some() {
+            (self.began, self.rests_until) = (None, Duration::ZERO);
+        }
+    }
+}
+
 impl<E: Env> KeyStores<E> {
     pub(super) fn take_inventory_if_due(
         self: &Arc<Self>,
