@@ -11,8 +11,8 @@ use keyward_state::{Command, RecoveryKey, RegionFacts, RegionSummary, RegionVers
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::Cluster;
-use crate::RegionAuthority;
 use crate::access::call::OperatorCall;
+use crate::certificates::authority::RegionAuthority;
 use crate::certificates::authority::open_authority;
 use crate::errors::{internal_error, invalid_state, not_initialized};
 

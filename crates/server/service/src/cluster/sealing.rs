@@ -13,7 +13,7 @@ use rcgen::{CertificateParams, KeyPair, SigningKey};
 
 use super::Cluster;
 use super::recovery_key::Recipient;
-use crate::RegionAuthority;
+use crate::certificates::authority::RegionAuthority;
 use crate::errors::{hsm_error, internal_error, not_initialized};
 
 /// What a file needs besides its rows, which are read later.
