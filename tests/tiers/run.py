@@ -29,6 +29,8 @@ COSTS = "binary_id(keyward::costs)"
 # Only computes, so it runs beside the other tests, and uses the time in which they wait.
 SIMULATOR = "package(keyward-sim)"
 SIMULATOR_ID = "keyward-sim::bin/keyward-sim"
+# Hardly waits and needs no quorum, so it also runs beside the others.
+STORED_DATA = "tests/upgrade/test_stored_data.py"
 
 # The name of a runner, its exit status, and its JUnit report.
 Outcome = tuple[str, int, pathlib.Path]
@@ -158,23 +160,26 @@ class Run:
         only = ["--package", package, "--lib", "--cargo-profile", self.tier.cargo_profile, "--profile", package]
         return f"cargo-nextest ({package})", stream([*command, *only], self.env), report
 
-    def python(self) -> Outcome:
-        report, binary = self.reports / "python.xml", ROOT / "target" / self.tier.directory / "keyward"
+    def python(self, part: str, selection: list[str], workers: int, prefix: tuple[str, ...] = ()) -> Outcome:
+        report, binary = self.reports / f"{part}.xml", ROOT / "target" / self.tier.directory / "keyward"
         report.unlink(missing_ok=True)
-        # The other directories need packages that `make test` does not install.
-        paths = [f"tests/{path}" for path in QUICK_PYTHON] if self.name == "quick" else ["tests"]
-        options = ["-m", self.name, f"-n{self.tier.workers}", f"--keyward={binary}", f"--junitxml={report}"]
-        return "pytest", stream([*PYTEST, *paths, *options], self.env), report
+        options = ["-m", self.name, f"-n{workers}", f"--keyward={binary}", f"--junitxml={report}"]
+        return f"pytest ({part})", stream([*prefix, *PYTEST, *selection, *options], self.env), report
 
     def stages(self) -> list[Outcome]:
         if self.name == "timing":
             return [self.rust("all()", self.name), self.library("keyward-load")]
         if self.name == "quick":
-            return [self.rust("all()", self.name), self.python()]
+            # The other directories need packages that `make test` does not install.
+            paths = [f"tests/{path}" for path in QUICK_PYTHON]
+            return [self.rust("all()", self.name), self.python("python", paths, self.tier.workers)]
         costs = self.rust(COSTS, "costs")
-        with ThreadPoolExecutor(1) as pool:
+        with ThreadPoolExecutor(2) as pool:
             simulator = pool.submit(self.simulator)
-            return [costs, self.rust(f"not ({COSTS} | {SIMULATOR})", "long"), self.python(), simulator.result()]
+            stored = pool.submit(self.python, "stored-data", [STORED_DATA], 2, ("nice", "-n", "5"))
+            rust = self.rust(f"not ({COSTS} | {SIMULATOR})", "long")
+            python = self.python("python", ["tests", f"--ignore={STORED_DATA}"], self.tier.workers)
+            return [costs, rust, python, stored.result(), simulator.result()]
 
     def finish(self) -> Results:
         if subprocess.run([*nextest("run", self.name), *self.build, "--no-run"], check=False, cwd=ROOT).returncode:
