@@ -515,3 +515,10 @@ def test_a_wrong_setting_stops_a_start(region, old, new, words):
     config = node.config.with_name("wrong.toml")
     config.write_text(node.config.read_text().replace(old, new))
     assert words in fails_to_start(node, config)
+
+
+@pytest.mark.parametrize("header", [LOCAL, v1("192.0.2.1"), v2("192.0.2.1")], ids=["local", "v1", "v2"])
+@pytest.mark.parametrize(("source", "status"), [(PROXY, b"200"), (BALANCER, b"400")])
+def test_only_a_listed_proxy_may_send_its_header_to_the_observe_port(region, header, source, status):
+    with connect(region.nodes[0].observe_port, source, header + b"GET /livez HTTP/1.0\r\n\r\n") as connection:
+        assert connection.makefile("rb").readline().split()[1] == status

@@ -56,6 +56,7 @@ pub use proxies::{Networks, Proxies};
 pub use rejections::REJECTION_REASONS;
 pub use server_certificate::ServerCertificate;
 pub use settings::{Limits, validate_shared_names};
+pub use socket::skip_proxy_header;
 pub use terminator::Terminator;
 pub use trust::{RegionAuthorities, TrustedAuthorities, TrustedRegion};
 pub use verifier::HandshakeClock;

@@ -11,6 +11,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use zeroize::Zeroizing;
 
+use crate::proxies::Proxies;
+
 /// How a header begins. Neither TLS nor HTTP begins like this.
 const SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];
 /// The most bytes of a header. Version 2 can have extensions, which are skipped.
@@ -92,6 +94,18 @@ impl Socket {
         let mut rest = self.stream.take(DISCARDED_BYTES_MAX);
         tokio::io::copy(&mut rest, &mut tokio::io::sink()).await.map(drop)
     }
+}
+
+/// Skips the header of a listed proxy, on a port that has no use for the client's address. A
+/// balancer sends its header with health checks too, whatever their port. Any other header stays.
+pub async fn skip_proxy_header(
+    stream: TcpStream,
+    proxies: &Proxies,
+) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
+    let peer = stream.peer_addr()?.ip().to_canonical();
+    let is_trusted =
+        proxies.aws_protocol_from.contains(peer) || proxies.grpc_protocol_from.contains(peer);
+    Ok(Socket::open(stream, is_trusted).await?.0)
 }
 
 impl AsyncRead for Socket {

@@ -12,6 +12,7 @@ use axum::routing::get;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use keyward_api::Operation;
+use keyward_connection::{Proxies, skip_proxy_header};
 use keyward_env::{Env, RealEnv};
 use keyward_listener::{Listener, http};
 use keyward_model::ErrorCode;
@@ -34,6 +35,8 @@ use crate::usage_metrics::UsageMetrics;
 const PROCESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which the recorder aggregates its samples. Until then, it keeps every sample.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new connection may stay silent.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The errors of calls that are Keyward's fault.
 const WATCHED_ERRORS: [ErrorCode; 3] = [
@@ -229,6 +232,7 @@ pub async fn serve(
     kms: Arc<Kms<RealEnv>>,
     metrics: Option<Metrics>,
     usage_by: Vec<Grouping>,
+    proxies: Proxies,
 ) {
     let usage = UsageMetrics::new(Arc::clone(&kms), usage_by);
     let router: Router = Router::new()
@@ -236,18 +240,23 @@ pub async fn serve(
         .route("/metrics", get(metrics_page))
         .route("/metrics/usage", get(UsageMetrics::serve).with_state(usage))
         .with_state(metrics);
-    serve_routes(listener, router).await;
+    serve_routes(listener, router, proxies).await;
 }
 
 /// Serves these routes until the future is dropped.
-pub async fn serve_routes(listener: Listener, router: Router) {
+pub async fn serve_routes(listener: Listener, router: Router, proxies: Proxies) {
+    let proxies = Arc::new(proxies);
     let connections = listener.accept(std::future::pending(), |socket, peer, mut stop| {
-        let router = router.clone();
+        let (router, proxies) = (router.clone(), Arc::clone(&proxies));
         let service = service_fn(move |request| router.clone().oneshot(request));
-        let served = http::http1_or_2(keyward_listener::InPlace::NEVER)
-            .serve_connection(TokioIo::new(socket), service)
-            .into_owned();
         Some(async move {
+            let opened = skip_proxy_header(socket, &proxies);
+            let Some(Ok(socket)) = RealEnv.timeout(FIRST_BYTES_TIMEOUT, opened).await else {
+                return;
+            };
+            let served = http::http1_or_2(keyward_listener::InPlace::NEVER)
+                .serve_connection(TokioIo::new(socket), service)
+                .into_owned();
             http::serve(served, peer.ip(), stop.wait(), |it| it.graceful_shutdown()).await;
         })
     });

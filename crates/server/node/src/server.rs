@@ -383,6 +383,7 @@ async fn run_node(
             Arc::clone(&kms),
             metrics,
             config.observe.usage_by.clone(),
+            config.proxy.clone(),
         ));
         RealEnv.spawn(observe::update_process_metrics(Arc::clone(&kms), config.clone()));
     }

@@ -116,7 +116,8 @@ pub async fn wait(
     };
     let health = async {
         if let Some(listener) = health {
-            crate::observe::serve_routes(listener, health_routes(Arc::clone(&waiting))).await;
+            let routes = health_routes(Arc::clone(&waiting));
+            crate::observe::serve_routes(listener, routes, config.proxy.clone()).await;
         }
     };
     // Otherwise `systemctl start` would block until the last peer is started.
