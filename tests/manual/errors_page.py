@@ -32,7 +32,7 @@ def arms(body: str) -> list[tuple[str, str]]:
 
 
 def by_code(body: str) -> dict[str, str]:
-    return {code: result for pattern, result in arms(body) for code in re.findall(r"\w+Exception|\b_\b", pattern)}
+    return {code: result for pattern, result in arms(body) for code in re.findall(r"(?<=::)\w+|\b_\b", pattern)}
 
 
 def query_names() -> list[tuple[str, ...]]:
