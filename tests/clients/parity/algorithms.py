@@ -55,7 +55,8 @@ def signatures(kms, key, spec, algorithm, material):
         valid.append(signed.pop("Signature"))
         assert signed == common
         reference.verify(public, algorithm, message, valid[-1])
-        kms.fails("Validation", "Sign", Message=data + b"x", MessageType=kind, **common)
+        longest = message if kind == "RAW" else data
+        kms.fails("Validation", "Sign", Message=longest + b"x", MessageType=kind, **common)
     for kind, data in inputs.items():
         request = dict(MessageType=kind, **common)
         for signature in valid:
