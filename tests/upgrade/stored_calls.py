@@ -43,7 +43,7 @@ class Call:
             except ClientError as error:
                 return {"Error": error.response["Error"]["Code"]}
             return without(self.ignored, json.loads(json.dumps(response, default=to_text)))
-        result = deployment.nodes[self.region].run(*self.arguments, caller=self.caller)
+        result = deployment.nodes[self.region].run(*self.arguments, caller=self.caller, may_prompt=False)
         if result.returncode != 0:
             return {"Error": error_code(result.stderr)}
         try:

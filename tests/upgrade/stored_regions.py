@@ -92,7 +92,9 @@ class Node:
         self.address, self.aws_address = f"{HOST}:{port}", f"{HOST}:{port + 1}"
         self.server: Server | None = None
 
-    def run(self, *arguments: Argument, caller: str = "", stdin: str = "") -> subprocess.CompletedProcess[str]:
+    def run(
+        self, *arguments: Argument, caller: str = "", stdin: str = "", may_prompt: bool = True
+    ) -> subprocess.CompletedProcess[str]:
         """Runs a command. Without a `caller`, the Region's administrator calls, or its operator if necessary."""
         ordinary, operator = caller or f"{self.region}/admin", caller or f"{self.region}/operator"
         variables = {
@@ -114,8 +116,8 @@ class Node:
             cwd=self.deployment.directory,
             env=self.deployment.environment() | variables,
             timeout=TIMEOUT_SECONDS,
-            # Without a terminal, a prompt for a secret reads standard input.
-            start_new_session=True,
+            # Without a terminal, a prompt for a secret reads standard input. A new session also escapes `nice`.
+            start_new_session=may_prompt,
         )
 
     def text(self, *arguments: Argument, caller: str = "", stdin: str = "") -> str:
