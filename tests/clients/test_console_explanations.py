@@ -239,7 +239,7 @@ def test_an_identity_shows_its_policies_and_keys_but_no_secret(web, dev, ada, ke
     ada.run(ENCRYPT, key)
     ada.fails("key describe", key)
     page = web.get(f"/identities/{segment(ada.arn)}")
-    assert [(row["Calls"], row["Denied"]) for row in page.rows if "Key" in row] == [("2", "1")]
+    assert [(row["Calls"], row["Denied"]) for row in page.rows if {"Key", "Calls"} <= row.keys()] == [("2", "1")]
     assert [row["Applies"] for row in page.rows if "Policy" in row] == ["Directly", "Through the group shop"]
     assert "kms:Encrypt" in page.one("#policy").text and secret not in page.body
     assert "kms:Verify" in web.get(page.all("a", "own")[-1]["href"].split("#")[0]).one("#policy").text
