@@ -9,12 +9,31 @@ import signal
 import subprocess
 import uuid
 
+from hsm_support import PIN, SOFTHSM, Token
 from programs import program
+from root_support import write_secret
 from support import ROOT, TIMEOUT_SECONDS, run, wait_until
 
 # mmdebstrap takes a minute, so its result is kept.
 DEBIAN_PACKAGES = "systemd,libstdc++6,adduser,procps"
 DEBIAN_ROOTS = ROOT / "target/debian-roots"
+TOKEN_CONFIGURATION = """
+[node]
+region = "eu-west-1"
+listen = "127.0.0.1:7100"
+advertise = "127.0.0.1:7100"
+data = "/var/lib/keyward/data"
+[tls]
+certificate = "node.pem"
+private_key = "node.key"
+authority = "ca.pem"
+[root]
+provider = "pkcs11"
+module = "/usr/lib/libsofthsm2.so"
+token_label = "root"
+key_label = "root"
+pin_file = "/var/lib/keyward/token/pin"
+"""
 
 
 def unique_name():
@@ -162,3 +181,16 @@ class Machine:
             journal = self.shell("journalctl --no-pager --lines 30 --unit 'keyward*'").stdout
             raise AssertionError(f"{script}\n{result.stdout}{result.stderr}{journal}")
         return result.stdout.strip()
+
+
+def add_token(root, volume):
+    """Puts SoftHSM into a root file system, and a token into its /var/lib/keyward. Returns a configuration."""
+    libraries = root / "usr/lib"
+    libraries.mkdir(exist_ok=True)
+    shutil.copy(SOFTHSM, libraries)
+    shutil.copy(next(word for word in run("ldd", SOFTHSM).split() if "/libcrypto" in word), libraries)
+    Token(volume / "token", "root")
+    (root / "etc/softhsm").mkdir()
+    (root / "etc/softhsm/softhsm2.conf").write_text("directories.tokendir = /var/lib/keyward/token/tokens\n")
+    write_secret(volume / "token/pin", PIN)
+    return TOKEN_CONFIGURATION

@@ -9,9 +9,9 @@ import sys
 import tarfile
 
 import pytest
-from containers import Container, linked_namespaces
+from containers import Container, add_token, linked_namespaces
 from programs import program
-from support import ROOT, TIMEOUT_SECONDS, run
+from support import ROOT, TIMEOUT_SECONDS, run, wait_until
 
 pytestmark = pytest.mark.integration
 
@@ -175,6 +175,24 @@ def test_all_options_combine_and_a_fresh_container_opens_the_ciphertext_of_anoth
             container.wait_healthy(check)
             blobs.append(run("ip", "netns", "exec", outside, sys.executable, "-c", CHAOS, *blobs, env=env).strip())
             run("ip", "netns", "exec", inside, sys.executable, "-c", OBJECT, data / "s3/ca.pem")
+            assert container.stop() == 0
+
+
+def test_a_module_that_is_added_to_the_image_opens_the_root(bundle, volume, tmp_path):
+    run("cp", "-a", bundle, own := tmp_path / "bundle")
+    (volume / "etc").mkdir()
+    (volume / "etc/keyward.toml").write_text(add_token(own / "rootfs", volume))
+    run("chown", "-R", f"{USER}:{USER}", volume)
+    files, variables = "/var/lib/keyward/etc", ["KEYWARD_HSM_ALLOW_UNLOCKED=true"]
+    init = f"cluster init --config {files}/keyward.toml"
+    with Container(own, tmp_path, volume, arguments=init.split(), variables=variables) as container:
+        assert container.process.wait(TIMEOUT_SECONDS) == 0, container.log.read_text()
+    caller = f"--endpoint 127.0.0.1:7100 --ca {files}/ca.pem --cert {files}/operator.pem --key {files}/operator.key"
+    for _ in range(2):
+        server = ["server", f"--config={files}/keyward.toml"]
+        with Container(own, tmp_path, volume, arguments=server, variables=variables) as container:
+            container.wait_healthy(roots := f"keyward root list {caller}".split())
+            wait_until(lambda roots=roots: re.search(r"pkcs11:.* healthy", container.execute(*roots).stdout))
             assert container.stop() == 0
 
 

@@ -7,7 +7,7 @@ import re
 import shutil
 
 import pytest
-from containers import Machine
+from containers import Machine, add_token
 from programs import program
 from support import ROOT, run, wait_until
 
@@ -116,6 +116,21 @@ def test_a_node_outlives_an_upgrade_and_a_purge_and_is_restored_without_chown(ma
     machine.run("systemctl start keyward")
     assert machine.run(DECRYPT) == "secret"
     assert "mode is different" not in machine.run("journalctl --no-pager")
+
+
+def test_the_process_of_a_module_runs_under_the_unit(machine):
+    configuration = add_token(machine.root, machine.root / "var/lib/keyward")
+    configuration = configuration.replace('advertise = "127.0.0.1', 'advertise = "localhost')
+    (machine.root / "etc/keyward/keyward.toml").write_text(configuration)
+    machine.run("keyward cluster init")
+    machine.run(f"systemctl start keyward\n{USER}{CREATE_KEY}")
+    for _ in range(2):
+        children = f"pgrep -P {unit(machine, 'MainPID')}"
+        machine.run(f"kill -KILL {(killed := machine.run(children))}")
+        wait_until(lambda old=killed, find=children: machine.shell(find).stdout.strip() not in ("", old))
+        machine.run("systemctl restart keyward")
+        assert machine.run(DECRYPT) == "secret"
+    assert machine.run("journalctl --no-pager").count("PKCS#11 module has ended") == 2
 
 
 def test_a_node_does_not_get_a_key_by_renaming_it(machine):
