@@ -4,6 +4,7 @@ target/venv/bin/pytest tests/clients -k rotation
 """
 
 import os
+import shutil
 
 import pytest
 from xdist.scheduler import LoadScopeScheduling
@@ -53,3 +54,21 @@ def pytest_xdist_make_scheduler(config, log):
 @pytest.fixture(scope="session")
 def binary(pytestconfig):
     return os.path.abspath(pytestconfig.getoption("keyward"))
+
+
+@pytest.fixture(scope="module")
+def module_directory(request, tmp_path_factory):
+    """Makes directories for the Regions that a file's tests share. They are removed once these have passed.
+
+    pytest would keep them until the whole run ends, and they take up to 3 GB for each file.
+    """
+    made, failed_before = [], request.session.testsfailed
+
+    def make(name):
+        made.append(tmp_path_factory.mktemp(name))
+        return made[-1]
+
+    yield make
+    if request.session.testsfailed == failed_before:
+        for directory in made:
+            shutil.rmtree(directory, ignore_errors=True)

@@ -57,11 +57,11 @@ def v2(client):
 
 
 @pytest.fixture(scope="module")
-def region(binary, tmp_path_factory):
+def region(binary, module_directory):
     def configure(text):
         return text.replace("[tls]\n", f'[tls]\nnames = ["{NAME}", "{BALANCER}"]\n') + SETTINGS
 
-    with Region(binary, tmp_path_factory.mktemp("addresses"), configure, KEYWARD_NODE_DRAIN_SECONDS="0") as region:
+    with Region(binary, module_directory("addresses"), configure, KEYWARD_NODE_DRAIN_SECONDS="0") as region:
         for node in region.nodes:
             wait_until(lambda node=node: NAME in names(node.aws_port))
         # Its time runs out while other tests run.

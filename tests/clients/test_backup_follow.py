@@ -16,9 +16,9 @@ def state(person, key):
 
 
 @pytest.fixture(scope="module")
-def lost(binary, tmp_path_factory):
+def lost(binary, module_directory):
     """A Region that was lost with one snapshot, from before its first key."""
-    files = tmp_path_factory.mktemp("follow")
+    files = module_directory("follow")
     with protected(binary, files) as site, site.job.following():
         rotated, disabled, opened, deleted = keys = [site.new_key() for _ in range(4)]
         old = {key: site.encrypt(key) for key in keys}

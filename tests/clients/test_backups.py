@@ -35,9 +35,9 @@ def job(regions, tmp_path):
 
 
 @pytest.fixture(scope="module")
-def filled(regions, tmp_path_factory):
+def filled(regions, module_directory):
     """A store with three backups."""
-    job = Job(regions, tmp_path_factory.mktemp("filled"))
+    job = Job(regions, module_directory("filled"))
     for _ in range(3):
         job("run")
     return job.store

@@ -22,9 +22,9 @@ def base():
 
 
 @pytest.fixture(scope="module")
-def address(binary, base, tmp_path_factory):
+def address(binary, base, module_directory):
     address = f"127.0.0.1:{base + 10}"
-    data = f"--data={tmp_path_factory.mktemp('keyward')}"
+    data = f"--data={module_directory('keyward')}"
     options = [f"--seed={SEED}", f"--listen={address}", f"--port-base={base}", "--regions=us-east-1,eu-west-1"]
     with subprocess.Popen([binary, "dev", "up", data, "--any-credentials", "--control", "--no-ui", *options]) as up:
         try:

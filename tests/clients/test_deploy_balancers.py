@@ -48,9 +48,9 @@ def has_shared_name(node):
 
 
 @pytest.fixture(scope="module")
-def region(binary, tmp_path_factory):
+def region(binary, module_directory):
     # The tests end each drain with a second signal, so they do not depend on the speed of the machine.
-    with Region(binary, tmp_path_factory.mktemp("balanced"), configure, KEYWARD_NODE_DRAIN_SECONDS="600") as region:
+    with Region(binary, module_directory("balanced"), configure, KEYWARD_NODE_DRAIN_SECONDS="600") as region:
         wait_until(lambda: all(map(has_shared_name, region.nodes)))
         # The certificate of a balancer that terminates TLS.
         key, certificate = region.directory / "front.key", region.directory / "front.crt"

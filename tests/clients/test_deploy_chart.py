@@ -29,9 +29,9 @@ def test_the_chart_has_the_version_of_the_binary():
 
 
 @pytest.fixture(scope="module")
-def plane(tmp_path_factory):
+def plane(module_directory):
     with contextlib.ExitStack() as stack:
-        yield ControlPlane(tmp_path_factory.mktemp("plane"), stack)
+        yield ControlPlane(module_directory("plane"), stack)
 
 
 @pytest.fixture
@@ -40,8 +40,8 @@ def namespace(plane):
 
 
 @pytest.fixture(scope="module")
-def bundle(binary, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("image")
+def bundle(binary, module_directory):
+    directory = module_directory("image")
     run(ROOT / "deploy/package/image.py", pathlib.Path(binary).parent, directory)
     run(program("umoci"), "unpack", "--image", f"{directory}/image:latest", directory / "bundle")
     return directory / "bundle"

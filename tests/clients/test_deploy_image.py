@@ -68,8 +68,8 @@ assert s3.get_object(Bucket="orders", Key="a")["Body"].read() == b"order"
 
 
 @pytest.fixture(scope="module")
-def out(binary, tmp_path_factory):
-    out = tmp_path_factory.mktemp("image")
+def out(binary, module_directory):
+    out = module_directory("image")
     run(ROOT / "deploy/package/image.py", pathlib.Path(binary).parent, out)
     yield out
     shutil.rmtree(out)

@@ -24,9 +24,9 @@ pytestmark = [pytest.mark.integration, pytest.mark.skipif(os.geteuid() != 0, rea
 
 
 @pytest.fixture(scope="module")
-def cluster(binary, tmp_path_factory):
+def cluster(binary, module_directory):
     with contextlib.ExitStack() as stack:
-        yield Cluster(pathlib.Path(binary).parent, tmp_path_factory.mktemp("cluster"), stack)
+        yield Cluster(pathlib.Path(binary).parent, module_directory("cluster"), stack)
 
 
 class Operator:

@@ -44,9 +44,9 @@ operator_key = "operator.pub"
 
 
 @pytest.fixture(scope="module")
-def packages(binary, tmp_path_factory):
+def packages(binary, module_directory):
     """A directory with the package, and with a later revision of it."""
-    out = tmp_path_factory.mktemp("packages")
+    out = module_directory("packages")
     for revision in "12":
         variables = {**os.environ, "DEB_REVISION": revision, "DPKG_DEB_COMPRESSOR_LEVEL": "0"}
         run(ROOT / "deploy/package/deb.sh", pathlib.Path(binary).parent, out, env=variables)

@@ -95,11 +95,11 @@ def test_real_nodes_have_every_metric_and_label_of_the_rules_and_the_dashboard(b
 
 
 @pytest.fixture(scope="module")
-def watched(binary, tmp_path_factory):
+def watched(binary, module_directory):
     """Two Regions of three nodes, and their Prometheus."""
     with Regions(binary, "--nodes", "3") as regions:
         nodes = {name: dev_nodes(regions, name) for name in regions.names}
-        with Prometheus(tmp_path_factory.mktemp("prometheus"), nodes) as prometheus:
+        with Prometheus(module_directory("prometheus"), nodes) as prometheus:
             yield regions, nodes[REGION], prometheus
 
 
@@ -169,14 +169,14 @@ def test_drill_a_dead_link(watched):
 
 
 @pytest.mark.integration
-def test_drill_a_full_disk(binary, tmp_path_factory):
+def test_drill_a_full_disk(binary, module_directory):
     """`keyward dev fault fill` takes no space. So this node has a small file system, in a namespace of its own."""
-    node, disk = LoneNode(binary, tmp_path_factory.mktemp("node")), tmp_path_factory.mktemp("disk")
+    node, disk = LoneNode(binary, module_directory("node")), module_directory("disk")
     script = 'mount -t tmpfs -o size=16m tmpfs "$0" && cp -a "$1"/. "$0" && shift && exec "$@"'
     wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, disk, node.directory / "data/audit"]
     with (
         node.running(*wrapper, KEYWARD_AUDIT_DIRECTORY=str(disk), KEYWARD_AUDIT_SEGMENT_BYTES="4096") as process,
-        Prometheus(tmp_path_factory.mktemp("prometheus"), {"lone": [node]}) as prometheus,
+        Prometheus(module_directory("prometheus"), {"lone": [node]}) as prometheus,
     ):
         filler = f"/proc/{process.pid}/root{disk}/filler"
 

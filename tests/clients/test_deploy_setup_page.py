@@ -193,11 +193,11 @@ class ControlGroups:
 
 
 @pytest.fixture(scope="module")
-def site(binary, tmp_path_factory):
-    packages = tmp_path_factory.mktemp("packages")
+def site(binary, module_directory):
+    packages = module_directory("packages")
     variables = {**os.environ, "DPKG_DEB_COMPRESSOR_LEVEL": "0"}
     run(ROOT / "deploy/package/deb.sh", pathlib.Path(binary).parent, packages, env=variables)
-    with Site(tmp_path_factory.mktemp("site"), packages) as site:
+    with Site(module_directory("site"), packages) as site:
         yield site
     shutil.rmtree(packages)
 

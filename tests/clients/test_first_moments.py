@@ -14,8 +14,8 @@ NAME = "kms.example.test"
 
 
 @pytest.fixture(scope="module")
-def node(binary, tmp_path_factory):
-    region = Region(binary, tmp_path_factory.mktemp("first-moments"), KEYWARD_NODE_DRAIN_SECONDS="0")
+def node(binary, module_directory):
+    region = Region(binary, module_directory("first-moments"), KEYWARD_NODE_DRAIN_SECONDS="0")
     del region.nodes[1:]
     with region:
         yield region.nodes[0]

@@ -45,8 +45,8 @@ class World:
 
 
 @pytest.fixture(scope="module")
-def world(binary, tmp_path_factory):
-    token = Token(tmp_path_factory.mktemp("token"))
+def world(binary, module_directory):
+    token = Token(module_directory("token"))
     with pytest.MonkeyPatch.context() as patch, XksProxy("/kms/xks/v1") as proxy:
         patch.setenv("SOFTHSM2_CONF", token.variables["SOFTHSM2_CONF"])
         with Regions(binary, "--s3", "--allow-hsm-modules", token.module, *dev_options()) as regions:

@@ -20,8 +20,8 @@ NUMBERS = itertools.count()
 
 
 @pytest.fixture(scope="module")
-def token(tmp_path_factory):
-    token = Token(tmp_path_factory.mktemp("token"))
+def token(module_directory):
+    token = Token(module_directory("token"))
     token.add_token("restored")
     token.add_token("doomed")
     with pytest.MonkeyPatch.context() as patch:

@@ -19,8 +19,8 @@ UNKNOWN = 4
 
 
 @pytest.fixture(scope="module")
-def token(tmp_path_factory):
-    token = Token(tmp_path_factory.mktemp("token"))
+def token(module_directory):
+    token = Token(module_directory("token"))
     with pytest.MonkeyPatch.context() as patch:
         for name, value in token.variables.items():
             patch.setenv(name, value)

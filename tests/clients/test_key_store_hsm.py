@@ -137,11 +137,11 @@ def connection(description):
 
 
 @pytest.fixture(scope="module")
-def hsm(binary, tmp_path_factory):
-    token = Token(tmp_path_factory.mktemp("token"))
+def hsm(binary, module_directory):
+    token = Token(module_directory("token"))
     for label in ("root", "neighbour", *DEVICES):
         token.add_token(label)
-    imitations = SoftHsm(tmp_path_factory.mktemp("imitations"))
+    imitations = SoftHsm(module_directory("imitations"))
     devices = {name: imitations.module(name) for name in DEVICES}
     modules = ",".join(map(str, [token.module, *devices.values()]))
     options = ["--nodes", "3", "--s3", "--allow-hsm-modules", modules]

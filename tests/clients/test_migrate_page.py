@@ -44,9 +44,9 @@ class Shell:
 
 
 @pytest.fixture(scope="module")
-def vault(tmp_path_factory):
+def vault(module_directory):
     """The variables of a Vault with a transit engine."""
-    home = tmp_path_factory.mktemp("vault")
+    home = module_directory("vault")
     with reserve_ports() as ports, (home / "log").open("w") as log:
         port = ports.getsockname()[1] + 1
         variables = {"VAULT_ADDR": f"http://127.0.0.1:{port}", "VAULT_TOKEN": "root", "CHECKPOINT_DISABLE": "1"}

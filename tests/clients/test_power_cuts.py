@@ -17,8 +17,8 @@ RAFT_LOG, AUDIT_SEGMENT = "*/log/db-*/*.log", "*/audit-*.jsonl"
 
 
 @pytest.fixture(scope="module")
-def shim(tmp_path_factory):
-    return compile_shim(tmp_path_factory.mktemp("shim"))
+def shim(module_directory):
+    return compile_shim(module_directory("shim"))
 
 
 @pytest.fixture

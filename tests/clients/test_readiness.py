@@ -22,8 +22,8 @@ HEADERS, SETTINGS, GOAWAY = 1, 4, 7
 
 
 @pytest.fixture(scope="module")
-def region(binary, tmp_path_factory):
-    with Region(binary, tmp_path_factory.mktemp("readiness")) as region:
+def region(binary, module_directory):
+    with Region(binary, module_directory("readiness")) as region:
         yield region
 
 

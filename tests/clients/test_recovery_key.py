@@ -81,9 +81,9 @@ def replace_authority(site, operator, name):
 
 
 @pytest.fixture(scope="module")
-def site(binary, tmp_path_factory):
+def site(binary, module_directory):
     with reserve_ports() as ports:
-        yield Site(binary, tmp_path_factory.mktemp("recovery"), ports.getsockname()[1] + 1)
+        yield Site(binary, module_directory("recovery"), ports.getsockname()[1] + 1)
 
 
 @pytest.fixture(scope="module")

@@ -112,8 +112,8 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site(binary, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("site")
+def site(binary, module_directory):
+    directory = module_directory("site")
     options = [*dev_options(), "--allow-issuers", "127.0.0.1"]
     with XksProxy() as proxy, Issuer(directory) as issuer, Regions(binary, *options) as regions:
         yield Site(regions, proxy, issuer, directory)

@@ -42,9 +42,9 @@ def files(directory):
 
 
 @pytest.fixture(scope="module")
-def site(binary, tmp_path_factory):
+def site(binary, module_directory):
     with reserve_ports() as ports:
-        yield Site(binary, tmp_path_factory.mktemp("merge"), ports.getsockname()[1] + 1)
+        yield Site(binary, module_directory("merge"), ports.getsockname()[1] + 1)
 
 
 @pytest.fixture(scope="module")

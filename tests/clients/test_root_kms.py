@@ -21,8 +21,8 @@ CYCLE = "this Region needs itself to start"
 
 
 @pytest.fixture(scope="module")
-def site(binary, tmp_path_factory):
-    with open_site(binary, tmp_path_factory.mktemp("kms")) as site:
+def site(binary, module_directory):
+    with open_site(binary, module_directory("kms")) as site:
         yield site
 
 

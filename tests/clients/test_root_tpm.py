@@ -28,8 +28,8 @@ def tpm():
 
 
 @pytest.fixture(scope="module")
-def shared_node(binary, tmp_path_factory):
-    with open_site(binary, tmp_path_factory.mktemp("tpm")) as site:
+def shared_node(binary, module_directory):
+    with open_site(binary, module_directory("tpm")) as site:
         yield site.machine().initialize()
 
 

@@ -11,9 +11,9 @@ FOREIGN_GROUP = 54321
 
 
 @pytest.fixture(scope="module")
-def node(binary, tmp_path_factory):
+def node(binary, module_directory):
     """The directory of a stopped node."""
-    directory = tmp_path_factory.mktemp("node")
+    directory = module_directory("node")
     with reserve_ports() as reserved:
         address = f"127.0.0.1:{reserved.getsockname()[1] + 1}"
         options = ["--address", address, "--listen", address, "--config", "keyward.toml", "--data", "data"]

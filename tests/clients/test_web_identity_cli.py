@@ -64,9 +64,9 @@ class Job:
 
 
 @pytest.fixture(scope="module")
-def world(binary, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("session")
-    with Region(binary, directory) as region, Issuer(tmp_path_factory.mktemp("issuer")) as issuer:
+def world(binary, module_directory):
+    directory = module_directory("session")
+    with Region(binary, directory) as region, Issuer(module_directory("issuer")) as issuer:
 
         def file(name, text):
             (directory / name).write_text(text)

@@ -26,8 +26,8 @@ NUMBERS = itertools.count()
 
 
 @pytest.fixture(scope="module")
-def host_roots(tmp_path_factory):
-    path = tmp_path_factory.mktemp("roots") / "roots.pem"
+def host_roots(module_directory):
+    path = module_directory("roots") / "roots.pem"
     path.write_bytes(certificates("127.0.0.1")[0])
     return path
 

@@ -28,9 +28,9 @@ def client(regions, service, **credentials):
 
 
 @pytest.fixture(scope="module")
-def issuer(regions, tmp_path_factory):
+def issuer(regions, module_directory):
     """Has a key for each algorithm, and one that is too weak. The role trusts its subject `workload`."""
-    with Issuer(tmp_path_factory.mktemp("issuer"), path="/Tenant") as issuer:
+    with Issuer(module_directory("issuer"), path="/Tenant") as issuer:
         issuer.keys = [Key(kid="weak", bits=1024), *(Key(alg, kid=alg) for alg in reversed(ALGORITHMS))]
         regions.keyward("oidc-provider", "create", issuer.url, "--client-id", AUDIENCE, "--ca-file", issuer.ca_file)
         statement = {

@@ -47,9 +47,9 @@ def commands(command_line):
 
 
 @pytest.fixture(scope="module")
-def seen(commands, pytestconfig, tmp_path_factory):
+def seen(commands, pytestconfig, module_directory):
     binary = os.path.abspath(pytestconfig.getoption("keyward"))
-    shells = [Shell(binary, commands, tmp_path_factory.mktemp("tour")) for _ in range(3)]
+    shells = [Shell(binary, commands, module_directory("tour")) for _ in range(3)]
     with ThreadPoolExecutor(1) as pool:
         others = [pool.submit(tour.cluster, shells[0]), pool.submit(tour.drill, shells[1])]
         metrics = tour.linked_regions(shells[2], ROOT)

@@ -124,9 +124,9 @@ def probe(regions):
 
 
 @pytest.fixture(scope="module")
-def present(regions, tmp_path_factory):
+def present(regions, module_directory):
     """Returns a function that presents a token to a role. Names of keys ignore case, so its issuer is ISSUER."""
-    directory, url = tmp_path_factory.mktemp("issuer"), "https://issuer"
+    directory, url = module_directory("issuer"), "https://issuer"
     with Issuer(directory) as issuer:
         (directory / "keys").write_text(issuer.jwks())
         regions.keyward("oidc-provider", "create", url, "--client-id", AUDIENCE, "--keys-file", directory / "keys")

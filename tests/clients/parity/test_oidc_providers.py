@@ -20,8 +20,8 @@ INVALID_INPUT = {"aws": "Tag", "grpc": "KMSInvalidState"}
 
 
 @pytest.fixture(scope="module")
-def issuer(tmp_path_factory):
-    with Issuer(tmp_path_factory.mktemp("issuer")) as issuer:
+def issuer(module_directory):
+    with Issuer(module_directory("issuer")) as issuer:
         yield issuer
 
 

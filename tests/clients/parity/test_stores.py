@@ -26,8 +26,8 @@ ACCOUNTS = itertools.count(500_000_000_000)
 
 
 @pytest.fixture(scope="module")
-def token(tmp_path_factory):
-    token = Token(tmp_path_factory.mktemp("token"))
+def token(module_directory):
+    token = Token(module_directory("token"))
     for label in TOKEN_LABELS:
         token.add_token(label)
     token.unused_labels = iter(TOKEN_LABELS)
