@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::json::{self, Object};
 use crate::{Issuer, TokenError};
 
-/// The most values of `aud` or `amr`.
-const MAX_NAMES: usize = 16;
+/// The most values of `aud` or `amr`. Keycloak lists each client in which the user has a role.
+const MAX_NAMES: usize = 100;
 /// The end of the year 9999.
 const MAX_SECONDS: f64 = 253_402_300_799.0;
 
@@ -29,14 +29,12 @@ pub struct Claims {
     pub subject: String,
     /// `azp`, or else the only `aud`. The condition key `ISSUER:aud`.
     pub audience: String,
-    /// `aud`, with 1 to 16 values. The condition key `ISSUER:oaud`.
+    /// `aud`, with 1 to 100 values. The condition key `ISSUER:oaud`.
     pub original_audiences: Vec<String>,
-    /// `amr`, with at most 16 values. The condition key `ISSUER:amr`.
+    /// `amr`, with at most 100 values. The condition key `ISSUER:amr`.
     pub methods: Vec<String>,
     /// `exp`.
     pub expires: Timestamp,
-    /// `jti`.
-    pub token_id: Option<String>,
     /// The session tags. Their keys are sorted and unique, regardless of case.
     pub tags: Vec<(String, String)>,
     /// The keys of those tags that pass on to later sessions, as `tags` spells them.
@@ -81,7 +79,6 @@ impl Claims {
             original_audiences,
             methods: names(payload, "amr")?,
             expires: time(payload, "exp")?.ok_or(missing("exp"))?,
-            token_id: name(payload, "jti")?,
             tags: tags.into_values().collect(),
             transitive_tag_keys,
             source_identity: source_identity(payload)?,
@@ -116,7 +113,7 @@ pub(crate) fn name(object: &Object, claim: &'static str) -> Result<Option<String
 fn names(payload: &Object, claim: &'static str) -> Result<Vec<String>, TokenError> {
     let values = one_or_many(json::member(payload, claim));
     let names = values.iter().map(|value| json::name(value).map(str::to_owned));
-    let rule = "at most 16 strings of 1 to 255 bytes, without control characters";
+    let rule = "at most 100 strings of 1 to 255 bytes, without control characters";
     names.collect::<Option<_>>().filter(|_| values.len() <= MAX_NAMES).ok_or(bad(claim, rule))
 }
 

@@ -389,21 +389,24 @@ fn claims_are_required_and_bounded() {
     }
     assert_eq!(check(json!({"aud": [], "azp": "app"})), Err(TokenError::MissingClaim("aud")));
     assert_eq!(check(json!({"iss": "http://a"})), Err(TokenError::Issuer(UrlError::Scheme)));
-    for claim in ["sub", "aud", "azp", "amr", "jti"] {
+    for claim in ["sub", "aud", "azp", "amr"] {
         let texts = ["", "a\nb", "a\0", "\u{9b}", "a\u{202e}", "\u{2028}", &"é".repeat(128)];
         for value in texts.map(Value::from).into_iter().chain([json!(1), json!([1]), json!({})]) {
             assert_eq!(bad_claim(json!({claim: value})), claim);
         }
     }
     for claim in ["aud", "amr"] {
-        assert!(check(json!({claim: vec!["a"; 16], "azp": "app"})).is_ok());
-        assert_eq!(bad_claim(json!({claim: vec!["a"; 17], "azp": "app"})), claim);
+        assert!(check(json!({claim: vec!["a"; 100], "azp": "app"})).is_ok());
+        assert_eq!(bad_claim(json!({claim: vec!["a"; 101], "azp": "app"})), claim);
     }
     let subject = "a".repeat(255);
     let claims = check(json!({"sub": subject, "amr": ["pwd", "mfa"], "jti": "1"})).unwrap();
     assert_eq!((claims.issuer, claims.subject), (issuer(), subject));
     assert_eq!(claims.methods, ["pwd", "mfa"]);
-    assert_eq!(claims.token_id.as_deref(), Some("1"));
+    // Nothing reads a token's id, so no form of it is a reason to refuse the token.
+    for id in [json!(7), json!(""), json!("a".repeat(300))] {
+        assert!(check(json!({"jti": id})).is_ok());
+    }
 }
 
 #[test]
