@@ -1,5 +1,6 @@
 //! `keyward audit`: searches, verifies and exports audit trails.
 
+pub mod account_events;
 mod cloudtrail;
 pub mod coverage;
 mod events;

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use http::StatusCode;
 use keyward_client::CallError;
+use keyward_commands::audit::account_events::FetchError;
 use keyward_terminal::Failure;
 use maud::{Markup, Render, html};
 
@@ -181,6 +182,15 @@ impl Render for Problem {
                 p { strong { (self.title) } }
                 (self.explanation())
             }
+        }
+    }
+}
+
+impl From<FetchError> for Problem {
+    fn from(error: FetchError) -> Self {
+        match error {
+            FetchError::Call(error) => error.into(),
+            FetchError::Unreadable => Self::unreadable("it has another form"),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
-use keyward_client::{CallError, Client};
+use keyward_client::Client;
 use keyward_model::{AccountId, NodeId};
 use keyward_terminal::output::{Format, errln, print_fields, print_json};
 use keyward_terminal::{ConnectArgs, Failure, status_line};
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::TimeRange;
+use super::account_events::{FetchError, fetch};
 use crate::access::{Request, items, text};
 use crate::save::Destinations;
 
@@ -51,30 +52,17 @@ pub struct Review {
     keys: Vec<ReviewedKey>,
 }
 
-/// Why there is no review.
-pub enum ReviewError {
-    Call(CallError),
-    Unreadable,
-}
-
-async fn call(client: &Client, request: Request) -> Result<Value, ReviewError> {
-    let (action, parameters) = request.into_parts();
-    let json =
-        Box::pin(client.call_action(&action, parameters)).await.map_err(ReviewError::Call)?;
-    serde_json::from_str(&json).map_err(|_| ReviewError::Unreadable)
-}
-
 impl Review {
     /// Reads all pages of a request of ReviewAccess, and verifies the trails. `progress` hears of each step.
     pub async fn fetch(
         client: &Client,
         mut request: Request,
         progress: &mut (dyn FnMut(String) + Send),
-    ) -> Result<Self, ReviewError> {
+    ) -> Result<Self, FetchError> {
         let (mut review, mut sets) = (Self::default(), Places::default());
         loop {
-            let page = call(client, request.clone()).await?;
-            review.add(&page, &mut sets).ok_or(ReviewError::Unreadable)?;
+            let page: Value = fetch(client, request.clone()).await?;
+            review.add(&page, &mut sets).ok_or(FetchError::Unreadable)?;
             progress(format!("{} keys are reviewed", review.keys.len()));
             let Some(marker) = page["Marker"].as_str() else { break };
             // All pages get the period of the first.
@@ -86,8 +74,8 @@ impl Review {
         review.sets = sets.into_list();
         let mut request = Request::new("VerifyTrail");
         loop {
-            let step = call(client, request).await?;
-            let node = step["NodeId"].as_u64().ok_or(ReviewError::Unreadable)?;
+            let step: Value = fetch(client, request).await?;
+            let node = step["NodeId"].as_u64().ok_or(FetchError::Unreadable)?;
             progress(format!("verifying the audit trail of node {node}"));
             review.trails.insert(node, text(&step["Status"]).to_owned());
             review.not_covered.extend(
@@ -163,13 +151,7 @@ pub async fn review(connect: &ConnectArgs, args: ReviewArgs) -> Result<(), Failu
     let files = Destinations::new(&args.save, &[("html", Review::page), ("csv", Review::csv)])?;
     let request =
         args.range.add_to(Request::new("ReviewAccess"))?.optional("Account", args.account);
-    let review = Review::fetch(&connect.operator_or_caller()?, request, &mut status_line()).await;
-    let review = review.map_err(|error| match error {
-        ReviewError::Call(error) => error.into(),
-        ReviewError::Unreadable => {
-            Failure::new("cannot read the node's response: use the node's version of keyward")
-        }
-    })?;
+    let review = Review::fetch(&connect.operator_or_caller()?, request, &mut status_line()).await?;
     files.write(&review)?;
     match connect.output {
         Format::Json => print_json(json!(review)),

@@ -1,7 +1,7 @@
 //! The access review of an account, as a file.
 
 use keyward_commands::Request;
-use keyward_commands::audit::review::{Review, ReviewError};
+use keyward_commands::audit::review::Review;
 use maud::html;
 
 use crate::actor::May;
@@ -46,13 +46,7 @@ pub(crate) async fn download(visit: &Visit) -> Outcome {
     let since = times::rfc3339(Period::of(visit, Period::QUARTER)?.since(visit.now()));
     let account = Some(visit.field("account")).filter(|account| !account.is_empty());
     let request = Request::new("ReviewAccess").with("Since", &since).optional("Account", account);
-    let review =
-        Review::fetch(visit.analyst()?.client()?, request, &mut drop).await.map_err(|error| {
-            match error {
-                ReviewError::Call(error) => error.into(),
-                ReviewError::Unreadable => Problem::unreadable("it is no review"),
-            }
-        })?;
+    let review = Review::fetch(visit.analyst()?.client()?, request, &mut drop).await?;
     Ok(match visit.field("format") {
         "csv" => {
             Reply::File { disposition: "attachment; filename=review.csv", content: review.csv() }
