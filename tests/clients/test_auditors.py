@@ -62,6 +62,7 @@ def test_an_operators_change_of_an_access_key_belongs_to_its_account(operator, a
     seen = [event["eventName"] for event in events(outsider) if key in json.dumps(event)]
     assert seen == ["CreateAccessKey", "SetAccessKeyStatus", "DeleteAccessKey"]
     assert key not in json.dumps(events(auditor))
+    assert f"  {auditor.name}  " in auditor.run("audit events --event AttachUserPolicy --output table").stdout
 
 
 def test_neither_a_session_nor_re_encrypt_reveals_the_other_account(dev, operator, auditor):

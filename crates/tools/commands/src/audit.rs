@@ -187,6 +187,27 @@ pub fn operation_of(record: &Value) -> (Option<&str>, Option<&str>) {
     }
 }
 
+/// The parameters that name what a call without a key is about.
+const SUBJECTS: [&str; 9] = [
+    "keyId",
+    "aliasName",
+    "arn",
+    "roleArn",
+    "userName",
+    "roleName",
+    "groupName",
+    "policyArn",
+    "approvalId",
+];
+
+/// Returns the resource of a record, or else the user, role or other thing that its call names.
+pub fn subject_of(record: &Value) -> Option<&str> {
+    let named = |name: &&str| {
+        record["requestParameters"][name].as_str().or(record["serviceEventDetails"][name].as_str())
+    };
+    operation_of(record).1.or_else(|| SUBJECTS.iter().find_map(named))
+}
+
 /// Checks a key's id or ARN.
 pub fn parse_key(text: &str) -> Result<String, &'static str> {
     if text.contains("alias/") {
@@ -294,7 +315,11 @@ fn print_row(line: &str) {
         (None, token) => token.unwrap_or_else(|| "unknown".to_owned()),
     };
     let (name, resource) = operation_of(&record);
-    let (name, resource) = (name.unwrap_or("-"), resource.unwrap_or("-"));
+    // A parameter is the caller's text, so its spaces must not begin further columns.
+    let named = || {
+        subject_of(&record).filter(|text| !text.is_empty() && !text.contains(char::is_whitespace))
+    };
+    let (name, resource) = (name.unwrap_or("-"), resource.or_else(named).unwrap_or("-"));
     let line = format!("{}  {name:<22}  {who}  {resource}  {outcome}", text("/eventTime"));
     print_one_line(&line);
 }

@@ -2,7 +2,7 @@
 
 use keyward_audit::{RecordedToken, SUMMARY_EVENT};
 use keyward_commands::audit::coverage::time_of;
-use keyward_commands::audit::operation_of;
+use keyward_commands::audit::{operation_of, subject_of};
 use keyward_model::NodeId;
 use keyward_proto::v1::AuditRecord;
 use maud::{Markup, html};
@@ -18,19 +18,6 @@ pub(super) const COLUMNS: [&str; 6] =
 
 /// A row has only the beginning of a longer text.
 const TEXT_CHARS_MAX: usize = 160;
-
-/// The parameters that name what a call without a key is about.
-const SUBJECTS: [&str; 9] = [
-    "keyId",
-    "aliasName",
-    "arn",
-    "roleArn",
-    "userName",
-    "roleName",
-    "groupName",
-    "policyArn",
-    "approvalId",
-];
 
 /// Calls that read metadata, although their names do not begin like it.
 const OTHER_READS: [&str; 13] = [
@@ -100,8 +87,6 @@ impl Row {
         let (identity, details) = (&record["userIdentity"], &record["serviceEventDetails"]);
         let (operation, resource) = operation_of(&record);
         let key = record["resources"][0]["ARN"].as_str().filter(|key| Some(*key) == resource);
-        let named =
-            |name: &&str| record["requestParameters"][name].as_str().or(details[name].as_str());
         let token = RecordedToken::of(identity).map(|RecordedToken { issuer, subject, .. }| {
             format!("{subject:?} of https://{issuer}")
         });
@@ -114,7 +99,7 @@ impl Row {
             key: key.map(str::to_owned),
             caller: identity["arn"].as_str().map(str::to_owned),
             origin: token.as_deref().or(identity["invokedBy"].as_str()).map(shortened),
-            subject: resource.or_else(|| SUBJECTS.iter().find_map(named)).map(shortened),
+            subject: subject_of(&record).map(shortened),
             error: record["errorCode"].as_str().map(shortened),
             is_outcome_unknown: record["additionalEventData"]["keyward"]["outcomeUnknown"] == true,
             summarized: details["count"]
