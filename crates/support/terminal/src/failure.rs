@@ -141,7 +141,8 @@ fn denial_hint(message: &str) -> Option<String> {
     let approval = id_after("approval id ").map(|id| {
         format!(
             "`keyward approval list` shows the request. If it is pending, ask a second person to \
-             run `keyward approval approve {id}`, and then repeat this command"
+             run `keyward approval approve {id}`, and then repeat this command. \
+             `keyward approval justify {id} TEXT` tells them why"
         )
     });
     approval.or_else(|| {

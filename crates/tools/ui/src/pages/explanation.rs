@@ -119,6 +119,9 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
     };
     let (tone, label, verb) = match text(&call["Outcome"]) {
         "Success" => (Tone::Good, "Allowed", "succeeded"),
+        _ if matches!(unapproved(&call), Some(Unapproved::Pending(_))) => {
+            (Tone::Warning, "Needed approval", "needed a second person")
+        }
         "AccessDeniedException" => (Tone::Bad, "Denied", "was denied"),
         code => (Tone::Warning, code, "failed"),
     };

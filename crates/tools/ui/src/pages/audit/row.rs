@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::aliases::Names;
 use super::record;
 use crate::html::{Link, Tone, badge, key_name, plural, principal, text, times, verbatim};
+use crate::problem::Unapproved;
 
 pub(super) const COLUMNS: [&str; 6] =
     ["Time (UTC)", "Operation", "Principal", "Resource", "Outcome", ">Record"];
@@ -70,6 +71,7 @@ pub(super) struct Row {
     subject: Option<String>,
     error: Option<String>,
     is_outcome_unknown: bool,
+    needed_approval: bool,
     /// The number of calls that a summary stands for.
     summarized: Option<u64>,
 }
@@ -102,6 +104,10 @@ impl Row {
             subject: subject_of(&record).map(shortened),
             error: record["errorCode"].as_str().map(shortened),
             is_outcome_unknown: record["additionalEventData"]["keyward"]["outcomeUnknown"] == true,
+            needed_approval: matches!(
+                Unapproved::of(text(&record["errorMessage"])),
+                Some(Unapproved::Pending(_))
+            ),
             summarized: details["count"]
                 .as_u64()
                 .filter(|_| text(&record["eventName"]) == SUMMARY_EVENT),
@@ -144,6 +150,9 @@ impl Row {
                 }
             },
             (None, _) => badge(Tone::Good, "Succeeded"),
+            (Some("AccessDenied"), _) if self.needed_approval => {
+                badge(Tone::Warning, "Needed approval")
+            }
             (Some("AccessDenied"), _) => badge(Tone::Bad, "Denied"),
             (Some("ThrottlingException" | "Throttling"), _) => badge(Tone::Warning, "Throttled"),
             (Some("ValidationException" | "ValidationError"), _) => badge(Tone::Warning, "Invalid"),
