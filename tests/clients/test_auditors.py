@@ -76,6 +76,21 @@ def test_neither_a_session_nor_re_encrypt_reveals_the_other_account(dev, operato
     assert events(auditor, f"--principal {person.arn}") == []
 
 
+def test_the_console_lists_and_exports_the_same_events(regions, dev, auditor, outsider):
+    key = dev.key(Policy=key_policy(allow("kms:Encrypt", to=root(OTHER_ACCOUNT))))
+    dev.CreateAlias(AliasName="alias/audited", TargetKeyId=key)
+    for _ in range(200):
+        dev.Encrypt(KeyId=key, Plaintext=b"x")
+    outsider(f"key encrypt {key}")
+    with Console(regions.binary, auditor.env, cwd=regions.data) as console:
+        page = console.client.get("/audit?key=alias/audited&operation=Encrypt&since=2020-01-01")
+        assert len(page.rows) == 200 and "This list is partial" in page.text
+        assert page.rows[0]["Principal"] == OTHER_ACCOUNT and outsider.name not in page.text
+        exported = [json.loads(line) for line in console.client.press(page, "Export").body.splitlines()]
+        assert len(exported) == 201 and exported == events(auditor, f"--key-id {key} --event Encrypt")
+        assert "No records match" in console.client.get(f"/audit?principal={outsider.arn}").text
+
+
 def reviewed(person, key):
     review = person("audit review")
     return review, next(one for one in review["Keys"] if one["Arn"] == key)
@@ -152,5 +167,8 @@ def test_a_node_that_is_down_fails_the_search_and_the_review(regions, auditor):
     try:
         for command in ["events", "review"]:
             assert "node 3 does not respond" in auditor.fails(f"audit {command}", status=1)
+        with Console(regions.binary, auditor.env, cwd=regions.data) as console:
+            assert "node 3 does not respond" in (page := console.client.get("/audit")).text
+            assert "would be incomplete" in console.client.press(page, "Export").text
     finally:
         regions.fault("heal", "--wait")

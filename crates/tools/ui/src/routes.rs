@@ -35,6 +35,7 @@ pub(crate) async fn respond(visit: &Visit) -> Outcome {
         (POST, ["keys", id, "delete"]) => Box::pin(key::deletion::submit(visit, id)),
         (POST, ["keys", id, change]) => Box::pin(key::changes::submit(visit, id, change)),
         (GET, ["audit"]) => Box::pin(audit::list(visit)),
+        (POST, ["audit", "export"]) => Box::pin(audit::export(visit)),
         (POST, ["audit", "verify"]) => Box::pin(audit::verify(visit)),
         (GET, ["audit", "verification"]) => Box::pin(audit::verification(visit)),
         (GET, ["audit", "requests"]) => Box::pin(explanation::find(visit)),

@@ -4,7 +4,9 @@
 //!   `calls.rs` keeps their calls from being cancelled.
 //! * `row.rs` shows a record in the list, with `aliases.rs`. `record.rs` shows all of it.
 //! * `verifier.rs` verifies the trails, and `verification.rs` shows the result.
+//! * `account.rs` is the page of an auditor, who sees the events of one account.
 
+mod account;
 mod aliases;
 mod calls;
 mod criteria;
@@ -19,6 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use account::export;
 use keyward_commands::audit::remote::RegionHeads;
 use keyward_proto::v1;
 use maud::{Markup, Render, html};
@@ -77,6 +80,7 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
         Page::new(Section::Audit, "Audit").subtitle("Every call on every node, newest first");
     let operator = match visit.operator() {
         Ok(operator) => operator,
+        Err(_) if account::is_auditor(visit).await => return account::list(visit).await,
         Err(problem) => return Ok(without_operator(page, &problem).into()),
     };
     let (verifier, mut budget) =
@@ -90,7 +94,9 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
     };
     let page = match (&found, &criteria) {
         (Err(problem), _) => page.status(problem.status),
-        (_, Ok(criteria)) => page.command(criteria.command()),
+        (_, Ok(criteria)) => {
+            page.command(criteria.command(Shell::new("audit query --newest --limit 50")))
+        }
         _ => page,
     };
     let state = verifier.state(visit, |state| matches!(state, verifier::State::Failed(_)));
@@ -115,7 +121,8 @@ fn without_operator(page: Page, problem: &Problem) -> Page {
             button.primary { "Explain" }
         }
     };
-    let body = html! { div.stack.narrow { (problem) (card("Look up one request", "", lookup)) } };
+    let auditors = html! { p.muted { "With the managed policy KeywardAuditor, this page shows the events of your account." } };
+    let body = html! { div.stack.narrow { (problem) (auditors) (card("Look up one request", "", lookup)) } };
     page.body(body).command(Shell::new("explain").arg("REQUEST_ID"))
 }
 

@@ -56,6 +56,10 @@ impl Criteria {
             }
         }
         let key = match visit.param("key") {
+            // LookupEvents resolves the aliases of its account.
+            Some(alias) if alias.contains("alias/") && visit.operator().is_err() => {
+                Some(alias.to_owned())
+            }
             Some(alias) if alias.contains("alias/") => {
                 let arn = key_of_alias(visit, alias).await?;
                 meaning.push(
@@ -75,10 +79,23 @@ impl Criteria {
         Ok(Self { hides_reads: !shows_reads && can_hide_reads(&filter), filter, meaning })
     }
 
-    pub fn command(&self) -> Shell {
+    /// Returns the same search among the events of one account.
+    pub fn lookup(&self) -> Request {
+        let Filter { since, until, principal, key, name, outcome, .. } = &self.filter;
+        Request::new("LookupEvents")
+            .optional("KeyId", key.as_ref())
+            .optional("Principal", principal.as_ref())
+            .optional("EventName", name.as_ref())
+            .optional("Outcome", outcome.map(CallOutcome::name))
+            .optional("Since", since.map(time_text))
+            .optional("Until", until.map(time_text))
+    }
+
+    /// Adds the filters to a command.
+    pub fn command(&self, command: Shell) -> Shell {
         let Filter { since, until, principal, key, name, outcome, .. } = &self.filter;
         let time = |time: &Option<Timestamp>| time.map(|it| time_text(it).replace(".000Z", "Z"));
-        Shell::new("audit query --newest --limit 50")
+        command
             .option("--key-id", key.as_ref())
             .option("--principal", principal.as_ref())
             .option("--event", name.as_ref())
@@ -99,8 +116,12 @@ pub(super) fn has_filters(visit: &Visit) -> bool {
 
 /// Returns the address of the first page with the same filters.
 pub(super) fn first_page(visit: &Visit) -> Link {
+    with_filters(visit, Link::to("/audit"))
+}
+
+pub(super) fn with_filters(visit: &Visit, link: Link) -> Link {
     let names = FILTERS.into_iter().chain([READS]);
-    names.fold(Link::to("/audit"), |link, name| link.optional(name, visit.param(name)))
+    names.fold(link, |link, name| link.optional(name, visit.param(name)))
 }
 
 pub(super) fn form(visit: &Visit) -> Markup {

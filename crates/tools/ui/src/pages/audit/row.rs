@@ -92,6 +92,9 @@ impl Row {
         let token = RecordedToken::of(identity).map(|RecordedToken { issuer, subject, .. }| {
             format!("{subject:?} of https://{issuer}")
         });
+        // The owner of a key sees only the account of a caller from outside.
+        let other_account =
+            identity["accountId"].as_str().filter(|_| identity["type"] == "AWSAccount");
         Self {
             node,
             sequence: found.sequence,
@@ -100,7 +103,11 @@ impl Row {
             request_id: record["requestID"].as_str().map(str::to_owned),
             key: key.map(str::to_owned),
             caller: identity["arn"].as_str().map(str::to_owned),
-            origin: token.as_deref().or(identity["invokedBy"].as_str()).map(shortened),
+            origin: token
+                .as_deref()
+                .or(identity["invokedBy"].as_str())
+                .or(other_account)
+                .map(shortened),
             subject: subject_of(&record).map(shortened),
             error: record["errorCode"].as_str().map(shortened),
             is_outcome_unknown: record["additionalEventData"]["keyward"]["outcomeUnknown"] == true,
