@@ -91,6 +91,19 @@ def test_the_console_lists_and_exports_the_same_events(regions, dev, auditor, ou
         assert "No records match" in console.client.get(f"/audit?principal={outsider.arn}").text
 
 
+def test_an_identitys_page_has_the_last_use_of_its_certificate(regions, operator, auditor):
+    person = person_with(operator, allow("kms:ListKeys"))
+    with Console(regions.binary, auditor.env, cwd=regions.data) as console:
+
+        def details():
+            return console.client.get(f"/identities/{segment(person.arn)}").one(".card", "Details").text
+
+        assert "No use in this Region's events" in details()
+        person("key list")
+        [event] = events(auditor, f"--principal {person.arn} --newest --limit 1")
+        assert f"Last used in this Region at {event['eventTime'][:19].replace('T', ' ')}" in details()
+
+
 def reviewed(person, key):
     review = person("audit review")
     return review, next(one for one in review["Keys"] if one["Arn"] == key)

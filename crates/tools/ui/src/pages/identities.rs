@@ -1,5 +1,6 @@
 //! The list of principals.
 
+mod certificate_uses;
 pub(crate) mod iam;
 mod identity;
 mod reach;

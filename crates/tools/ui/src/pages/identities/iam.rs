@@ -2,6 +2,7 @@
 
 use futures_util::future::try_join_all;
 use keyward_commands::Request;
+use keyward_commands::audit::account_events::AccountEvents;
 use serde_json::Value;
 
 use crate::actor::{Actor, May, Permissions};
@@ -9,7 +10,8 @@ use crate::html::{Shell, account_of, items, short_name, text};
 use crate::problem::Problem;
 use crate::visit::Visit;
 
-const ACTIONS: [&str; 15] = [
+const ACTIONS: [&str; 16] = [
+    "keyward:LookupEvents",
     "keyward:ReviewAccess",
     "iam:ListAccessKeys",
     "iam:GetAccessKeyLastUsed",
@@ -119,6 +121,15 @@ impl<'a> Reader<'a> {
     /// Adds that account to a command.
     pub fn command(&self, arn: &str, command: Shell) -> Shell {
         command.option("--account", self.other_account(arn))
+    }
+
+    /// Searches for the newest events of a principal.
+    pub fn events(&self, arn: &str, limit: usize) -> Result<AccountEvents<'_>, Problem> {
+        self.require("keyward:LookupEvents")?;
+        let request = Request::new("LookupEvents")
+            .with("Principal", arn)
+            .optional("Account", self.other_account(arn));
+        Ok(AccountEvents::new(self.actor.client()?, request, true, limit))
     }
 
     /// Calls one of `ACTIONS` in the account of an ARN.

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use serde_json::Value;
 
+use super::certificate_uses::CertificateUses;
 use super::iam::{Entity, Held, Holder, Reader, is_built_in};
 use super::reach::{access_keys, usable_keys};
 use super::{expiry, kind_of, state};
@@ -34,6 +35,11 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
         true => Some(tokio::join!(usable_keys(&reader, arn), access_keys(&reader, arn))),
         false => None,
     };
+    // The events of an account have only some calls of operators and backup identities.
+    let uses = match uses_keys {
+        true => CertificateUses::of(&reader, arn, items(&row["Certificates"])).await,
+        false => None,
+    };
     let body = html! {
         @if name.starts_with("arn:aws:sts:") {
             (notice(Tone::Info, html! { (verbatim(short_name(name))) " is a session of this role." }))
@@ -60,7 +66,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
                     (card("Trust policy", "Who may assume this role", document(trust)))
                 }
             }
-            (card("Details", "", details(visit, row)))
+            (card("Details", "", details(visit, row, uses.as_ref())))
         }
     };
     let can_simulate = uses_keys && reader.require("keyward:SimulateRequest").is_ok();
@@ -89,7 +95,7 @@ fn document(policy: &str) -> Markup {
     listing(spread(policy).as_deref().unwrap_or(policy), &[])
 }
 
-fn details(visit: &Visit, row: &Value) -> Markup {
+fn details(visit: &Visit, row: &Value, uses: Option<&CertificateUses>) -> Markup {
     let lines = |lines: Vec<Markup>| {
         html! {
             @if lines.is_empty() { span.muted { "None" } }
@@ -108,6 +114,12 @@ fn details(visit: &Visit, row: &Value) -> Markup {
                 _ if it["Revoked"] == true => (badge(Tone::Bad, "Revoked")),
                 Some(end) if end < visit.now() => { "Expired " (times::relative(end, visit.now())) },
                 _ => { "Expires " (expiry(visit, &it["NotAfter"])) },
+            }
+            div.muted.small {
+                @match uses {
+                    Some(uses) => (uses.describe(text(&it["Serial"]))),
+                    None => "Last use unknown",
+                }
             }
         }
     };
