@@ -84,6 +84,7 @@ def test_the_explanation_of_a_waiting_call_blames_the_rule(dev, second, web, key
     page = web.get(f"/audit/requests/{record['requestID']}")
     assert page.one(".notice", "The two-person rule stopped").one("a")["href"] == f"/approvals/{approval}"
     assert page.one(".verdict").text == "It needs a second person"
+    assert "Needed approval" in page.text and "was denied" not in page.title
     second("approval deny", approval)
 
 
