@@ -11,6 +11,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
@@ -18,7 +19,7 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body::{Body, Frame};
 use hyper::body::Incoming;
 use keyward_api::{Operation, Request as Message, Response as KmsResponse, Rpc};
-use keyward_env::RealEnv;
+use keyward_env::{Env, RealEnv};
 use keyward_model::{ErrorCode, KmsError};
 use keyward_raft::BoxFuture;
 use keyward_service::{Call, Kms, Pipeline, ResponseFuture};
@@ -61,6 +62,10 @@ pub(crate) struct CallFuture {
     headers: HeaderMap,
     rpc: &'static Rpc,
     request_id: [u8; 16],
+    /// When the head was read, in boot time.
+    read: Duration,
+    /// From then until the first poll. The time in which a slow body arrives does not count.
+    waited: Option<Duration>,
     step: Step,
 }
 
@@ -89,6 +94,8 @@ impl CallFuture {
             headers: head.headers,
             rpc: operation.rpc(),
             request_id: service.kms.audit().next_request_id(),
+            read: RealEnv.boot_now(),
+            waited: None,
             step: Step::Receiving(operation, RequestBody::new(body)),
         }
     }
@@ -107,6 +114,8 @@ impl CallFuture {
             headers: request.into_parts().0.headers,
             rpc,
             request_id: service.kms.audit().next_request_id(),
+            read: RealEnv.boot_now(),
+            waited: None,
             step: Step::Rejecting(Box::pin(std::future::pending())),
         };
         call.step = call.reject(error);
@@ -117,7 +126,7 @@ impl CallFuture {
         HttpRequestHead { headers: &self.headers, peer: &self.connection.peer }
     }
 
-    fn serve(&self, operation: Operation, body: Result<Bytes, KmsError>) -> Step {
+    fn serve(&self, operation: Operation, body: Result<Bytes, KmsError>, waited: Duration) -> Step {
         let head = self.head();
         let decoded = caller(&head).and_then(|caller| {
             let body = body?;
@@ -129,7 +138,8 @@ impl CallFuture {
                 let call = Call::new(caller, message, timeout(&head));
                 let trace = trace(&head, self.request_id);
                 let invocation_id = self.rpc.changes.then(|| invocation_id(&head)).flatten();
-                let message = self.service.pipeline.handle(Call { trace, invocation_id, ..call });
+                let message =
+                    self.service.pipeline.handle(Call { trace, invocation_id, waited, ..call });
                 Step::Serving { message, _large: large }
             }
             Err(error) => self.reject(error),
@@ -151,6 +161,8 @@ impl Future for CallFuture {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
+        let waited =
+            *this.waited.get_or_insert_with(|| RealEnv.boot_now().saturating_sub(this.read));
         loop {
             let result = match &mut this.step {
                 Step::Receiving(operation, body) => {
@@ -162,7 +174,7 @@ impl Future for CallFuture {
                     };
                     let body = ready!(body.poll_all(context, &this.connection.limits, admit));
                     let operation = *operation;
-                    this.step = this.serve(operation, body);
+                    this.step = this.serve(operation, body, waited);
                     continue;
                 }
                 Step::Serving { message, .. } => ready!(Pin::new(message).poll(context)),

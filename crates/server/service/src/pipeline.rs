@@ -58,6 +58,8 @@ pub(crate) struct Properties<'a> {
     pub(crate) caller: Option<&'a Caller>,
     pub(crate) trace: &'a Trace,
     pub(crate) timeout: Duration,
+    /// How much of its timeout the call has lost behind other calls of its connection.
+    pub(crate) waited: Duration,
 }
 
 /// One attempt to serve an authenticated call, on a state that does not change meanwhile.
@@ -146,8 +148,11 @@ pub(crate) fn run<E: Env, K: Kind<E>>(
     call: K,
 ) -> impl Future<Output = Result<K::Response, KmsError>> + Send {
     let began = kms.host.boot_now();
-    let Properties { load, caller, trace, .. } = call.properties();
-    let place = kms.in_flight.enter(load, Payer::of(caller, trace));
+    let Properties { load, caller, trace, changes, waited, timeout, .. } = call.properties();
+    let place = match !changes && load::is_late(waited, timeout) {
+        true => Err(load::overloaded()),
+        false => kms.in_flight.enter(load, Payer::of(caller, trace)),
+    };
     async move {
         let (kms, call) = (&*kms, &call);
         // 2. Audit. A node that cannot record serves nothing. A call that is dropped is recorded too.

@@ -216,6 +216,8 @@ pub struct Call {
     pub request: Arc<CallRequest>,
     /// How long the caller waits for the response.
     pub timeout: Duration,
+    /// How long the call has waited for a processor since the node read it.
+    pub waited: Duration,
     /// What the audit record says about the call's origin.
     pub trace: Trace,
     /// Present if the call changes something, and its client may retry it.
@@ -238,6 +240,7 @@ impl Call {
                 fault: OnceLock::new(),
             }),
             timeout,
+            waited: Duration::ZERO,
             trace: Trace::default(),
             invocation_id: None,
         }

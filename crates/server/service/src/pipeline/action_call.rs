@@ -91,6 +91,7 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
             caller: Some(self.caller),
             trace: self.trace,
             timeout: self.timeout,
+            waited: Duration::ZERO,
         }
     }
 

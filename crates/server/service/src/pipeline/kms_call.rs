@@ -149,6 +149,7 @@ impl<E: Env> Kind<E> for Call {
             caller: Some(&self.caller),
             trace: &self.trace,
             timeout: self.timeout,
+            waited: self.waited,
         }
     }
 

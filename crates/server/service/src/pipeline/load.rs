@@ -5,6 +5,7 @@ use std::collections::btree_map::Entry;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use keyward_model::limits::{CALLS_IN_FLIGHT_MAX, WAITS_IN_FLIGHT_MAX};
 use keyward_model::{AccountId, ErrorCode, KmsError};
@@ -52,6 +53,22 @@ pub(crate) fn network_of(trace: &Trace) -> u64 {
         Some(IpAddr::V6(address)) => (address.to_bits() >> 64) as u64,
         None => 0,
     }
+}
+
+/// A shorter wait shows a busy moment, and no overload.
+const OVERLOAD_WAIT_MIN: Duration = Duration::from_millis(50);
+
+/// Returns whether a call has waited for half of its timeout. Refusing a cheap call saves little
+/// work. But the error still arrives in time, and tells the client to slow down before all of its
+/// calls time out.
+pub(crate) fn is_late(waited: Duration, timeout: Duration) -> bool {
+    waited >= OVERLOAD_WAIT_MIN && waited > timeout / 2
+}
+
+pub(crate) fn overloaded() -> KmsError {
+    let why = "this node is overloaded, and the call has waited for half of its timeout: send fewer \
+               calls at once, or add nodes";
+    KmsError::new(ErrorCode::ThrottlingException, why)
 }
 
 /// The calls in flight, for each [`Load`].

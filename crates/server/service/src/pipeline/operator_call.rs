@@ -201,6 +201,7 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
             // The node of a new Region has no principals yet.
             caller: self.caller.filter(|_| rpc.access != Access::FirstOperator),
             trace,
+            waited: Duration::ZERO,
             timeout: *timeout,
         }
     }

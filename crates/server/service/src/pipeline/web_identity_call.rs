@@ -107,6 +107,7 @@ impl<E: Env> Kind<E> for WebIdentityCall<'_> {
             caller: None,
             trace: self.trace,
             timeout: self.timeout,
+            waited: Duration::ZERO,
         }
     }
 
