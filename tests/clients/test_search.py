@@ -346,6 +346,7 @@ class TestIdentities:
             dev.set_policy(viewer.arn, allow(["iam:ListUsers", action]))
             [row] = identities(viewer, Principal=user.arn)
             assert {name: row[name] for name in row.keys() & everything} == members and action not in row["Hidden"]
+            assert "Certificates" not in row and "iam:ListAccessKeys" in row["Hidden"]
         [row] = identities(operator, Principal=f"user/{user.name}")
         assert everything.items() <= row.items() and row["HomeRegion"] == REGION
         assert [one["NotAfter"] for one in row["Certificates"]] == [row["CertificateExpiry"]]

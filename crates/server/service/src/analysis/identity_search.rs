@@ -238,7 +238,7 @@ impl<'a> Viewer<'a> {
             "Kind": one.kind(),
             "Account": one.account().to_string(),
         });
-        let mut hidden = Vec::new();
+        let (mut hidden, mut sees_certificates) = (Vec::new(), self.is_operator);
         let principal = match one {
             Found::Local(principal) => {
                 shown["Enabled"] = (!principal.is_disabled()).into();
@@ -259,16 +259,22 @@ impl<'a> Viewer<'a> {
                 }
                 if has_details {
                     self.add_details(entity, &mut shown, &mut hidden);
+                    // Whoever may list one kind of credential may list the other.
+                    sees_certificates |= self.reads(entity, "ListAccessKeys");
+                    let is_hidden = !sees_certificates && entity.kind != EntityKind::Service;
+                    hidden.extend(is_hidden.then(|| permission(entity, "ListAccessKeys")));
                 }
                 entity.principal_arn().and_then(|arn| state.principal_of(&entity.home, &arn))
             }
         };
         shown["Hidden"] = hidden.into();
-        if let Some(principal) = principal.filter(|_| self.is_operator) {
+        if principal.is_some() && self.is_operator {
             let home = one.other_home(state);
             let peer = state.peer_regions().find(|peer| Some(peer.region_id) == home);
             shown["HomeRegion"] =
                 peer.map_or(self.ctx.requester.region, |peer| &peer.region).as_str().into();
+        }
+        if let Some(principal) = principal.filter(|_| sees_certificates) {
             add_certificates(principal, has_details, &mut shown);
         }
         shown
