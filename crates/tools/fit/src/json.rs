@@ -10,6 +10,7 @@ use crate::log::Log;
 
 const EVENT_BYTES_MAX: usize = 4 << 20;
 const READ_BYTES: usize = 256 << 10;
+const USUAL_EVENT_BYTES: usize = 3 << 10;
 /// The members of an object around events. The first two have the events.
 const OUTER_MEMBERS: [&str; 4] = ["Records", "Events", "NextToken", "ResponseMetadata"];
 
@@ -40,6 +41,17 @@ fn parse<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, usize), Stop> {
     }
 }
 
+/// Checks the UTF-8 of a usual event at once, which is faster than for each of its strings.
+fn parse_event(bytes: &[u8]) -> Result<(Event<'_>, usize), Stop> {
+    if let Ok(text) = std::str::from_utf8(&bytes[..bytes.len().min(USUAL_EVENT_BYTES)]) {
+        let mut events = serde_json::Deserializer::from_str(text).into_iter();
+        if let Some(Ok(event)) = events.next() {
+            return Ok((event, events.byte_offset()));
+        }
+    }
+    parse(bytes)
+}
+
 /// Adds the first event, and returns its length.
 pub(crate) fn add_event(log: &mut Log, bytes: &[u8]) -> Result<usize, Stop> {
     #[derive(Deserialize)]
@@ -48,13 +60,12 @@ pub(crate) fn add_event(log: &mut Log, bytes: &[u8]) -> Result<usize, Stop> {
         source: Text<'a>,
     }
     // Other services give the same members other types.
-    let (event, length) =
-        parse::<Event<'_>>(bytes).or_else(|stop| match parse::<Other<'_>>(bytes)? {
-            (Other { source }, length) if source.0 != KMS => {
-                Ok((Event { event_source: Some(source), ..Event::default() }, length))
-            }
-            _ => Err(stop),
-        })?;
+    let (event, length) = parse_event(bytes).or_else(|stop| match parse::<Other<'_>>(bytes)? {
+        (Other { source }, length) if source.0 != KMS => {
+            Ok((Event { event_source: Some(source), ..Event::default() }, length))
+        }
+        _ => Err(stop),
+    })?;
     match &event.wrapped {
         Some(inner) => add_event(log, inner.0.as_bytes()).map(drop).map_err(|stop| stop.why()),
         None => log.add(&event),
