@@ -22,6 +22,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-oidc", 2),
     ("keyward-sigv4", 2),
     ("keyward-listener", 2),
+    ("keyward-outgoing", 2),
     ("keyward-key-store", 2),
     ("keyward-tpm", 2),
     ("keyward-xks", 3),

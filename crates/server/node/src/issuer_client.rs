@@ -1,20 +1,17 @@
 //! Fetches the documents of issuers over HTTPS, from the addresses that the operators allow.
 //!
-//! A name is resolved once, and the connection goes to an address that was checked. The client uses
-//! no proxy, follows no redirect, and decompresses nothing.
-
-mod trust;
+//! A name is resolved once, and the connection goes to an address that was checked.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
-use std::time::Duration;
 
-use http_body_util::BodyExt;
+use http_body_util::Full;
 use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, HOST, USER_AGENT};
 use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use keyward_env::{BoxFuture, Env, RealEnv};
+use keyward_input::{Input, InputError, Kind};
 use keyward_model::describe;
+use keyward_outgoing::{ExchangeError, NEXT_ADDRESS_DELAY, Trust, connect_checked, is_untrusted};
 use keyward_service::{FetchError, IssuerClient, IssuerRequest};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -24,11 +21,6 @@ use tokio_rustls::client::TlsStream;
 
 use crate::config::Config;
 use crate::outbound;
-
-/// The time after which the next address is tried too (RFC 8305).
-const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
-/// The largest head of a response.
-const HEAD_BYTES_MAX: usize = 32 << 10;
 
 /// The client of a node. It follows the configuration when that is reloaded.
 pub(crate) struct HttpsIssuers(pub(crate) watch::Receiver<Config>);
@@ -68,6 +60,16 @@ fn unreachable(error: &(dyn std::error::Error + 'static)) -> FetchError {
     FetchError::Unreachable(describe(error))
 }
 
+/// A provider's own CA replaces the host's authorities, and its thumbprints.
+fn trust(ca: Option<&str>, thumbprints: Vec<String>) -> Result<Trust, InputError> {
+    match ca {
+        Some(ca) => {
+            Trust::read(Some(Input::memory("the provider's CA", ca.as_bytes(), Kind::PEM)?))
+        }
+        None => Ok(Trust::read(None)?.with_thumbprints(thumbprints)),
+    }
+}
+
 /// Connects to the first of `addresses` that responds. There is at least one.
 async fn connect(
     request: &IssuerRequest<'_>,
@@ -75,16 +77,14 @@ async fn connect(
 ) -> Result<TlsStream<TcpStream>, FetchError> {
     let name = ServerName::try_from(request.url.host().to_owned()).map_err(|e| unreachable(&e))?;
     let (ca, thumbprints) = (request.ca.map(str::to_owned), request.thumbprints.to_vec());
-    let tls = RealEnv.blocking(move || trust::client_config(ca.as_deref(), thumbprints)).await;
-    let tls = TlsConnector::from(Arc::new(tls.map_err(FetchError::Certificate)?));
-    let tcp = outbound::connect(addresses, NEXT_ADDRESS_DELAY).await;
-    let tcp = tcp.map_err(FetchError::Unreachable)?;
-    tls.connect(name, tcp).await.map_err(|error| {
-        match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(rustls::Error::InvalidCertificate(_)) => {
-                FetchError::Certificate(error.to_string())
-            }
-            _ => unreachable(&error),
+    let trust = RealEnv.blocking(move || trust(ca.as_deref(), thumbprints)).await;
+    let trust = trust.map_err(|error| FetchError::Certificate(error.to_string()))?;
+    let tls = TlsConnector::from(Arc::new(trust.tls().with_no_client_auth()));
+    let tcp = connect_checked(request.url.host(), addresses, NEXT_ADDRESS_DELAY).await;
+    tls.connect(name, tcp.map_err(|error| unreachable(&error))?).await.map_err(|error| {
+        match is_untrusted(&error) {
+            true => FetchError::Certificate(error.to_string()),
+            false => unreachable(&error),
         }
     })
 }
@@ -99,39 +99,13 @@ async fn exchange(
         .header(ACCEPT, "application/json, application/jwk-set+json, */*")
         .header(ACCEPT_ENCODING, "identity")
         .header(CONNECTION, "close")
-        .body(String::new())
+        .body(Full::default())
         .map_err(|error| FetchError::Invalid(error.to_string()))?;
-    let failed = |error: hyper::Error| match error.is_parse() {
-        true => FetchError::Invalid(describe(&error)),
-        false => unreachable(&error),
-    };
-    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
-        .max_buf_size(HEAD_BYTES_MAX)
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(failed)?;
-    let receive = async {
-        let response = sender.send_request(head).await.map_err(failed)?;
-        if response.status() != StatusCode::OK {
-            return Err(FetchError::Status(response.status().as_u16()));
-        }
-        let (mut body, mut bytes, max) = (response.into_body(), Vec::new(), request.bytes_max);
-        while let Some(frame) = body.frame().await {
-            let piece = frame.map_err(failed)?.into_data().unwrap_or_default();
-            if bytes.len() + piece.len() > max {
-                return Err(FetchError::Invalid(format!("the response has more than {max} bytes")));
-            }
-            bytes.extend_from_slice(&piece);
-        }
-        Ok(bytes)
-    };
-    // The connection is no task of its own, so it ends with this future. `receive` gets its errors.
-    let drive = async {
-        drop(connection.await);
-        std::future::pending().await
-    };
-    tokio::select! {
-        received = receive => received,
-        never = drive => never,
+    let limit = |status| (status == StatusCode::OK).then_some(request.bytes_max);
+    match keyward_outgoing::exchange(stream, head, limit).await {
+        Ok((head, body)) if head.status == StatusCode::OK => Ok(body.into()),
+        Ok((head, _)) => Err(FetchError::Status(head.status.as_u16())),
+        Err(ExchangeError::Http(error)) if !error.is_parse() => Err(unreachable(&error)),
+        Err(error) => Err(FetchError::Invalid(describe(&error))),
     }
 }

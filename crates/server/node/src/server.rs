@@ -73,6 +73,7 @@ pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
     }
     reject_development_settings(config)?;
     aws_certificate::load(config)?;
+    keyward_outgoing::check_proxy().map_err(Failure::from_error)?;
     store_connector::check(&config.key_stores)?;
     if bootstrap::check(config)? {
         return Ok(());
@@ -224,6 +225,7 @@ async fn run_node(
         ),
         RunMode::Setup => None,
     };
+    keyward_outgoing::check_proxy().map_err(Failure::from_error)?;
     crate::retired::check(&config.node.data)?;
     crate::reserve::make_room(&config);
     crate::data_version::check(&config.node.data).await?;

@@ -16,12 +16,13 @@ use keyward_key_store::{
     Connector, Fault, Proxy, ProxyCredential, ProxyTarget, StoreError, StoreFuture, Token,
     TokenTarget,
 };
+use keyward_outgoing::{Trust, connect_checked};
 use keyward_terminal::Failure;
 use keyward_terminal::output::errln;
 use keyward_xks::{Dialer, Endpoint, ProxyClient};
+use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
@@ -50,20 +51,17 @@ fn wrong<E: std::fmt::Display>(setting: &str) -> impl Fn(E) -> Failure {
     move |why| Failure::new(format!("key_stores.{setting}: {why}"))
 }
 
-fn authorities(section: &KeyStoresSection) -> Result<RootCertStore, Failure> {
+fn authorities(section: &KeyStoresSection) -> Result<Trust, Failure> {
     let own = section.ca_file.as_ref().map(|path| Input::file(path, Kind::PEM));
     match own.transpose().map_err(wrong("ca_file"))? {
         // A node that calls no proxy does not need the host's authorities.
-        None if section.allowed_addresses.is_empty() => Ok(RootCertStore::empty()),
-        own => outbound::trusted(own).map_err(wrong("ca_file")),
+        None if section.allowed_addresses.is_empty() => Ok(Trust::new(Vec::new())),
+        own => Trust::read(own).map_err(wrong("ca_file")),
     }
 }
 
 fn tls(section: &KeyStoresSection) -> Result<ClientConfig, Failure> {
-    let builder = ClientConfig::builder_with_provider(keyward_tls::provider().into())
-        .with_safe_default_protocol_versions()
-        .map_err(Failure::from_error)?
-        .with_root_certificates(authorities(section)?);
+    let builder = authorities(section)?.tls();
     let (Some(chain), Some(key)) = (&section.client_certificate, &section.client_private_key)
     else {
         return Ok(builder.with_no_client_auth());
@@ -105,6 +103,7 @@ impl StoreConnector {
     }
 
     fn dialer(&self, Endpoint { host, port }: &Endpoint) -> Box<dyn Dialer> {
+        let name = host.to_str().into_owned();
         let host = match host {
             ServerName::IpAddress(address) => Host::Address((*address).into()),
             name => {
@@ -113,7 +112,7 @@ impl StoreConnector {
                 Host::Name(Resolver::new(Arc::new(lookup), Arc::clone(&self.lookups)))
             }
         };
-        Box::new(GuardedDialer { settings: Arc::clone(&self.settings), host, port: *port })
+        Box::new(GuardedDialer { settings: Arc::clone(&self.settings), name, host, port: *port })
     }
 }
 
@@ -150,6 +149,7 @@ enum Host {
 
 struct GuardedDialer {
     settings: Arc<ArcSwap<StoreSettings>>,
+    name: String,
     host: Host,
     port: u16,
 }
@@ -169,9 +169,9 @@ impl Dialer for GuardedDialer {
                 Host::Name(resolver) => resolver.addresses().await?,
             };
             let addresses = outbound::select(list, &found).map_err(not_allowed)?;
-            match outbound::connect(&addresses, NEXT_ADDRESS_DELAY).await {
+            match connect_checked(&self.name, &addresses, NEXT_ADDRESS_DELAY).await {
                 Ok(tcp) => Ok((tcp, Arc::clone(&settings.tls))),
-                Err(why) => Err(StoreError::new(Fault::Unreachable, why)),
+                Err(why) => Err(StoreError::new(Fault::Unreachable, why.to_string())),
             }
         })
     }

@@ -69,7 +69,7 @@ fn authorities(connect: &ConnectArgs) -> Result<Vec<Vec<u8>>, Failure> {
     let mut files = Vec::from_iter(connect.ca.clone());
     files.extend(variable(&["AWS_CA_BUNDLE"]).map(PathBuf::from));
     if files.is_empty() {
-        files.push(keyward_input::system_authorities_file().ok_or_else(|| {
+        files.push(keyward_outgoing::host_authorities_file().ok_or_else(|| {
             Failure::usage("this system has no CA certificates")
                 .next("pass --ca, or set AWS_CA_BUNDLE")
         })?);

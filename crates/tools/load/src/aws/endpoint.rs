@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use http::Uri;
+pub use keyward_outgoing::Trust as Authorities;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{self, RootCertStore};
 
 use super::config::{AwsConfigError, HttpVersion};
 
@@ -82,24 +83,6 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// The certificate authorities that a client trusts. Clones share them.
-#[derive(Clone)]
-pub struct Authorities(Arc<RootCertStore>);
-
-impl Authorities {
-    /// Returns the usable ones of these certificates (DER).
-    #[must_use]
-    pub fn new(certificates: Vec<Vec<u8>>) -> Self {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.into_iter().map(Into::into));
-        Self(Arc::new(roots))
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
-
 /// A socket with or without TLS.
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -113,12 +96,7 @@ pub(super) struct Connector {
 
 impl Connector {
     pub fn new(authorities: &Authorities, http: HttpVersion) -> Self {
-        let provider = Arc::new(keyward_tls::provider());
-        let mut config = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("ring has the default versions")
-            .with_root_certificates(Arc::clone(&authorities.0))
-            .with_no_client_auth();
+        let mut config = authorities.clone().tls().with_no_client_auth();
         config.alpn_protocols = vec![match http {
             HttpVersion::Http1 => b"http/1.1".to_vec(),
             HttpVersion::Http2 => b"h2".to_vec(),

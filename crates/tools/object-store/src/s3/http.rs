@@ -18,15 +18,14 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::{Client, connect::HttpConnector};
+use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use keyward_env::{Env, RealEnv};
 use keyward_model::describe;
+use keyward_outgoing::{Dialer, Trust, is_untrusted};
 use keyward_sigv4::{Query, Signer, canonical_query, encode_path, sha256_digits};
-use keyward_terminal::Failure;
 use md5::{Digest, Md5};
 use ring::digest::{Context, SHA256};
-use rustls::RootCertStore;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
@@ -49,7 +48,7 @@ pub(super) struct Endpoint {
     region: String,
     credentials: Credentials,
     timeout: Duration,
-    client: Client<HttpsConnector<HttpConnector>, Body>,
+    client: Client<HttpsConnector<Dialer>, Body>,
 }
 
 /// The content of a request. The store checks it against the hash.
@@ -138,25 +137,17 @@ impl Endpoint {
         (scheme, host): (&str, &str),
         region: &str,
         credentials: Credentials,
-        roots: RootCertStore,
+        roots: Trust,
         timeout: Duration,
-    ) -> Result<Self, Failure> {
-        let provider = keyward_tls::provider().into();
-        let tls = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(Failure::from_error)?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(timeout));
+    ) -> Self {
+        let tls = roots.tls().with_no_client_auth();
         let https =
             HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
-        let client = Client::builder(TokioExecutor::new()).build(https.wrap_connector(tcp));
+        let client =
+            Client::builder(TokioExecutor::new()).build(https.wrap_connector(Dialer(timeout)));
         let (url, host, region) =
             (format!("{scheme}://{host}"), host.to_owned(), region.to_owned());
-        Ok(Self { url, host, region, credentials, timeout, client })
+        Self { url, host, region, credentials, timeout, client }
     }
 
     /// Returns the body of the response, unless that goes to a file.
@@ -276,7 +267,7 @@ impl Error {
     fn of_connection(error: &(dyn std::error::Error + 'static)) -> Self {
         // The outermost error says only that the client has failed.
         let text = describe(error.source().unwrap_or(error));
-        match text.contains("invalid peer certificate") {
+        match is_untrusted(error) {
             true => Self::Certificate(text),
             false => Self::Network(text),
         }
@@ -359,8 +350,8 @@ mod tests {
         const SECRET: &str = "never-quoted";
         let credentials =
             Credentials { id: String::new().into(), secret: SECRET.to_owned().into(), token: None };
-        let (address, roots) = (("http", "127.0.0.1"), RootCertStore::empty());
-        let endpoint = Endpoint::new(address, "a", credentials, roots, Duration::ZERO).unwrap();
+        let (address, roots) = (("http", "127.0.0.1"), Trust::new(Vec::new()));
+        let endpoint = Endpoint::new(address, "a", credentials, roots, Duration::ZERO);
         let sample =
             format!("<Error><Code>NoSuchKey</Code><Message>a&#10;{SECRET}</Message></Error>");
         crate::fuzz::fuzz_with(crate::fuzz::Replay::edits(2000), &[sample], |bytes| {

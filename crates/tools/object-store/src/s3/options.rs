@@ -7,9 +7,9 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use http::Uri;
-use keyward_input::{Input, Kind, system_authorities_file};
+use keyward_input::{Input, Kind};
+use keyward_outgoing::{Trust, check_proxy, host_authorities_file};
 use keyward_terminal::Failure;
-use rustls::RootCertStore;
 
 use super::http::{Credentials, Endpoint};
 
@@ -115,17 +115,18 @@ impl S3Options {
         let host = if is_default { host } else { authority.as_str() };
         let host =
             &if self.s3_virtual_hosted { format!("{bucket}.{host}") } else { host.to_owned() };
-        let roots = if is_tls { self.roots()? } else { RootCertStore::empty() };
-        Endpoint::new((scheme, host), region, self.credentials()?, roots, timeout)
+        check_proxy().map_err(|error| Failure::usage(error.to_string()))?;
+        let roots = if is_tls { self.roots()? } else { Trust::new(Vec::new()) };
+        Ok(Endpoint::new((scheme, host), region, self.credentials()?, roots, timeout))
     }
 
-    fn roots(&self) -> Result<RootCertStore, Failure> {
-        let path = self.s3_ca.clone().or_else(system_authorities_file).ok_or_else(|| {
+    fn roots(&self) -> Result<Trust, Failure> {
+        let path = self.s3_ca.clone().or_else(host_authorities_file).ok_or_else(|| {
             Failure::new("this system has no trusted authorities")
                 .next("install the package ca-certificates, or pass --s3-ca")
         })?;
-        let (file, mut roots) = (Input::file(&path, Kind::PEM)?, RootCertStore::empty());
-        roots.add_parsable_certificates(file.authorities()?.into_iter().map(Into::into));
+        let file = Input::file(&path, Kind::PEM)?;
+        let roots = Trust::new(file.authorities()?);
         match roots.is_empty() {
             true => Err(file.error("it has no certificate that TLS can use").into()),
             false => Ok(roots),

@@ -1,36 +1,29 @@
 //! Sends one request to an AWS service, on a new connection. So each probe checks the name and the
-//! certificate as the next start will. Uses no proxy, and follows no redirect.
+//! certificate as the next start will.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::http::{request, response};
 use hyper::{Request, Uri};
-use hyper_util::rt::TokioIo;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::RootError;
 use keyward_input::{Input, Kind};
 use keyward_model::describe;
+use keyward_outgoing::{Trust, is_untrusted};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::outbound;
-
-/// The largest head of a response, and the largest body.
+/// The largest body of a response.
 const RESPONSE_BYTES_MAX: usize = 32 << 10;
-/// The most addresses of a name that are tried.
-const ADDRESSES_MAX: usize = 8;
-/// The time after which the next address is tried too (RFC 8305).
-const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
 type Response = (response::Parts, Bytes);
 
@@ -50,12 +43,7 @@ pub(super) fn shown(text: &str, secrets: &[&str]) -> String {
 
 fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, String> {
     let own = ca_file.map(|path| Input::file(path, Kind::PEM)).transpose();
-    let roots = own.and_then(outbound::trusted).map_err(|error| error.to_string())?;
-    Ok(ClientConfig::builder_with_provider(keyward_tls::provider().into())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots)
-        .with_no_client_auth())
+    Ok(own.and_then(Trust::read).map_err(|error| error.to_string())?.tls().with_no_client_auth())
 }
 
 impl Endpoint {
@@ -106,25 +94,21 @@ impl Endpoint {
         let name = ServerName::try_from(self.host.clone()).map_err(|e| e.to_string())?;
         let tcp = self.connect().await.map_err(unreachable)?;
         let tls = TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(
-            |error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-                Some(rustls::Error::InvalidCertificate(_)) => format!(
+            |error| match is_untrusted(&error) {
+                true => format!(
                     "its certificate is not trusted: set ca_file to its authority, and use a name \
                      that it has ({error})"
                 ),
-                _ => unreachable(error.to_string()),
+                false => unreachable(error.to_string()),
             },
         )?;
         exchange(tls, request).await
     }
 
-    /// Connects to the first address that responds.
     async fn connect(&self) -> Result<TcpStream, String> {
-        let found = tokio::net::lookup_host((&*self.host, self.port)).await;
-        let found: Vec<_> = found.map_err(|e| e.to_string())?.take(ADDRESSES_MAX).collect();
-        if found.is_empty() {
-            return Err("the name has no address".to_owned());
-        }
-        outbound::connect(&found, NEXT_ADDRESS_DELAY).await
+        keyward_outgoing::connect(&self.host, self.port, self.has_tls)
+            .await
+            .map_err(|e| e.to_string())
     }
 }
 
@@ -138,28 +122,9 @@ async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Full<Bytes>>,
 ) -> Result<Response, String> {
-    let failed = |error: &(dyn std::error::Error + 'static)| {
-        format!("no valid response ({}): check the URL, and the service", describe(error))
-    };
-    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
-        .max_buf_size(RESPONSE_BYTES_MAX)
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| failed(&error))?;
-    let receive = async {
-        let (head, body) = sender.send_request(request).await.map_err(|e| failed(&e))?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        Ok((head, body.map_err(|error| failed(&*error))?.to_bytes()))
-    };
-    // The connection is no task of its own, so it ends with this future. `receive` gets its errors.
-    let drive = async {
-        drop(connection.await);
-        std::future::pending().await
-    };
-    tokio::select! {
-        received = receive => received,
-        never = drive => never,
-    }
+    keyward_outgoing::exchange(stream, request, |_| Some(RESPONSE_BYTES_MAX)).await.map_err(
+        |error| format!("no valid response ({}): check the URL, and the service", describe(&error)),
+    )
 }
 
 #[cfg(test)]

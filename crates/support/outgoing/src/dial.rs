@@ -1,0 +1,89 @@
+//! Opens TCP connections. The caller limits the time.
+
+use std::io;
+use std::net::SocketAddr;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use keyward_env::{BoxFuture, Env, RealEnv};
+use tokio::net::{TcpStream, lookup_host};
+
+use crate::proxy::Proxy;
+
+/// The most addresses of a name that are tried.
+pub const ADDRESSES_MAX: usize = 8;
+/// The usual time after which the next address is tried too (RFC 8305).
+pub const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+
+/// Connects to a server that the operator has named. A proxy resolves its name, and gets nothing
+/// without TLS.
+pub async fn connect(host: &str, port: u16, has_tls: bool) -> io::Result<TcpStream> {
+    if has_tls && let Some(proxy) = Proxy::of(host)? {
+        return proxy.tunnel(host, port).await;
+    }
+    let found: Vec<_> = lookup_host((host, port)).await?.take(ADDRESSES_MAX).collect();
+    first_of(&found, NEXT_ADDRESS_DELAY, None).await
+}
+
+/// Connects for TLS to one of the addresses of `host` that the caller has checked. A proxy gets the
+/// address, so that it cannot resolve the name to another one.
+pub async fn connect_checked(
+    host: &str,
+    addresses: &[SocketAddr],
+    delay: Duration,
+) -> io::Result<TcpStream> {
+    first_of(addresses, delay, Proxy::of(host)?).await
+}
+
+/// Connects to the first address that responds. After each `delay`, the next one is tried too.
+async fn first_of(
+    addresses: &[SocketAddr],
+    delay: Duration,
+    proxy: Option<&Proxy>,
+) -> io::Result<TcpStream> {
+    if addresses.is_empty() {
+        return Err(io::Error::other("the name has no address"));
+    }
+    let attempts = addresses.iter().zip(0..).map(|(address, earlier)| {
+        Box::pin(async move {
+            RealEnv.sleep(delay * earlier).await;
+            // The proxy's loopback is another machine than the one that was allowed.
+            if let Some(proxy) =
+                proxy.filter(|proxy| !address.ip().is_loopback() || proxy.is_local())
+            {
+                return proxy.tunnel(&address.ip().to_string(), address.port()).await;
+            }
+            let tcp = TcpStream::connect(address).await;
+            let tcp = tcp.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp));
+            tcp.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
+        })
+    });
+    Ok(select_ok(attempts).await?.0)
+}
+
+/// [`connect`] for hyper's pool of connections, with a timeout.
+#[derive(Clone, Copy)]
+pub struct Dialer(pub Duration);
+
+impl tower::Service<Uri> for Dialer {
+    type Response = TokioIo<TcpStream>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let (timeout, has_tls) = (self.0, uri.scheme_str() == Some("https"));
+        let port = uri.port_u16().unwrap_or(if has_tls { 443 } else { 80 });
+        Box::pin(async move {
+            let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+            let tcp = RealEnv.timeout(timeout, connect(host, port, has_tls)).await;
+            tcp.ok_or(io::ErrorKind::TimedOut)?.map(TokioIo::new)
+        })
+    }
+}
