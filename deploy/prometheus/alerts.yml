@@ -156,7 +156,7 @@ groups:
           manual: operate/troubleshooting.md#a-key-is-damaged-in-memory
 
       - alert: KeywardLastingFault
-        expr: keyward_finding{finding=~"node-behind|audit-disk-slow|region-time|stored-material"} == 1
+        expr: keyward_finding{finding=~"node-behind|audit-disk-slow|region-time|stored-material|changes-stalled"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -71,6 +71,8 @@ def test_a_module_that_hangs_is_killed_and_started_again(node, token):
     node.run("hsm list")
     assert node.decrypts() and node.root("pkcs11:")["Health"] == "healthy"
     wait_until(lambda: succeeds(node.kms.decrypt, CiphertextBlob=node.stored))
+    assert "it cannot use the HSM of a custom key store" in node.log.read_text()
+    wait_until(lambda: "cannot use the HSM" not in node.run("cluster status --check").stdout)
     assert "was killed" in node.log.read_text() and not Path(f"/proc/{hanging}").exists()
     assert "cannot list" not in node.run("hsm list").stdout
 

@@ -62,6 +62,8 @@ pub enum Scene {
     LostLeader,
     /// A follower catches up over a slow link.
     SlowLink,
+    /// Round trips outlast a heartbeat. Then the disks of both followers hang.
+    StalledChanges,
     /// A follower's disk hangs, its audit disk fails, or its roots are gone, for longer than the check may take.
     LastingFault,
     /// All wall clocks are days ahead, beyond the date of a deletion, and are then corrected.
@@ -139,12 +141,13 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 47] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
         Self::LostLeader,
         Self::SlowLink,
+        Self::StalledChanges,
         Self::LastingFault,
         Self::AllClocksAhead,
         Self::HalfRemoved,
@@ -197,6 +200,7 @@ impl Scene {
             Self::EarlyFence => "early-fence",
             Self::LostLeader => "lost-leader",
             Self::SlowLink => "slow-link",
+            Self::StalledChanges => "stalled-changes",
             Self::LastingFault => "lasting-fault",
             Self::AllClocksAhead => "all-clocks-ahead",
             Self::HalfRemoved => "half-removed",
@@ -299,6 +303,7 @@ impl Scene {
             (Self::EarlyFence, _) => context.a_fence_before_the_vote().await,
             (Self::LostLeader, _) => context.a_lost_leader().await,
             (Self::SlowLink, _) => context.a_slow_link().await,
+            (Self::StalledChanges, _) => context.stalled_changes().await,
             (Self::LastingFault, _) => context.a_lasting_fault(seed).await,
             (Self::AllClocksAhead, _) => context.all_clocks_ahead().await,
             (Self::HalfRemoved, _) => context.a_removal_half_done().await,

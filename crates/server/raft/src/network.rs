@@ -7,6 +7,7 @@
 //!
 //! `docs/decisions/0006-serving-leases.md` has the rules that comments here refer to.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +26,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::disk::DiskVerifier;
@@ -49,6 +51,9 @@ const BYTE_TIME: Duration = Duration::from_micros(16);
 /// The most heartbeats that the round trip of an append, and its sync, may take.
 const PATIENCE_MAX: u32 = 4;
 
+/// How long the last answered ping to each node has taken.
+pub(crate) type RoundTrips = Arc<Mutex<BTreeMap<NodeId, Duration>>>;
+
 /// Creates a [`PeerClient`] for each target node.
 pub(crate) struct NetworkFactory<E: Env> {
     pub(crate) env: E,
@@ -57,6 +62,7 @@ pub(crate) struct NetworkFactory<E: Env> {
     pub(crate) transport: Arc<dyn Transport>,
     /// The number of the next snapshot transfer.
     pub(crate) transfers: Arc<AtomicU64>,
+    pub(crate) round_trips: RoundTrips,
 }
 
 impl<E: Env> RaftNetworkFactory<TypeConfig<E>> for NetworkFactory<E> {
@@ -69,6 +75,7 @@ impl<E: Env> RaftNetworkFactory<TypeConfig<E>> for NetworkFactory<E> {
             disks: Arc::clone(&self.disks),
             transport: Arc::clone(&self.transport),
             transfers: Arc::clone(&self.transfers),
+            round_trips: Arc::clone(&self.round_trips),
             target,
             node: node.clone(),
             patience: 1,
@@ -83,6 +90,7 @@ pub(crate) struct PeerClient<E: Env> {
     disks: Arc<DiskVerifier>,
     transport: Arc<dyn Transport>,
     transfers: Arc<AtomicU64>,
+    round_trips: RoundTrips,
     target: NodeId,
     node: BasicNode,
     /// How many heartbeats the next append may take, besides the time for its bytes.
@@ -122,8 +130,16 @@ impl<E: Env> PeerClient<E> {
         decode_response(&called.map_err(transport_error)?)
     }
 
-    /// Sends an append, with a deadline that fits its size and the link. A heartbeat has a fixed one,
-    /// because the next heartbeat waits for it.
+    /// Returns the timeout of a small message. It is short, because the next heartbeat waits for this
+    /// one. But where pings pass, heartbeats must too: without them, openraft accepts no change,
+    /// while the leader keeps its lease.
+    fn short_timeout(&self, heartbeat: Duration) -> Duration {
+        let is_distant =
+            self.round_trips.lock().get(&self.target).is_some_and(|it| *it > heartbeat * 3 / 4);
+        if is_distant { heartbeat * 5 / 2 } else { heartbeat }
+    }
+
+    /// Sends an append, with a deadline that fits its size and the link.
     async fn send_append(
         &mut self,
         append: &PeerRequest<E>,
@@ -132,7 +148,7 @@ impl<E: Env> PeerClient<E> {
         let has_entries =
             matches!(append, PeerRequest::Append { rpc, .. } if !rpc.entries.is_empty());
         if !has_entries || on(Bug::UnlimitedAppends) {
-            return self.call(append, heartbeat).await;
+            return self.call(append, self.short_timeout(heartbeat)).await;
         }
         let (body, sent) = (codec::encode(append), self.env.boot_now());
         let timeout =
@@ -223,7 +239,12 @@ impl<E: Env> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
             self.send_append(&append, option.hard_ttl()).await?
         };
         if let PeerResponse::Unverified { disk } = response {
-            self.verify_disk(disk, committed, option.hard_ttl() * self.patience).await?;
+            self.verify_disk(
+                disk,
+                committed,
+                self.short_timeout(option.hard_ttl()) * self.patience,
+            )
+            .await?;
             sent = self.env.boot_now();
             response = self.send_append(&append, option.hard_ttl()).await?;
         }
@@ -233,7 +254,12 @@ impl<E: Env> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
                 // accepted a stale disk, and this node may be the only one that knows a higher
                 // counter.
                 if self.disks.check(self.target, disk).is_err() {
-                    self.verify_disk(disk, committed, option.hard_ttl() * self.patience).await?;
+                    self.verify_disk(
+                        disk,
+                        committed,
+                        self.short_timeout(option.hard_ttl()) * self.patience,
+                    )
+                    .await?;
                 }
                 self.disks.record_counters([(self.target, disk)]);
                 if !matches!(response, AppendResponse::HigherVote(_)) {

@@ -50,7 +50,7 @@ use crate::log_store::{self, IDENTITY, LogStore};
 use crate::messages::{
     BoxFuture, Member, NodeStatus, PeerRequest, PeerResponse, ProposeError, Transport,
 };
-use crate::network::NetworkFactory;
+use crate::network::{NetworkFactory, RoundTrips};
 use crate::opaque::Opaque;
 use crate::recover::Recovery;
 use crate::region_time::RegionTime;
@@ -150,6 +150,7 @@ pub struct Node<E: Env> {
     stopped: AtomicBool,
     /// When a slow call to the leader was last logged, in seconds on the boot clock.
     slow_call_logged_at: AtomicU64,
+    round_trips: RoundTrips,
 }
 
 impl Node<RealEnv> {
@@ -223,7 +224,9 @@ impl<E: Env> Node<E> {
             state,
             position,
         );
+        let round_trips = RoundTrips::default();
         let network = NetworkFactory {
+            round_trips: Arc::clone(&round_trips),
             env: env.clone(),
             leases: Arc::clone(&leases),
             disks: Arc::clone(&disks),
@@ -272,6 +275,7 @@ impl<E: Env> Node<E> {
             app_handler: OnceCell::new(),
             stopped: AtomicBool::new(false),
             slow_call_logged_at: AtomicU64::new(0),
+            round_trips,
         });
         node.spawn(Self::verify_disk);
         node.spawn(Self::fetch_longer_logs);
@@ -653,6 +657,15 @@ impl<E: Env> Node<E> {
     }
 
     // --- Status and shutdown.
+
+    /// Returns the index of the last committed entry, and that of the last one in this node's log.
+    #[must_use]
+    pub fn log_progress(&self) -> (u64, u64) {
+        use openraft::async_runtime::WatchReceiver;
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.cluster_committed.map_or(0, |id| id.index), metrics.last_log_index.unwrap_or(0))
+    }
 
     /// Returns this node's status.
     #[must_use]

@@ -169,7 +169,7 @@ impl<E: Env> Kms<E> {
             self.identities.evict_disabled(&state);
             self.issuers.refresh_old_keys(&state);
             if self.serve {
-                self.key_stores.run_round(&state);
+                self.cluster.note_stores_down(self.key_stores.run_round(&state));
                 self.cluster.update_findings(&state);
             }
             self.identities.raise_break_glass_alarm(&state, &mut last_alarm);

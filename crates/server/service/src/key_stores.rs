@@ -128,17 +128,23 @@ impl<E: Env> KeyStores<E> {
     }
 
     /// Follows the state, starts the work in tokens that is due, and sets the gauges. Waits for
-    /// nothing.
-    pub(crate) fn run_round(self: &Arc<Self>, state: &State) {
+    /// nothing. Returns how many stores with keys are down in tokens. A proxy does not count, because
+    /// it belongs to an account.
+    pub(crate) fn run_round(self: &Arc<Self>, state: &State) -> u32 {
         self.follow_state();
-        let (mut failing, mut orphans, mut missing) = (0u32, 0, 0);
+        let (mut failing, mut orphans, mut missing, mut in_tokens) = (0u32, 0, 0, 0);
         for slot in self.slots.load_full().values() {
             match slot.link().map(|link| (link.status(), link)) {
                 Some((Status::Up(Backend::Token(token)), link)) => {
                     self.destroy_if_due(state, slot, &link, &token);
                     self.take_inventory_if_due(slot, &link, &token);
                 }
-                Some((Status::Down(_), _)) => failing += 1,
+                Some((Status::Down(_), link)) => {
+                    failing += 1;
+                    in_tokens += u32::from(
+                        link.store.cluster().is_some() && state.keys_in_store(&slot.id) > 0,
+                    );
+                }
                 Some(_) => {}
                 None => {
                     let connection = state.key_store(&slot.id).map(|store| store.connection);
@@ -153,5 +159,6 @@ impl<E: Env> KeyStores<E> {
         metrics::gauge!("keyward_key_stores_failing").set(failing);
         metrics::gauge!("keyward_key_store_orphans").set(orphans as f64);
         metrics::gauge!("keyward_key_store_missing_keys").set(missing as f64);
+        in_tokens
     }
 }

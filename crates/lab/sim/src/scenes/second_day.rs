@@ -50,6 +50,31 @@ impl SceneContext {
         Some(())
     }
 
+    /// In both faults the leader keeps its lease, so only changes show them.
+    pub(super) async fn stalled_changes(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (cluster, followers) = (&self.sim.cluster, <[usize; 2]>::from(self.others(leader)?));
+        let timers = cluster.running(leader)?.kms.node().state().region.as_ref()?.timers;
+        for follower in followers {
+            let delay = Duration::from_millis(timers.heartbeat_ms * 5 / 4);
+            cluster.network.delay_responses(cluster.id(follower), cluster.id(leader), delay);
+        }
+        sleep(Duration::from_secs(3)).await;
+        if self.create_key_through(leader).await.is_none() {
+            self.sim.model.lock().add_violation("NO PROGRESS ON A DISTANT LINK".to_owned());
+        }
+        cluster.network.heal();
+        for follower in followers {
+            cluster.stall_disk(follower, GRACE * 3 / 2);
+        }
+        sleep(GRACE).await;
+        let (verdict, _) = check(&self.sim, leader).await?;
+        if !verdict.reasons.iter().any(|it| it.contains("no majority stores its changes")) {
+            self.sim.model.lock().add_violation(format!("THE CHECK NAMES NO CAUSE: {verdict:?}"));
+        }
+        Some(())
+    }
+
     pub(super) async fn all_clocks_ahead(&mut self) -> Option<()> {
         let leader = self.leader().await?;
         self.change_through(leader, &Change::ScheduleDeletion(0)).await?.then_some(())?;

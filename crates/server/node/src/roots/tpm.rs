@@ -123,7 +123,9 @@ fn warning(tpm: &Tpm, pcrs: &[u8]) -> Result<String, TpmError> {
     for &pcr in pcrs {
         let why = match pcr {
             10 => "changes while Linux runs with IMA, and the root then stays closed: leave it out",
-            16 | 23 => "binds nothing, because software can reset it: use others, such as 0 and 7",
+            16 | 23 => {
+                "binds nothing, because software can reset it: use those that this machine's firmware measures"
+            }
             _ if tpm.is_measured(pcr)? => continue,
             _ => "binds nothing: this machine does not use it",
         };

@@ -128,6 +128,7 @@ impl<E: Env> Node<E> {
         let response = self.call_peer(node, &address, &ping, self.reachability_timeout()).await;
         if matches!(response, Some(PeerResponse::Ok)) {
             self.leases.on_ack(leader, node, sent, self.env.boot_now());
+            self.round_trips.lock().insert(node, self.env.boot_now().saturating_sub(sent));
         }
     }
 

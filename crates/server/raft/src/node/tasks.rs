@@ -144,7 +144,7 @@ impl<E: Env> Node<E> {
                 took_ms = took.as_millis() as u64,
                 limit_ms = limit.as_millis() as u64,
                 "a round trip to the leader took longer than half a heartbeat: if that is usual, \
-                 the Region needs longer timers"
+                 move the nodes closer together, or use several Regions"
             );
         }
     }

@@ -11,8 +11,8 @@ use keyward_state::State;
 use super::Cluster;
 
 /// The names of all findings.
-pub const FINDINGS: [&str; 8] =
-    [BEHIND, AUDIT_DISK, TIME, TWICE, NOT_ADMITTED, LINK, BACKUP, MATERIAL];
+pub const FINDINGS: [&str; 10] =
+    [BEHIND, AUDIT_DISK, TIME, TWICE, NOT_ADMITTED, LINK, BACKUP, MATERIAL, STALLED, HSM];
 pub(super) const BEHIND: &str = "node-behind";
 const AUDIT_DISK: &str = "audit-disk-slow";
 const TIME: &str = "region-time";
@@ -21,6 +21,8 @@ const NOT_ADMITTED: &str = "multi-region-keys-blocked";
 const LINK: &str = "link-down";
 const BACKUP: &str = "backup-blocks-keys";
 const MATERIAL: &str = "stored-material";
+const STALLED: &str = "changes-stalled";
+const HSM: &str = "hsm-down";
 
 pub(super) const BEHIND_TEXT: &str =
     "it has not applied the latest changes: check its disk, and its link to the leader";
@@ -39,6 +41,9 @@ pub(super) struct Observations {
     log: Lag,
     outage: Outage,
     trail: Lag,
+    commits: Lag,
+    /// How many stores with keys this node cannot use, of those in registered HSMs.
+    stores_down: u32,
     /// The positions in the feeds of other Regions, at the last look.
     cursors: BTreeMap<keyward_model::Region, keyward_state::Cursor>,
     /// How often a copy of the Region has called this node lost, and when it last did.
@@ -91,6 +96,10 @@ impl Outage {
 }
 
 impl<E: Env> Cluster<E> {
+    pub(crate) fn note_stores_down(&self, count: u32) {
+        self.observations.lock().stores_down = count;
+    }
+
     pub(crate) fn update_findings(&self, state: &State) {
         let (now, seen) = (self.host.boot_now(), &mut *self.observations.lock());
         for (name, grace, fault) in self.faults(state, seen, now) {
@@ -120,6 +129,9 @@ impl<E: Env> Cluster<E> {
         let serves = rejection.is_none();
         let is_still_out = seen.outage.continues(rejection, state.applied, node.fence_index(), now);
         let is_behind = seen.log.is_late(state.applied, node.fence_index(), now);
+        // A leader keeps its lease while the others answer from memory, also if they store nothing.
+        let (committed, appended) = if node.leads() { node.log_progress() } else { (u64::MAX, 0) };
+        let is_stalled = seen.commits.is_late(committed, appended, now);
         let trail = self.host.audit.trail.as_ref().filter(|trail| trail.check().is_ok());
         let is_unsynced = trail.is_some_and(|it| {
             seen.trail.is_late(it.checkpoint().head.sequence, it.next_sequence() - 1, now)
@@ -156,6 +168,22 @@ impl<E: Env> Cluster<E> {
                 if_so(
                     is_blocked,
                     "multi-Region keys wait for a linked Region, or for `keyward region admit`",
+                ),
+            ),
+            (
+                STALLED,
+                GRACE,
+                if_so(
+                    is_stalled,
+                    "it leads, but no majority stores its changes: check the disks and links of all nodes",
+                ),
+            ),
+            (
+                HSM,
+                GRACE,
+                if_so(
+                    seen.stores_down > 0,
+                    "it cannot use the HSM of a custom key store: run `keyward hsm list` with its --endpoint",
                 ),
             ),
             (MATERIAL, Duration::ZERO, self.passes.lock().fault(now)),

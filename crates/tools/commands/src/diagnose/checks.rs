@@ -495,7 +495,10 @@ fn key_stores(check: &mut Check, all: &[v1::KeyStoreStatus]) -> String {
     check.add_list(Severity::Warning, "failed, without keys", &unused, next);
     check.add_list(Severity::Warning, "tokens with orphans", &orphaned, next);
     let connected = all.iter().filter(|store| store.connection_state == "CONNECTED").count();
-    format!("{connected} of {} stores are connected, and none has failed", all.len())
+    format!(
+        "{connected} of {} stores are connected, and none has failed on the called node",
+        all.len()
+    )
 }
 
 fn upgrade(check: &mut Check, status: &v1::ClusterStatusResponse) -> String {

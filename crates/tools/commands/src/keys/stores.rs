@@ -275,7 +275,7 @@ fn recovery(store: &v1::CustomKeyStoresListEntry) -> String {
     let repair = match store.connection_error_code.as_deref().and_then(ConnectionErrorCode::named) {
         Some(ConnectionErrorCode::InvalidCredentials) => format!("then {update}"),
         Some(ConnectionErrorCode::UserLockedOut) => format!("unlock the user, run {update}"),
-        _ => "remove the cause".to_owned(),
+        _ => "remove the cause (`keyward hsm list` shows it to an operator)".to_owned(),
     };
     format!(
         "run `keyward key-store disconnect {id}`, {repair}, and then `keyward key-store connect {id}`"
