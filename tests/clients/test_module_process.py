@@ -93,3 +93,25 @@ def test_a_module_cannot_read_the_memory_of_its_node(node, tmp_path):
     options = f"--module {tmp_path}/spy.so --token-label a --key-label b --pin-file {tmp_path}/pin"
     assert "cannot be used as a PKCS#11 module" in node.fails(f"root add 1 pkcs11 {options}")
     assert f"memory of {node.process.pid}: closed" in node.log.read_text()
+
+
+def test_a_restore_warns_if_a_file_replaces_the_token(binary, tmp_path, token):
+    token.add_token("root")
+    pin = write_secret(tmp_path / "pin", PIN)
+    with open_site(binary, tmp_path) as site:
+        node = site.machine()
+        node.variables = token.variables
+        node.initialize()("snapshot save with-file")
+        node(f"root add 1 pkcs11 --module {SOFTHSM} --token-label root --key-label root --pin-file {pin}")
+        node(f"root remove 1 {node.root('file:')['Root']}")
+        node("snapshot save with-token")
+        node.kill()
+        (node.directory / "data").rename(node.directory / "lost")
+
+        def warnings(snapshot):
+            return str(node(f"snapshot restore {snapshot} --roots-of lost/roots.toml --dry-run")["Warnings"])
+
+        assert "THE ROOT CHANGES" not in warnings("with-file")
+        assert "one that you have removed" in warnings("with-token")
+        (node.directory / "root.key").unlink()
+        assert "No root of the snapshot is a plain file" in warnings("with-token")

@@ -90,7 +90,8 @@ impl RestoreError {
             }
             Self::NoRoot { .. } => {
                 "configure one of them in [root], or pass another node's configuration: --roots-of \
-                 FILE. Pass a recovery key with --recovery-key FILE"
+                 FILE. Pass a recovery key with --recovery-key FILE. The roots.toml in a lost node's data \
+                 directory lists its roots"
             }
             Self::NoConfiguration { has_recovery_key: true, .. } => {
                 "pass the Region's recovery key: --recovery-key FILE"

@@ -40,6 +40,8 @@ pub struct Plan {
     pub audit: AuditLosses,
     /// A snapshot in the store that is newer than all that the command was given.
     pub newer_snapshot: Option<String>,
+    /// Whether the node's root exists already, but the snapshot does not list it.
+    pub has_unlisted_root: bool,
 }
 
 impl Plan {
@@ -66,6 +68,8 @@ impl Plan {
         if exists || matches!(config.root, RootSpec::Shamir(_)) {
             offline_hsm = offline_hsm.with_own_root(&config, &args.roots).await?;
         }
+        let has_unlisted_root =
+            offline_hsm.own.iter().any(|root| !backup.state.roots.contains_key(root));
         let mut sources = Sources::read(&offline_hsm, args, facts.region_id).await?;
         let mut in_doubt = BTreeSet::new();
         for source in sources.contents.iter_mut().filter(|_| args.later.newest.is_some()) {
@@ -126,6 +130,7 @@ impl Plan {
                 ended,
                 audit,
                 newer_snapshot,
+                has_unlisted_root,
             })
         };
         Ok((RealEnv.blocking(work_out).await?, offline_hsm))

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use keyward_hsm::RootKind;
 use keyward_state::{LossCause, State, TOMBSTONE_KEPT_DAYS};
 
 use super::RestoreArgs;
 use super::plan::Plan;
 use crate::recovery_key::HOW_TO_SET;
+use crate::roots::RootSpec;
 use crate::snapshot::inspect::format_time;
 
 /// Returns the warnings. The losses of keys come last, where a terminal shows them.
 pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let mut warnings = if args.rehearsal { Vec::new() } else { follow_ups(args, plan) };
+    warnings.extend(other_root(plan).filter(|_| !args.rehearsal));
     for (trail, why) in &plan.audit.damaged {
         let trail = trail.display();
         warnings.push(format!("The lists may lack changes that are recorded in {trail}: {why}."));
@@ -73,6 +76,24 @@ pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         );
     }
     warnings
+}
+
+/// The restored node has the root of its configuration, which `root add` and `root remove` leave as it was.
+fn other_root(plan: &Plan) -> Option<String> {
+    let RootSpec::File(root) = &plan.config.root else { return None };
+    let prefix = format!("{}:", RootKind::File);
+    let why = if plan.has_unlisted_root {
+        "The snapshot does not list this root, so it may be one that you have removed"
+    } else if plan.backup.state.roots.keys().all(|id| !id.to_string().starts_with(&prefix)) {
+        "No root of the snapshot is a plain file"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "THE ROOT CHANGES: the file {} alone opens all keys of the restored node. {why}. To use another root, \
+         name it in [root] before the restore, or run `keyward root rotate` afterwards.",
+        root.path.display()
+    ))
 }
 
 fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
