@@ -60,7 +60,7 @@ impl SceneContext {
             cluster.network.delay_responses(cluster.id(follower), cluster.id(leader), delay);
         }
         sleep(Duration::from_secs(3)).await;
-        if self.create_key_through(leader).await.is_none() {
+        if self.create_key_through(leader).await != Some(true) {
             self.sim.model.lock().add_violation("NO PROGRESS ON A DISTANT LINK".to_owned());
         }
         cluster.network.heal();
