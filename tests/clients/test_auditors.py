@@ -182,6 +182,6 @@ def test_a_node_that_is_down_fails_the_search_and_the_review(regions, auditor):
             assert "node 3 does not respond" in auditor.fails(f"audit {command}", status=1)
         with Console(regions.binary, auditor.env, cwd=regions.data) as console:
             assert "node 3 does not respond" in (page := console.client.get("/audit")).text
-            assert "would be incomplete" in console.client.press(page, "Export").text
+            assert "would be incomplete" in console.client.press(page, "Export", status=503).text
     finally:
         regions.fault("heal", "--wait")

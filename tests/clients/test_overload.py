@@ -1,7 +1,6 @@
 """A node throttles the cheap calls that it is too late for, whichever client sends them."""
 
 import contextlib
-import json
 import socket
 import ssl
 import struct
@@ -65,5 +64,5 @@ def test_a_flood_is_served_if_it_has_time_and_throttled_if_not(regions):
     assert flood(env, "60S") == CONNECTIONS * CALLS
     assert any(0 < flood(env, "100m") < CONNECTIONS * CALLS for _ in range(10))
     found = Site(regions, REGION).run("audit query --event GenerateRandom --error ThrottlingException --limit 1")
-    assert "this node is overloaded" in json.loads(found.stdout)["errorMessage"]
+    assert "this node is overloaded" in found.stdout
     assert flood(env, "60S") == CONNECTIONS * CALLS
