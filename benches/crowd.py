@@ -2,52 +2,64 @@
 
 import asyncio
 import collections
-import random
+import itertools
 import sys
 import time
 from pathlib import Path
-from typing import Any
 
 from console import report
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/clients"))
 import stubs  # type: ignore[import-not-found]
 
-CHANNELS, TIMEOUT, SECONDS = 8, 1, 8
-BACKOFF_MAX = 20
+CHANNELS, TIMEOUT, SECONDS = 4, 2, 15
+# As in the adaptive mode of AWS's SDKs, throttling cuts the rate of the whole client, which then grows again.
+CUT, GROWTH_A_SECOND = 0.7, 1.1
 
 
-async def outcomes(env: dict[str, str], key: str, callers: int) -> collections.Counter[str]:
-    """Counts the results of the second half of a run. A caller backs off only after throttling."""
-    grpc, request = stubs.grpc, stubs.messages.EncryptRequest(KeyId=key, Plaintext=b"x")
-    tls = grpc.ssl_channel_credentials(*(Path(env[f"KEYWARD_{it}"]).read_bytes() for it in ["CA", "KEY", "CERT"]))
-    apart = [("grpc.use_local_subchannel_pool", 1)]
-    channels = [grpc.aio.secure_channel(env["KEYWARD_ENDPOINTS"], tls, apart) for _ in range(CHANNELS)]
-    await asyncio.gather(*(channel.channel_ready() for channel in channels))
-    methods = [stubs.services.KeyServiceStub(channel).Encrypt for channel in channels]
-    counts: collections.Counter[str] = collections.Counter()
-    chance, end = random.Random(1), time.monotonic() + 2 * SECONDS
+class Crowd:
+    def __init__(self, env: dict[str, str], key: str) -> None:
+        grpc, self.request = stubs.grpc, stubs.messages.EncryptRequest(KeyId=key, Plaintext=b"x")
+        tls = grpc.ssl_channel_credentials(*(Path(env[f"KEYWARD_{it}"]).read_bytes() for it in ["CA", "KEY", "CERT"]))
+        apart = [("grpc.use_local_subchannel_pool", 1)]
+        channels = [grpc.aio.secure_channel(env["KEYWARD_ENDPOINTS"], tls, apart) for _ in range(CHANNELS)]
+        self.methods = itertools.cycle([stubs.services.KeyServiceStub(channel).Encrypt for channel in channels])
+        self.counts: collections.Counter[str] = collections.Counter()
 
-    async def call(encrypt: Any) -> None:
-        await asyncio.sleep(chance.uniform(0, SECONDS / 2))
-        backoff = 1
-        while time.monotonic() < end:
-            status = (await encrypt(request, timeout=TIMEOUT).code()).name
-            counts[status] += end - SECONDS <= time.monotonic() < end
-            if status == "RESOURCE_EXHAUSTED":
-                backoff = min(2 * backoff, BACKOFF_MAX)
-                await asyncio.sleep(min(chance.uniform(0, backoff), end - time.monotonic()))
-            else:
-                backoff = 1
+    async def call(self) -> None:
+        status = await next(self.methods)(self.request, timeout=TIMEOUT).code()
+        self.counts[status.name] += 1
 
-    await asyncio.gather(*(call(methods[number % CHANNELS]) for number in range(callers)))
-    await asyncio.gather(*(channel.close() for channel in channels))
-    return counts
+    async def capacity(self) -> float:
+        async def caller(end: float) -> None:
+            while time.monotonic() < end:
+                await self.call()
+
+        await asyncio.gather(*(caller(time.monotonic() + SECONDS) for _ in range(128)))
+        return self.counts["OK"] / SECONDS
+
+    async def offer(self, demand: float, slows_down: bool) -> collections.Counter[str]:
+        """Begins with the whole demand, and returns the results of the second half of the run."""
+        rate, began, seen = demand, time.monotonic(), [self.counts.copy()]
+        async with asyncio.TaskGroup() as calls:
+            for second in range(2 * SECONDS):
+                for number in range(round(rate)):
+                    if (pause := began + second + number / rate - time.monotonic()) > 0:
+                        await asyncio.sleep(pause)
+                    calls.create_task(self.call())
+                seen.append(self.counts.copy())
+                new = seen[-1] - seen[-2]
+                is_cut = slows_down and new["RESOURCE_EXHAUSTED"]
+                rate = max(1, rate * CUT) if is_cut else min(demand, rate * GROWTH_A_SECOND)
+        return seen[-1] - seen[SECONDS]
 
 
-def measure(env: dict[str, str], key: str) -> bool:
-    capacity = asyncio.run(outcomes(env, key, 128))["OK"] / SECONDS
-    counts = asyncio.run(outcomes(env, key, round(3 * capacity * TIMEOUT)))
-    share, late = counts["OK"] / SECONDS / capacity, counts["DEADLINE_EXCEEDED"] / counts.total()
-    name = "Encrypt from three times the Python callers that can be served in time"
-    return report(name, f"{share:.0%} of {capacity:.0f}/s; {late:.0%} of calls time out", "80%", share >= 0.8)
+async def measure(env: dict[str, str], key: str) -> list[bool]:
+    crowd, met = Crowd(env, key), []
+    capacity = await crowd.capacity()
+    for slows_down, kind in [(True, "slows down when throttled"), (False, "never slows down")]:
+        counts = await crowd.offer(3 * capacity, slows_down)
+        share, late = counts["OK"] / SECONDS / capacity, counts["DEADLINE_EXCEEDED"] / counts.total()
+        shown = f"{share:.0%} of {capacity:.0f}/s; {late:.0%} of calls time out"
+        met.append(report(f"Encrypt from a Python client that {kind}", shown, "80%", share >= 0.8))
+    return met

@@ -192,6 +192,7 @@ BENCHMARKS = [
         "Distance and overload",
         "Regions of one node, which share the machine with each other and with the client. Under overload, each call"
         " has a timeout of a second, and for cheap calls the node shares one core with six busy loops."
+        " The slower Python clients also offer three times capacity, with 40 loops and a timeout of two seconds."
         " The slow link leads to one of three nodes.",
         ["make", "bench-strain"],
     ),

@@ -1,6 +1,7 @@
 """Measures a distant link and an overloaded node. Fails if a target is missed."""
 
 import argparse
+import asyncio
 import contextlib
 import os
 import subprocess
@@ -11,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import catch_up
+import crowd
 import figures
 from console import report, send_all
 
@@ -22,7 +24,7 @@ import support  # type: ignore[import-not-found]
 BULK_KEYS, KEYS_BEFORE_REVOCATION, ROUND_TRIP_MS = 3000, 300, 80
 SPECS = ["RSA_4096", "RSA_2048", "ECC_NIST_P521"]
 CHEAP_CALLS = {"Encrypt": "encrypt", "UpdateKeyDescription": "update-key-description"}
-BUSY_LOOPS = 6
+BUSY_LOOPS, BUSY_LOOPS_FOR_PYTHON = 6, 40
 
 
 def seconds_until(condition: Callable[[], object]) -> float:
@@ -77,13 +79,13 @@ def measure_overload(site: Any, name: str, load: str) -> bool:
 
 
 @contextlib.contextmanager
-def weak_node(regions: Any) -> Iterator[None]:
+def weak_node(regions: Any, loops: int) -> Iterator[None]:
     """Leaves the node a part of one core. Otherwise no client on this machine could overload it with cheap calls."""
     cores = sorted(os.sched_getaffinity(0))
     node = support.run("pgrep", "-f", f"dev node --config {regions.data}/").strip()
     with contextlib.ExitStack() as stack:
         tasks = [int(task) for task in os.listdir(f"/proc/{node}/task")]
-        for _ in range(BUSY_LOOPS):
+        for _ in range(loops):
             loop = stack.enter_context(subprocess.Popen(["sh", "-c", "while :; do :; done"]))
             stack.callback(loop.kill)
             tasks.append(loop.pid)
@@ -100,8 +102,11 @@ def measure_overloads(regions: Any) -> list[bool]:
     for spec in SPECS:
         key = site(f"key create --usage=SIGN_VERIFY --spec={spec}")["KeyId"]
         met.append(measure_overload(site, f"Sign with {spec}", f"--mix=sign --key-id={key}"))
-    with weak_node(regions):
-        return met + [measure_overload(site, name, f"--mix={mix}") for name, mix in CHEAP_CALLS.items()]
+    with weak_node(regions, BUSY_LOOPS):
+        met += [measure_overload(site, name, f"--mix={mix}") for name, mix in CHEAP_CALLS.items()]
+    key = site("key create")["KeyId"]
+    with weak_node(regions, BUSY_LOOPS_FOR_PYTHON):
+        return met + asyncio.run(crowd.measure(regions.env[support.REGION], key))
 
 
 def main() -> None:

@@ -58,15 +58,15 @@ pub(crate) fn network_of(trace: &Trace) -> u64 {
 /// A shorter wait shows a busy moment, and no overload.
 const OVERLOAD_WAIT_MIN: Duration = Duration::from_millis(50);
 
-/// Returns whether a call has waited for half of its timeout. Refusing a cheap call saves little
-/// work. But the error still arrives in time, and tells the client to slow down before all of its
-/// calls time out.
+/// Returns whether a call has waited for a quarter of its timeout. It has then waited about as long
+/// in its socket, and its response will wait too. Refusing a cheap call saves little work. But the
+/// error still arrives in time, and tells the client to slow down before all of its calls time out.
 pub(crate) fn is_late(waited: Duration, timeout: Duration) -> bool {
-    waited >= OVERLOAD_WAIT_MIN && waited > timeout / 2
+    waited >= OVERLOAD_WAIT_MIN && waited > timeout / 4
 }
 
 pub(crate) fn overloaded() -> KmsError {
-    let why = "this node is overloaded, and the call has waited for half of its timeout: send fewer \
+    let why = "this node is overloaded, and the call would be late: send fewer \
                calls at once, or add nodes";
     KmsError::new(ErrorCode::ThrottlingException, why)
 }
