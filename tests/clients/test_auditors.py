@@ -89,6 +89,7 @@ def test_the_console_lists_and_exports_the_same_events(regions, dev, auditor, ou
         exported = [json.loads(line) for line in console.client.press(page, "Export").body.splitlines()]
         assert len(exported) == 201 and exported == events(auditor, f"--key-id {key} --event Encrypt")
         assert "No records match" in console.client.get(f"/audit?principal={outsider.arn}").text
+        assert exported[-1]["eventTime"][11:19] in page.rows[0]["Time (UTC)"]
 
 
 def test_an_identitys_page_has_the_last_use_of_its_certificate(regions, operator, auditor):

@@ -83,7 +83,7 @@ async fn events(visit: &Visit, criteria: &Criteria) -> Result<Markup, Problem> {
         (remarks(visit, criteria))
         (not_covered(&search.gaps))
         @if !rows.is_empty() {
-            section.card { (table(&COLUMNS[..5], rows.iter().map(cells))) }
+            section.card #records { (table(&COLUMNS[..5], rows.iter().map(cells))) }
         } @else if older.is_none() {
             section.card { (nothing(visit, criteria, !search.gaps.is_empty())) }
         }

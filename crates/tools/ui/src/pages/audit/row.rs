@@ -98,7 +98,10 @@ impl Row {
         Self {
             node,
             sequence: found.sequence,
-            time: time_of(&found.json).map_or(0, |time| time.0),
+            time: time_of(&found.json)
+                .map(|time| time.0)
+                .or_else(|| times::parse(&record["eventTime"]))
+                .unwrap_or(0),
             operation: shortened(operation.unwrap_or("Unknown")),
             request_id: record["requestID"].as_str().map(str::to_owned),
             key: key.map(str::to_owned),
