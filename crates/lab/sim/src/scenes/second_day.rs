@@ -53,7 +53,8 @@ impl SceneContext {
     /// In both faults the leader keeps its lease, so only changes show them.
     pub(super) async fn stalled_changes(&mut self) -> Option<()> {
         let leader = self.leader().await?;
-        let (cluster, followers) = (&self.sim.cluster, <[usize; 2]>::from(self.others(leader)?));
+        let followers = <[usize; 2]>::from(self.others(leader)?);
+        let cluster = &self.sim.cluster;
         let timers = cluster.running(leader)?.kms.node().state().region.as_ref()?.timers;
         for follower in followers {
             let delay = Duration::from_millis(timers.heartbeat_ms * 5 / 4);
