@@ -109,6 +109,11 @@ pub fn judge(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verd
             format!("{} (`keyward fault clear` ends it)", crate::faults::describe(rule))
         }),
     );
+    if has_majority && up > 1 && voters().all(|node| !node.reachable || node.lease == "none") {
+        let why = "a majority responds, but has no working leader: if that lasts, check the links between \
+                   the nodes, whose round trips must be under 50 ms";
+        reasons.push(why.to_owned());
+    }
     let health = if !has_majority || status.nodes.iter().all(|node| outage(node).is_some()) {
         Health::NotServing
     } else if reasons.is_empty() {
@@ -191,6 +196,15 @@ mod tests {
         change(&mut status);
         let verdict = judge(&status, 3);
         (verdict.health, verdict.reasons.join("; "))
+    }
+
+    #[test]
+    fn a_majority_that_cannot_replace_its_leader_points_to_its_links() {
+        let (health, reasons) = judged(|it| {
+            it.nodes[0].reachable = false;
+            it.nodes[1..].iter_mut().for_each(|node| node.lease = "none".into());
+        });
+        assert!(health == Health::NotServing && reasons.contains("no working leader"), "{reasons}");
     }
 
     #[test]
