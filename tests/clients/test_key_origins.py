@@ -139,4 +139,5 @@ def test_a_restore(world, binary):
             admin = operator.person(dev.env["KEYWARD_CERT"].removesuffix(".pem"))
             for store in world.stores:
                 admin(f"key-store connect {store}")
+            wait_until(lambda: operator("region status")["Admitted"])
             assert [admin.run("key decrypt", stdin=blob).stdout for blob in blobs] == ["text"] * len(ORIGINS)
