@@ -67,6 +67,11 @@ pub enum HsmError {
     /// An open domain key has changed in memory.
     #[error("domain key {0} was damaged in this node's memory, and is opened again")]
     DamagedDomainKey(DomainKeyId),
+    /// The key of a file has changed in memory.
+    #[error(
+        "the key of this file was damaged in memory: try again, and test this machine's memory"
+    )]
+    DamagedFileKey,
     /// The token is truncated, or of an unknown version, or of the wrong kind.
     #[error("invalid sealed token: {0}")]
     TokenFormat(&'static str),

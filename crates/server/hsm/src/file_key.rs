@@ -21,7 +21,7 @@ use std::sync::Arc;
 use crate::arena::Secret;
 use crate::error::HsmError;
 use crate::provider::{
-    AES_256_KEY_BYTES, CryptoProvider, GCM_NONCE_BYTES, GCM_TAG_BYTES, scrub_stack,
+    AES_256_KEY_BYTES, CryptoProvider, GCM_NONCE_BYTES, GCM_TAG_BYTES, SHA_256_BYTES, scrub_stack,
 };
 
 /// The label that binds a sealed file key to its purpose.
@@ -32,6 +32,8 @@ const LAST_AT: usize = 11;
 /// The key of one file, and the number of the next chunk.
 pub(crate) struct FileKey {
     secret: Secret,
+    /// Reveals that the key has changed in memory.
+    hash: [u8; SHA_256_BYTES],
     crypto: Arc<dyn CryptoProvider>,
     /// `None` after the last chunk.
     next: Option<u32>,
@@ -39,7 +41,16 @@ pub(crate) struct FileKey {
 
 impl FileKey {
     pub(crate) fn new(secret: Secret, crypto: Arc<dyn CryptoProvider>) -> Self {
-        Self { secret, crypto, next: Some(0) }
+        let hash = crypto.sha256(&[secret.expose()]);
+        scrub_stack();
+        Self { secret, hash, crypto, next: Some(0) }
+    }
+
+    /// Called after a use, so that damage during the use counts too.
+    fn check_intact(&self) -> Result<(), HsmError> {
+        let hash = self.crypto.sha256(&[self.secret.expose()]);
+        scrub_stack();
+        (hash == self.hash).then_some(()).ok_or(HsmError::DamagedFileKey)
     }
 
     /// Returns the nonce of the next chunk. Each number is used once.
@@ -52,7 +63,7 @@ impl FileKey {
         Ok(nonce)
     }
 
-    fn key(&self) -> Result<&[u8; AES_256_KEY_BYTES], HsmError> {
+    pub(crate) fn key(&self) -> Result<&[u8; AES_256_KEY_BYTES], HsmError> {
         Ok(self.secret.expose_key()?)
     }
 }
@@ -69,12 +80,13 @@ impl FileSealer {
     ///
     /// # Errors
     /// [`HsmError::FileComplete`] after the last chunk, and after 2^32 chunks.
+    /// [`HsmError::DamagedFileKey`] if the file would never open.
     pub fn seal(&mut self, last: bool, aad: &[u8], chunk: &mut Vec<u8>) -> Result<(), HsmError> {
         let nonce = self.0.next_nonce(last)?;
         let tag = self.0.crypto.aes_256_gcm_seal(self.0.key()?, &nonce, aad, chunk);
         scrub_stack();
         chunk.extend_from_slice(&tag.map_err(|_| HsmError::Crypto("AES-256-GCM encryption"))?);
-        Ok(())
+        self.0.check_intact()
     }
 }
 
@@ -93,7 +105,8 @@ impl FileOpener {
         chunk.truncate(end);
         let opened = self.0.crypto.aes_256_gcm_open(self.0.key()?, &nonce, aad, chunk, &tag);
         scrub_stack();
-        opened.map_err(|_| HsmError::ChunkDecryptionFailed)
+        // A good file must not be reported as damaged.
+        opened.or_else(|_| self.0.check_intact().and(Err(HsmError::ChunkDecryptionFailed)))
     }
 }
 
@@ -156,6 +169,21 @@ mod tests {
         let (mut second, _) = hsm.generate_file_key(domain).unwrap();
         let spliced = sealed(&mut second, false, b"one");
         assert!(matches!(open(&[(false, header, &spliced)]), Err(HsmError::ChunkDecryptionFailed)));
+    }
+
+    #[test]
+    fn a_damaged_file_key_seals_nothing_and_blames_no_file() {
+        let hsm = hsm_of_memory(1);
+        let domain = block_on(hsm.generate_domain_key()).unwrap().id;
+        let (mut sealer, token) = hsm.generate_file_key(domain).unwrap();
+        let mut chunk = sealed(&mut sealer, false, b"one");
+        sealer.0.secret.expose_mut()[7] ^= 1;
+        let result = sealer.seal(true, b"header", &mut b"two".to_vec());
+        assert!(matches!(result, Err(HsmError::DamagedFileKey)));
+
+        let mut opener = hsm.open_file_key(&token).unwrap();
+        opener.0.secret.expose_mut()[7] ^= 1;
+        assert!(matches!(opener.open(false, b"header", &mut chunk), Err(HsmError::DamagedFileKey)));
     }
 
     #[test]

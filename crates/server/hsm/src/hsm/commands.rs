@@ -348,10 +348,10 @@ impl Hsm {
         &self,
         domain: DomainKeyId,
     ) -> Result<(FileSealer, SealedToken), HsmError> {
-        let secret = self.random_secret(AES_256_KEY_BYTES)?;
+        let key = FileKey::new(self.random_secret(AES_256_KEY_BYTES)?, self.crypto());
         let sealed =
-            self.seal_with_binding(domain, TokenBinding::Secret(file_key::LABEL), secret.expose())?;
-        Ok((FileSealer(FileKey::new(secret, self.crypto())), sealed))
+            self.seal_with_binding(domain, TokenBinding::Secret(file_key::LABEL), key.key()?)?;
+        Ok((FileSealer(key), sealed))
     }
 
     /// Opens the sealed key of a file. The domain key must be open.
