@@ -203,6 +203,7 @@ def test_the_persistent_storage_key_needs_no_owner_password(site, tpm):
     tpm.start()
     node.start()
     assert node.decrypts()
+    assert "0x81000001 destroys this root" in node.run("root list").stdout
 
 
 def test_a_damaged_file_is_noticed_before_the_next_start(node, tpm, tmp_path):

@@ -119,6 +119,21 @@ pub(crate) fn has_same_pcrs(link: &mut Link, sealed: &Sealed) -> Result<bool, Tp
     Ok(public.sized()? == pcr_policy(link, &sealed.pcrs)?)
 }
 
+pub(crate) fn needs_persistent_key(
+    link: &mut Link,
+    owner_password: &[u8],
+    sealed: &Sealed,
+) -> Result<bool, TpmError> {
+    let is_its_key = |key: StorageKey| key.entity.name == sealed.storage_key;
+    if !persistent_key(link)?.is_some_and(is_its_key) {
+        return Ok(false);
+    }
+    match storage_key(link, owner_password) {
+        Err(TpmError::OwnerPassword) => Ok(true),
+        derived => Ok(!is_its_key(derived?)),
+    }
+}
+
 pub(crate) fn seal(
     link: &mut Link,
     owner_password: &[u8],

@@ -39,7 +39,9 @@ pub enum TpmError {
     #[error("it has no PCR {0} for SHA-256: choose from 0 to 23, and enable that bank")]
     NoSuchPcr(u8),
     /// The password of the owner hierarchy is wrong or missing.
-    #[error("it rejects the owner password: put the right one into owner_password_file")]
+    #[error(
+        "it rejects the owner password: put the right one into owner_password_file. If this root has worked without one, its storage key at 0x81000001 may have been evicted"
+    )]
     OwnerPassword,
     /// The secret is empty or too long.
     #[error("a TPM seals 1 to 128 bytes")]

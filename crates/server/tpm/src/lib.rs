@@ -103,6 +103,11 @@ impl Tpm {
         Ok(value != [0; 32] && value != [0xff; 32])
     }
 
+    /// Returns whether evicting the persistent storage key would leave no way to unseal.
+    pub fn needs_persistent_key(&self, sealed: &Sealed) -> Result<bool, TpmError> {
+        self.run(|link| commands::needs_persistent_key(link, &self.owner_password, sealed))
+    }
+
     fn run<T>(&self, work: impl Fn(&mut Link) -> Result<T, TpmError>) -> Result<T, TpmError> {
         let mut link = Link::open(&self.address, self.timeout)?;
         for _ in 1..ATTEMPTS {

@@ -117,10 +117,17 @@ struct TpmSealer {
     warning: OnceLock<String>,
 }
 
-/// Names the PCRs that bind nothing, or do not last.
-fn warning(tpm: &Tpm, pcrs: &[u8]) -> Result<String, TpmError> {
+/// Names a storage key that may not last, and the PCRs that bind nothing or do not last.
+fn warning(tpm: &Tpm, sealed: &Sealed) -> Result<String, TpmError> {
     let mut warnings = Vec::new();
-    for &pcr in pcrs {
+    if tpm.needs_persistent_key(sealed)? {
+        warnings.push(
+            "whoever evicts the TPM's storage key at 0x81000001 destroys this root: to avoid that, \
+             rotate to a root with owner_password_file"
+                .to_owned(),
+        );
+    }
+    for &pcr in &sealed.pcrs {
         let why = match pcr {
             10 => "changes while Linux runs with IMA, and the root then stays closed: leave it out",
             16 | 23 => {
@@ -129,9 +136,9 @@ fn warning(tpm: &Tpm, pcrs: &[u8]) -> Result<String, TpmError> {
             _ if tpm.is_measured(pcr)? => continue,
             _ => "binds nothing: this machine does not use it",
         };
-        tracing::warn!("PCR {pcr} {why}");
         warnings.push(format!("PCR {pcr} {why}"));
     }
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(warnings.join(". "))
 }
 
@@ -234,7 +241,7 @@ impl Sealer for TpmSealer {
         Box::pin(async move {
             let sealed = self.sealed(binding)?;
             let mut call = self.start(move |tpm| {
-                Ok((SecretVec::new(tpm.unseal(&sealed)?.to_vec()), warning(tpm, &sealed.pcrs)?))
+                Ok((SecretVec::new(tpm.unseal(&sealed)?.to_vec()), warning(tpm, &sealed)?))
             })?;
             let (secret, warning) = self.wait(&mut call).await??;
             self.warning.get_or_init(|| warning);
