@@ -43,11 +43,21 @@ pub(super) struct Inventory {
     /// The earliest time of the next one.
     pub(super) rests_until: Duration,
     is_running: bool,
+    /// Whether one has skipped its rest since the last that succeeded.
+    was_retried: bool,
 }
 
 impl Inventory {
     pub(super) fn forget(&mut self) {
         *self = Self { is_running: self.is_running, ..Self::default() };
+    }
+
+    /// A failure says little about a new connection, so the next inventory is due at once. That
+    /// holds only once, because the listing itself may be what takes the token down.
+    pub(super) fn retry_if_failed(&mut self) {
+        if !self.was_retried && self.failure.take().is_some() {
+            (self.began, self.rests_until, self.was_retried) = (None, Duration::ZERO, true);
+        }
     }
 }
 
@@ -79,15 +89,6 @@ fn compare(store: &KeyStore, listed: Vec<TokenKey>, [before, after]: [&State; 2]
         orphans: orphans.into_iter().take(NAMED_MAX).collect(),
         missing_count: missing.len(),
         missing: missing.into_iter().take(NAMED_MAX).collect(),
-    }
-}
-
-impl Inventory {
-    /// A failure says nothing about a new connection, so the next inventory is due at once.
-    pub(super) fn retry_if_failed(&mut self) {
-        if self.failure.take().is_some() {
-            (self.began, self.rests_until) = (None, Duration::ZERO);
-        }
     }
 }
 
@@ -130,7 +131,7 @@ impl<E: Env> KeyStores<E> {
                 match result {
                     Ok(found) => {
                         log_changes(&slot, &inventory.found, &found);
-                        inventory.found = found;
+                        (inventory.found, inventory.was_retried) = (found, false);
                     }
                     Err(cause) => {
                         tracing::warn!(store = %slot.id, cause, "failed to list a token's keys");
@@ -168,5 +169,25 @@ fn log_changes(slot: &Slot, before: &Differences, now: &Differences) {
     }
     for key in now.missing.iter().filter(|key| !before.missing.contains(key)) {
         tracing::warn!(%store, %key, "a key is missing from its token");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_that_keeps_failing_lets_the_token_rest() {
+        let mut inventory = Inventory::default();
+        let mut fail_and_reconnect = || {
+            inventory.failure = Some("the module has crashed".to_owned());
+            (inventory.began, inventory.rests_until) = (Some(INTERVAL), INTERVAL);
+            inventory.retry_if_failed();
+            (inventory.began.is_none(), inventory.failure.is_some())
+        };
+        assert_eq!(
+            [(); 3].map(|()| fail_and_reconnect()),
+            [(true, false), (false, true), (false, true)]
+        );
     }
 }
