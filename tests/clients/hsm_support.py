@@ -33,6 +33,8 @@ class Fault(enum.IntEnum):
     LOCKED = 9
     BROKEN_LOGIN = 10
     ONE_DEVICE_ERROR = 11
+    SOME_DEVICE_ERRORS = 12
+    SLOW_START = 13
 
 
 class Control(ctypes.Structure):

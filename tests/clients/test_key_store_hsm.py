@@ -273,6 +273,16 @@ def test_one_error_of_the_device_does_not_make_a_ciphertext_invalid(hsm):
         assert hsm.token.control.fault == Fault.NONE
 
 
+def test_a_token_that_fails_some_requests_serves_the_others(hsm):
+    control, served = hsm.token.control, []
+    logins, checks = control.logins, control.random_bytes
+    with hsm.token.fault(Fault.SOME_DEVICE_ERRORS):
+        while len(served) < 100 or control.random_bytes < checks + 8:
+            served.append(bool(succeeds(encrypt, hsm.kms, hsm.key)))
+    assert 0 < served.count(False) <= len(served) / 5
+    assert control.logins == logins
+
+
 def test_wrong_answers_of_the_token_are_never_returned(hsm):
     blob, signing = encrypt(hsm.kms, hsm.key), hsm.create("ECC_NIST_P256")
     with hsm.token.fault(Fault.WRONG_ANSWERS):

@@ -41,6 +41,8 @@ enum {
     LOCKED,
     BROKEN_LOGIN,
     ONE_DEVICE_ERROR,     /* in the next C_Decrypt */
+    SOME_DEVICE_ERRORS,   /* in every tenth C_EncryptInit, and every second C_GenerateRandom */
+    SLOW_START,           /* C_Initialize takes longer than any other call may */
 };
 static struct {
     atomic_ulong slot, fault, pulls;
@@ -48,7 +50,7 @@ static struct {
 } *control;
 
 static struct functions list, real;
-static atomic_ulong pulls_seen, last_key;
+static atomic_ulong pulls_seen, last_key, starts_seen, randoms_seen;
 
 static ul call_real(int function, ul *a) {
     return real.at[function](a[0], a[1], a[2], a[3], a[4], a[5], a[6], a[7]);
@@ -72,6 +74,7 @@ static void hang_during(ul fault) {
 static ul filter(int function, ul *a) {
     if (function == INITIALIZE) {
         control->initializations++;
+        if (control->fault == SLOW_START) sleep(35);
         return call_real(function, a);
     }
     /* A token that was pulled has lost its sessions, even if no call has noticed. */
@@ -87,6 +90,8 @@ static ul filter(int function, ul *a) {
     int generates = function == GENERATE || function == GENERATE_PAIR;
     if (fault == PULLED) return takes_slot(function) ? CKR_TOKEN_NOT_PRESENT : CKR_DEVICE_REMOVED;
     if (fault == NO_KEY_PAIRS && function == GENERATE_PAIR) return CKR_MECHANISM_INVALID;
+    if (fault == SOME_DEVICE_ERRORS && function == ENCRYPT_INIT && ++starts_seen % 10 == 0) return CKR_DEVICE_ERROR;
+    if (fault == SOME_DEVICE_ERRORS && function == RANDOM && ++randoms_seen % 2 == 0) return CKR_DEVICE_ERROR;
     if (function == LOGIN) control->logins++;
     if (fault == LOCKED && function == LOGIN) return CKR_PIN_LOCKED;
     if (fault == BROKEN_LOGIN && function == LOGIN) return CKR_GENERAL_ERROR;

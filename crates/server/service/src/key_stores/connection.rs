@@ -23,6 +23,8 @@ const FIND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest health check. It may have to open a connection.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+/// A token is down after so many errors of its health check, without any success between them.
+const DEVICE_ERRORS_MAX: u32 = 3;
 /// The operation that a proxy sees in a health check without a call.
 const PERIODIC: &str = "KmsHealthCheck";
 /// The pause between attempts doubles from the first value to the second.
@@ -147,6 +149,7 @@ impl<E: Env> KeyStores<E> {
     /// Checks the health, and returns when the node must connect again.
     async fn watch(&self, slot: &Slot, link: &Link, backend: &Backend) -> StoreError {
         let env = self.host.env();
+        let (mut device_errors, mut successes_at_error) = (0, 0);
         loop {
             env.sleep(PAUSE_MIN).await;
             if matches!(link.status(), Status::Up(_)) {
@@ -158,7 +161,22 @@ impl<E: Env> KeyStores<E> {
                 Backend::Proxy(proxy) => self.proxy_health(&**proxy, PERIODIC).await,
             };
             match health {
-                Ok(()) => mark_up(slot, link, backend),
+                Ok(()) => {
+                    device_errors = 0;
+                    mark_up(slot, link, backend);
+                }
+                // A token that fails only some requests must serve the others.
+                Err(error)
+                    if matches!(backend, Backend::Token(_)) && error.fault == Fault::Internal =>
+                {
+                    let has_served =
+                        std::mem::replace(&mut successes_at_error, successes) != successes;
+                    device_errors = if has_served { 1 } else { device_errors + 1 };
+                    if device_errors == DEVICE_ERRORS_MAX {
+                        return error;
+                    }
+                    link.suspected.notify_one();
+                }
                 Err(error) if matches!(backend, Backend::Proxy(_)) && is_harmless(error.fault) => {
                     link.set(Status::Up(backend.clone()));
                 }
