@@ -5,7 +5,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from hsm_support import PIN, Token, connect, create_key, create_store
+from hsm_support import PIN, Fault, Token, connect, create_key, create_store
 from root_support import open_site, write_secret
 from s3_support import succeeds
 from support import run, wait_until
@@ -39,7 +39,7 @@ def node(binary, tmp_path, token):
         node = site.machine(root, key_stores={"allowed_modules": [token.module]})
         node.variables = token.variables
         node.initialize()(" ".join(token.registration()))
-        store = create_store(node.kms)
+        node.store = store = create_store(node.kms)
         assert connect(node.kms, store)["ConnectionState"] == "CONNECTED"
         node.stored = node.kms.encrypt(KeyId=create_key(node.kms, store), Plaintext=b"x")["CiphertextBlob"]
         yield node
@@ -75,6 +75,29 @@ def test_a_module_that_hangs_is_killed_and_started_again(node, token):
     wait_until(lambda: "cannot use the HSM" not in node.run("cluster status --check").stdout)
     assert "was killed" in node.log.read_text() and not Path(f"/proc/{hanging}").exists()
     assert "cannot list" not in node.run("hsm list").stdout
+
+
+def test_the_check_fails_until_a_failed_store_serves_again(node, token):
+    def reconnect():
+        node.kms.disconnect_custom_key_store(CustomKeyStoreId=node.store)
+        return connect(node.kms, node.store)["ConnectionState"]
+
+    def is_down():
+        return "cannot use the HSM" in node.run("cluster status --check").stdout
+
+    with token.fault(Fault.PULLED):
+        assert reconnect() == "FAILED"
+        node.restart()
+        wait_until(is_down)
+    assert reconnect() == "CONNECTED"
+    wait_until(lambda: not is_down())
+
+
+def test_a_module_may_take_longer_to_start_than_to_answer(node, token):
+    with token.fault(Fault.SLOW_START):
+        os.kill(process_of(node, token.module), signal.SIGKILL)
+        wait_until(lambda: succeeds(node.kms.decrypt, CiphertextBlob=node.stored))
+    assert "was killed" not in node.log.read_text()
 
 
 def test_a_rejected_pin_is_not_tried_again_after_a_crash(node, token, tmp_path):

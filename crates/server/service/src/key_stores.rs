@@ -29,7 +29,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use keyward_env::Env;
 use keyward_key_store::{Connector, Fault, StoreError};
-use keyward_model::{ConnectionState, CustomKeyStoreId};
+use keyward_model::{ConnectionErrorCode, ConnectionState, CustomKeyStoreId};
 use keyward_state::{KeyStore, State};
 use parking_lot::Mutex;
 
@@ -147,9 +147,13 @@ impl<E: Env> KeyStores<E> {
                 }
                 Some(_) => {}
                 None => {
-                    let connection = state.key_store(&slot.id).map(|store| store.connection);
-                    let has_failed = connection == Some(ConnectionState::Failed);
-                    failing += u32::from(has_failed && state.keys_in_store(&slot.id) > 0);
+                    let failed = state.key_store(&slot.id).filter(|store| {
+                        store.connection == ConnectionState::Failed
+                            && state.keys_in_store(&slot.id) > 0
+                    });
+                    failing += u32::from(failed.is_some());
+                    in_tokens +=
+                        u32::from(failed.is_some_and(|it| has_failed_for_its_token(state, it)));
                 }
             }
             let inventory = slot.inventory.lock();
@@ -161,4 +165,11 @@ impl<E: Env> KeyStores<E> {
         metrics::gauge!("keyward_key_store_missing_keys").set(missing as f64);
         in_tokens
     }
+}
+
+/// A wrong PIN is the account's matter, and withdrawing a token from an account is an operator's decision.
+fn has_failed_for_its_token(state: &State, store: &KeyStore) -> bool {
+    let hsm = store.cluster().and_then(|cluster| state.hsm(cluster));
+    hsm.is_some_and(|hsm| hsm.accounts.contains(&store.account))
+        && store.error != Some(ConnectionErrorCode::InvalidCredentials)
 }

@@ -24,8 +24,9 @@ use super::messages::{Call, Request};
 
 /// A module hangs if a call has waited this long, and the module has answered no other meanwhile.
 const SILENCE_SECONDS: u64 = 30;
-/// The same while it generates a key pair. Small devices need minutes, and do nothing else then.
-const GENERATION_SILENCE_SECONDS: u64 = 600;
+/// The same during a slow call. Small devices need minutes for a key pair, and do nothing else then.
+/// At its start, the module of a network HSM waits for each member that is down.
+const SLOW_SILENCE_SECONDS: u64 = 600;
 const EXIT_POLL: Duration = Duration::from_millis(2);
 
 pub(super) struct Process {
@@ -35,8 +36,8 @@ pub(super) struct Process {
     /// Channels without a session.
     idle: Mutex<Vec<UnixStream>>,
     responses: AtomicU64,
-    /// Each call that generates a key pair has a clone.
-    generating: Arc<()>,
+    /// Each slow call has a clone.
+    slow_calls: Arc<()>,
     /// The longest timeout of the module's roots, in seconds.
     patience: Arc<AtomicU64>,
     /// Why it has ended.
@@ -72,7 +73,7 @@ impl Process {
             control,
             idle: Mutex::default(),
             responses: 0.into(),
-            generating: Arc::default(),
+            slow_calls: Arc::default(),
             patience: Arc::clone(patience),
             end: OnceLock::new(),
         };
@@ -158,8 +159,8 @@ impl Process {
         if let Some(cause) = self.end.get() {
             return Err(Error::Ended(cause.clone()));
         }
-        let _generating = matches!(request, Request::InSession(Call::GeneratePair(..)))
-            .then(|| Arc::clone(&self.generating));
+        let _slow = matches!(request, Request::Load | Request::InSession(Call::GeneratePair(..)))
+            .then(|| Arc::clone(&self.slow_calls));
         let sent = channel.write_all(Frame::new(request)?.bytes());
         let response = sent.and_then(|()| Frame::read(Watched { process: self, channel }));
         self.responses.fetch_add(1, Ordering::Relaxed);
@@ -167,8 +168,8 @@ impl Process {
     }
 
     fn silence_seconds_max(&self) -> u64 {
-        let generates = Arc::strong_count(&self.generating) > 1;
-        let least = if generates { GENERATION_SILENCE_SECONDS } else { SILENCE_SECONDS };
+        let is_slow = Arc::strong_count(&self.slow_calls) > 1;
+        let least = if is_slow { SLOW_SILENCE_SECONDS } else { SILENCE_SECONDS };
         least.max(self.patience.load(Ordering::Relaxed))
     }
 }
