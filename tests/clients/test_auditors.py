@@ -1,13 +1,16 @@
 """The events and the access review of one account (docs/govern/auditors.md)."""
 
 import csv
+import datetime
 import json
+import uuid
 
+import production
 import pytest
 import test_key_access
 from console_support import Console, segment
 from parity.access import DEV, OTHER_ACCOUNT, allow, deny, key_policy, root, trust
-from support import REGION
+from support import REGION, wait_until
 from test_key_access import access, person_with
 
 regions, dev, operator = test_key_access.regions, test_key_access.dev, test_key_access.operator
@@ -53,6 +56,15 @@ def test_an_auditor_reads_only_the_events_of_its_account(dev, operator, auditor,
     nobody = operator.new_user()
     assert "keyward:LookupEvents" in nobody.fails("audit events")
     assert "keyward:ReviewAccess" in nobody.fails("audit review")
+
+
+def test_naming_another_account_hides_no_call(operator, auditor, outsider):
+    person = person_with(operator, allow("*"))
+    person.fails(f"approval deny {uuid.uuid4()} --reason {root(OTHER_ACCOUNT)}")
+    person.fails(f"key access {outsider('key create')['Arn']}")
+    seen = {event["eventName"]: event["requestParameters"] for event in events(auditor, f"--principal {person.arn}")}
+    assert seen["DenyRequest"]["reason"] == root(OTHER_ACCOUNT)
+    assert seen["ListKeyAccess"] is None
 
 
 def test_an_operators_change_of_an_access_key_belongs_to_its_account(operator, auditor, outsider):
@@ -166,14 +178,14 @@ def test_every_answer_has_those_who_assume_a_role_or_change_the_policy(regions, 
 
 
 def test_the_text_of_users_stays_text(regions, dev, auditor, tmp_path):
-    key = dev.key(Description='=1+1,"<script>')
+    key = dev.key(Description='=1+1,"<script>;=2')
     auditor(f"audit review --save {tmp_path}/a.csv --save {tmp_path}/a.html")
     assert "&lt;script&gt;" in (page := (tmp_path / "a.html").read_text()) and "<script" not in page
     with Console(regions.binary, auditor.env, cwd=regions.data) as console:
         downloaded = console.client.press(console.client.get("/review"), "Download CSV")
     for text in [(tmp_path / "a.csv").read_text(), downloaded.body]:
         [row] = [row for row in csv.DictReader(text.splitlines()) if (row["Row"], row["Key"]) == ("key", key)]
-        assert row["Note"] == "'=1+1,\"<script>"
+        assert row["Note"] == "'=1+1,\"<script>;'=2"
 
 
 def test_a_node_that_is_down_fails_the_search_and_the_review(regions, auditor):
@@ -186,3 +198,28 @@ def test_a_node_that_is_down_fails_the_search_and_the_review(regions, auditor):
             assert "would be incomplete" in console.client.press(page, "Export", status=503).text
     finally:
         regions.fault("heal", "--wait")
+
+
+def test_retention_leaves_a_gap_only_in_its_own_period(binary, tmp_path):
+    with production.Region(binary, tmp_path) as region:
+        pruned = region.nodes[1]
+        pruned.stop()
+        pruned.start(KEYWARD_AUDIT_RESERVE_BYTES=str(1 << 60))
+        wait_until(lambda: "audit prune" in pruned.log.read_text())
+        region.operator("audit", "prune", "--keep-days=0", "--without-backup")
+        pruned.restart()
+
+        with pytest.raises(AssertionError, match="retention has removed old records of node 2"):
+            region.operator_text("audit", "events", "--strict")
+        assert "retention has removed" in str(region.operator("audit", "review")["NotCovered"])
+        now = datetime.datetime.now(datetime.UTC)
+        since, until = (f"{now + datetime.timedelta(days=days):%F}" for days in (3, 4))
+        region.operator_text("audit", "events", "--strict", "--since", since)
+        later = region.operator("audit", "review", "--since", since, "--until", until)
+        assert "retention has removed" not in str(later["NotCovered"])
+
+        env = region.grpc_files() | {"KEYWARD_ENDPOINTS": region.nodes[0].address}
+        with Console(binary, {name: str(value) for name, value in env.items()}, cwd=tmp_path) as console:
+            for query, name in [("since=2020-01-01", "events-partial.jsonl"), (f"since={since}", "events.jsonl")]:
+                exported = console.client.press(console.client.get(f"/audit?{query}"), "Export")
+                assert exported.headers["Content-Disposition"].endswith(f"={name}")

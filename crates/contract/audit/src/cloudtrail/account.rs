@@ -8,6 +8,8 @@ use super::{cloudtrail_events, shared_data};
 use crate::Filter;
 use crate::connection::account_in;
 
+const OPERATOR: &str = "operator.keyward";
+
 /// Returns the account's event for a record that matches the filter. No criterion may match what
 /// the event hides, or a search would reveal it.
 pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Option<String> {
@@ -43,6 +45,12 @@ pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Opti
             event["additionalEventData"] = super::only(&event["additionalEventData"], &["keyward"]);
         }
     }
+    // The caller may be an operator, who knows other accounts. The event stays, or naming one would hide a call.
+    if is_own_action(&event) && !names_only(&event["requestParameters"], account) {
+        super::take(&mut event, "errorMessage");
+        event["requestParameters"] = Json::Null;
+        event["responseElements"] = Json::Null;
+    }
     Some(event.to_string()).filter(|text| filter.key.as_ref().is_none_or(|key| text.contains(key)))
 }
 
@@ -58,17 +66,17 @@ fn owner(event: &Json) -> Option<&str> {
     {
         return None;
     }
-    if event["eventSource"] != "operator.keyward" {
+    if event["eventSource"] != OPERATOR || is_own_action(event) {
         return recipient;
     }
-    match Action::named(event["eventName"].as_str()?).is_some_and(|it| it.service() == "keyward") {
-        true => recipient.filter(|own| names_only(parameters, own)),
-        false => {
-            let named =
-                parameters["arn"].as_str().or(event["responseElements"]["principalArn"].as_str());
-            account_in(named.filter(|_| event["errorCode"].is_null())?)
-        }
-    }
+    let named = parameters["arn"].as_str().or(event["responseElements"]["principalArn"].as_str());
+    account_in(named.filter(|_| event["errorCode"].is_null())?)
+}
+
+/// Returns whether the event is of a `keyward:` action, which has the source of the operators' calls.
+fn is_own_action(event: &Json) -> bool {
+    let action = event["eventName"].as_str().and_then(Action::named);
+    event["eventSource"] == OPERATOR && action.is_some_and(|it| it.service() == "keyward")
 }
 
 fn names_only(value: &Json, account: &str) -> bool {
@@ -77,7 +85,10 @@ fn names_only(value: &Json, account: &str) -> bool {
             account_in(text).is_none_or(|it| it == account)
         }
         Json::Array(all) => all.iter().all(|one| names_only(one, account)),
-        Json::Object(all) => all.values().all(|one| names_only(one, account)),
+        // A reason is free text, and meant for auditors.
+        Json::Object(all) => {
+            all.iter().all(|(name, one)| name == "reason" || names_only(one, account))
+        }
         _ => true,
     }
 }

@@ -5,7 +5,7 @@ use keyward_audit::{Filter, Order, TokenFilter};
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, NodeId, Timestamp};
 use keyward_state::RegionVersion;
-use keyward_usage::{Gap, GapKind};
+use keyward_usage::{Gap, GapKind, time_text};
 use serde_json::{Value as Json, json};
 
 use super::Analyses;
@@ -102,12 +102,16 @@ impl<E: Env> Analyses<E> {
                 format!("node {node} does not respond, or its trail is damaged: tell an operator");
             gaps.push(Gap::new(GapKind::Unavailable, node, why));
         }
-        if state.audit_chains.get(&node).is_some_and(|chain| chain.first > 1) {
-            gaps.push(Gap::new(
-                GapKind::Retention,
-                node,
-                format!("retention has removed old records of node {node}"),
-            ));
+        if let Some(chain) = state.audit_chains.get(&node).filter(|chain| chain.first > 1) {
+            // The removed records are older than any head that follows them.
+            let next = chain.heads.iter().find(|head| head.sequence >= chain.first);
+            let until = next.map(|head| head.committed);
+            let period = until.map(|until| format!(", from before {}", time_text(until)));
+            let why = format!(
+                "retention has removed old records of node {node}{}",
+                period.unwrap_or_default()
+            );
+            gaps.push(Gap::new(GapKind::Retention, node, why).during(None, until));
         }
         for crash in state.losses().filter(|loss| loss.node == Some(node) && !loss.was_removed) {
             let why = format!("node {node} has crashed, and may lack its last records before that");

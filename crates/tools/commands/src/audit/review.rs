@@ -10,12 +10,13 @@ use keyward_client::Client;
 use keyward_model::{AccountId, NodeId};
 use keyward_terminal::output::{Format, errln, print_fields, print_json};
 use keyward_terminal::{ConnectArgs, Failure, status_line};
+use keyward_usage::Gap;
 use keyward_usage::review::{Places, ReviewPage, ReviewedKey, SetId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::TimeRange;
 use super::account_events::{FetchError, fetch};
+use super::{TimeRange, parse_time};
 use crate::access::{Request, items, text};
 use crate::save::Destinations;
 
@@ -72,15 +73,18 @@ impl Review {
                 .with("Until", &review.until);
         }
         review.sets = sets.into_list();
+        let [since, until] = [&review.since, &review.until].map(|time| parse_time(time).ok());
         let mut request = Request::new("VerifyTrail");
         loop {
             let step: Value = fetch(client, request).await?;
             let node = step["NodeId"].as_u64().ok_or(FetchError::Unreadable)?;
             progress(format!("verifying the audit trail of node {node}"));
             review.trails.insert(node, text(&step["Status"]).to_owned());
-            review.not_covered.extend(
-                items(&step["NotCovered"]).iter().map(|gap| text(&gap["Message"]).to_owned()),
-            );
+            let gaps = Vec::<Gap>::deserialize(&step["NotCovered"]);
+            let gaps = gaps.map_err(|_| FetchError::Unreadable)?.into_iter();
+            review
+                .not_covered
+                .extend(gaps.filter(|gap| gap.overlaps(since, until)).map(|gap| gap.message));
             let is_running = step["Status"] == "running";
             let mut nodes = items(&step["Nodes"]).iter().filter_map(Value::as_u64);
             let next = is_running

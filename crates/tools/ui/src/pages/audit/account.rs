@@ -96,7 +96,7 @@ async fn events(visit: &Visit, criteria: &Criteria) -> Result<Markup, Problem> {
     })
 }
 
-/// Sends all events that match, or none.
+/// Sends all events that match, or none. If some are gone for good, the file's name says so.
 pub(crate) async fn export(visit: &Visit) -> Outcome {
     let request = Criteria::of(visit).await?.lookup();
     let mut search = AccountEvents::new(visit.user()?.client()?, request, false, usize::MAX);
@@ -109,8 +109,12 @@ pub(crate) async fn export(visit: &Visit) -> Outcome {
                 .next("Choose a shorter period, or use `keyward audit events --output json`."));
         }
     }
+    let disposition = match search.gaps.is_empty() {
+        true => "attachment; filename=events.jsonl",
+        false => "attachment; filename=events-partial.jsonl",
+    };
     match search.outage() {
-        None => Ok(Reply::File { disposition: "attachment; filename=events.jsonl", content }),
+        None => Ok(Reply::File { disposition, content }),
         Some(gap) => Err(Problem::new(
             http::StatusCode::SERVICE_UNAVAILABLE,
             "The export would be incomplete",
