@@ -1,11 +1,13 @@
 """Calls that AWS accepts, and that only some clients make."""
 
+import json
 import socket
 import urllib.error
 import urllib.parse
 import urllib.request
 
 import pytest
+from parity.access import allow
 from s3_support import User, fails
 from support import ACCOUNT, REGION, Regions
 
@@ -30,10 +32,16 @@ def test_presigned_urls(user):
         assert f"<Arn>{user.arn}</Arn>" in fetch(url)
         assert "SignatureDoesNotMatch" in fetch(url + "&UserName=operator")
         assert "UnknownOperation" in fetch(url.replace(f"%2F{service}%2F", "%2Fkms%2F"))
-    assert session.credentials["SessionToken"] not in user.regions.keyward("audit", "query", "--output=json")
+    trail = user.regions.keyward("audit", "query", "--output=json")
+    assert session.credentials["SessionToken"] not in trail
+    records = [json.loads(line) for line in trail.splitlines()]
+    rejected = {record["eventSource"] for record in records if "Signature" in record.get("errorCode", "")}
+    assert rejected == {"iam.amazonaws.com", "sts.amazonaws.com"}
 
 
-def test_describing_a_managed_key_creates_it_once(user):
+def test_describing_a_managed_key_creates_it_once_and_only_with_permission(user):
+    fails("NotFoundException", user.user(allow("kms:Encrypt")).kms.describe_key, KeyId="alias/aws/s3")
+    assert "alias/aws/s3" not in str(user.kms.list_aliases())
     first, second = (user.kms.describe_key(KeyId="alias/aws/s3")["KeyMetadata"] for _ in range(2))
     assert first == second and first["KeyManager"] == "AWS"
     fails("NotFoundException", user.kms.describe_key, KeyId="alias/aws/unregistered")

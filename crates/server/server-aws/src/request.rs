@@ -123,9 +123,13 @@ impl Event {
         RejectedRequest { source, name, changes, caller, trace, parameters: &[] }
     }
 
+    fn of(head: &Parts) -> Self {
+        Self::in_service(Service::of_request(head), &head.headers)
+    }
+
     /// Returns the operation that the headers name. A request to STS or IAM names it in its body.
-    fn of(headers: &HeaderMap) -> Self {
-        match Service::of(headers) {
+    fn in_service(service: Service, headers: &HeaderMap) -> Self {
+        match service {
             Service::Kms => Self {
                 source: EventSource::Kms,
                 name: recorded_name(headers),
@@ -205,16 +209,14 @@ impl Client {
         let trace = Trace { client: Some(details), request_id };
         let result = match &proxied {
             Ok(_) => client.call(&head, RequestBody::incoming(body), trace, &mut request_id).await,
-            Err(error) => {
-                Err(self.reject(Event::of(&head.headers), None, &trace, error.clone()).await)
-            }
+            Err(error) => Err(self.reject(Event::of(&head), None, &trace, error.clone()).await),
         };
         if result.as_ref().is_err_and(KmsError::is_withheld) {
             self.hang_up.notify_one();
             std::future::pending::<()>().await;
         }
         let result = result.map_err(|error| {
-            let event = Event::of(&head.headers);
+            let event = Event::of(&head);
             match event.changes || !matches!(event.source, EventSource::Kms) {
                 true => mention_earlier_attempts(&head.headers, error),
                 false => error,
@@ -254,7 +256,7 @@ impl Client {
             .limits
             .reserve(Resource::Requests, 1)
             .ok_or_else(|| throttled("too many requests from this address are in progress"))?;
-        let event = || Event::of(&head.headers);
+        let event = || Event::of(head);
         let mut verified = self.verify(head, &mut body).await;
         // As in AWS, this action ignores a signature, whether it is valid or not.
         if self.forwarded_by.is_none() && web_identity::may_be_called_by(head) {
@@ -450,7 +452,7 @@ impl Client {
         let message = match message {
             Ok(message) => message,
             Err(error) => {
-                let event = Event::of(headers);
+                let event = Event::in_service(Service::Kms, headers);
                 return Err(self.reject(event, Some(&request.caller), &trace, error).await);
             }
         };

@@ -8,13 +8,17 @@ use std::sync::Arc;
 
 use keyward_api::{Request, Value as Member};
 use keyward_env::Env;
-use keyward_model::{AccountId, AliasName, KeyId, KmsError, SERVICE_ARN_PREFIX, alias_arn};
+use keyward_model::{
+    AccountId, AliasName, KeyId, KmsError, SERVICE_ARN_PREFIX, alias_arn, key_arn,
+};
 use keyward_policy::PolicyKind;
 use keyward_state::{BoundPolicy, Command, Document, SessionKind, State};
 use serde_json::json;
 
 use super::Keys;
 use super::context::CallContext;
+use crate::access::authorize::Check;
+use crate::access::authorize::conditions::KmsParameters;
 use crate::access::service_data;
 use crate::errors::hsm_error;
 use crate::resolve::{account_in, short_name, via_service};
@@ -71,7 +75,21 @@ impl<'a> CallContext<'a> {
             .state
             .entities_in(AccountId::NONE)
             .filter_map(|one| one.arn.strip_prefix(SERVICE_ARN_PREFIX));
-        services.find(|service| service_data::managed_alias(service).eq(alias.chars()))
+        let service =
+            services.find(|service| service_data::managed_alias(service).eq(alias.chars()))?;
+        let exists = self.state.alias(self.requester.account(), &alias.parse().ok()?).is_some();
+        (!exists && self.may_describe_new_key()).then_some(service)
+    }
+
+    /// A call that will be denied must create nothing. The new key's policy leaves DescribeKey to
+    /// the caller's policies.
+    fn may_describe_new_key(&self) -> bool {
+        let arn = key_arn(self.region, self.requester.account(), KeyId::from_random([0; 16]));
+        let check = Check {
+            parameters: &KmsParameters::of(self.request),
+            ..self.requester.identity_check(self.operation.action(), &arn)
+        };
+        matches!(self.decisions.unrecorded(|decisions| check.decide(decisions)), Ok(Ok(())))
     }
 
     /// Returns whether a service asks for a data key of its own, in an account that is in use.
