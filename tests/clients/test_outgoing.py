@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import glob
+import os
 import select
 import socket
 import ssl
@@ -72,6 +73,7 @@ def self_signed(path, options, when="+0"):
         (f"{P521} -subj /CN=another", "+0", NO_KEYS),
         (f"{P521} -subj /CN=127.0.0.1 -addext subjectAltName=DNS:another", "+0", NO_KEYS),
         (f"{P521} -subj /CN=127.0.0.1 -addext extendedKeyUsage=clientAuth", "+0", NO_KEYS),
+        (f"{P521} -subj /CN=127.0.0.1 -addext keyUsage=keyCertSign", "+0", NO_KEYS),
         (f"{P521} -subj /CN=127.0.0.1", "-1y", NO_KEYS),
     ],
 )
@@ -111,3 +113,16 @@ def test_a_backup_job_uses_the_proxy_and_never_goes_around_it(regions, proxy, tm
         assert not proxy.targets
         assert job("run", KEYWARD_HTTPS_PROXY=proxy.url)["Snapshot"].startswith("s3://")
         assert set(proxy.targets) == {target}
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount")
+def test_a_backup_job_keeps_the_systems_authorities_beside_ssl_cert_file(regions, tmp_path):
+    job, system = Job(regions, tmp_path), tmp_path / "s3.pem"
+    job.env |= {"KEYWARD_BACKUP_STORE": "s3://bucket/eu/", "AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
+    self_signed(tmp_path / "other.pem", f"{P521} -subj /CN=another")
+    with mock_s3(self_signed(system, f"{P521} -subj /CN=localhost")) as store:
+        job.env["KEYWARD_BACKUP_S3_ENDPOINT"] = f"https://localhost:{store.server_port}"
+        script = f"mount --bind {system} /etc/ssl/certs/ca-certificates.crt && {regions.binary} backup list"
+        for named in ["other.pem", "missing.pem"]:
+            run("unshare", "--mount", "sh", "-c", script, env=job.variables(SSL_CERT_FILE=str(tmp_path / named)))
+        assert store.headers

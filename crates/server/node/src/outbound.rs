@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use keyward_outgoing::ADDRESSES_MAX;
+use keyward_outgoing::{ADDRESSES_MAX, addresses_to_try};
 
 use crate::config::allowed_address::{AllowedAddress, allowed, allows_port};
 
@@ -17,8 +17,7 @@ pub(crate) fn select(
     list: &[AllowedAddress],
     found: &[SocketAddr],
 ) -> Result<Vec<SocketAddr>, String> {
-    let selected = found.iter().filter_map(|address| allowed(list, *address));
-    let selected: Vec<_> = selected.take(ADDRESSES_MAX).collect();
+    let selected = addresses_to_try(found.iter().filter_map(|address| allowed(list, *address)));
     if selected.is_empty() {
         let found: Vec<_> = found.iter().take(ADDRESSES_MAX).map(ToString::to_string).collect();
         return Err(found.join(", "));

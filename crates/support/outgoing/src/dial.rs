@@ -18,14 +18,27 @@ pub const ADDRESSES_MAX: usize = 8;
 /// The usual time after which the next address is tried too (RFC 8305).
 pub const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
+/// Returns the first addresses of a name. IPv6 and IPv4 take turns, since the route for one of them
+/// may be dead (RFC 8305).
+pub fn addresses_to_try(found: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+    let mut seen = [0, 0];
+    let with_turn = |address: SocketAddr| {
+        let turn = &mut seen[usize::from(address.is_ipv6())];
+        *turn += 1;
+        (*turn, address)
+    };
+    let mut all: Vec<(usize, SocketAddr)> = found.into_iter().map(with_turn).collect();
+    all.sort_by_key(|(turn, _)| *turn);
+    all.into_iter().map(|(_, address)| address).take(ADDRESSES_MAX).collect()
+}
+
 /// Connects to a server that the operator has named. A proxy resolves its name, and gets nothing
 /// without TLS.
 pub async fn connect(host: &str, port: u16, has_tls: bool) -> io::Result<TcpStream> {
     if has_tls && let Some(proxy) = Proxy::of(host)? {
         return proxy.tunnel(host, port).await;
     }
-    let found: Vec<_> = lookup_host((host, port)).await?.take(ADDRESSES_MAX).collect();
-    first_of(&found, NEXT_ADDRESS_DELAY, None).await
+    first_of(&addresses_to_try(lookup_host((host, port)).await?), NEXT_ADDRESS_DELAY, None).await
 }
 
 /// Connects for TLS to one of the addresses of `host` that the caller has checked. A proxy gets the
@@ -85,5 +98,18 @@ impl tower::Service<Uri> for Dialer {
             let tcp = RealEnv.timeout(timeout, connect(host, port, has_tls)).await;
             tcp.ok_or(io::ErrorKind::TimedOut)?.map(TokioIo::new)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_addresses_of_one_family_do_not_displace_the_other() {
+        let v6 = |number| format!("[2001:db8::{number}]:443").parse::<SocketAddr>().unwrap();
+        let v4 = |number| SocketAddr::from(([192, 0, 2, number], 443));
+        let tried = addresses_to_try((1..=9).map(v6).chain([v4(1), v4(2)]));
+        assert_eq!(tried, [v6(1), v4(1), v6(2), v4(2), v6(3), v6(4), v6(5), v6(6)]);
     }
 }

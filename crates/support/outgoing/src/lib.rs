@@ -15,7 +15,9 @@ mod fuzz;
 mod proxy;
 mod trust;
 
-pub use dial::{ADDRESSES_MAX, Dialer, NEXT_ADDRESS_DELAY, connect, connect_checked};
+pub use dial::{
+    ADDRESSES_MAX, Dialer, NEXT_ADDRESS_DELAY, addresses_to_try, connect, connect_checked,
+};
 pub use exchange::{ExchangeError, exchange};
 pub use proxy::{ProxyError, check_proxy};
 pub use trust::{Trust, host_authorities_file, is_untrusted};

@@ -112,7 +112,11 @@ fn serves_itself(der: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime)
     };
     let validity = certificate.validity();
     let period = validity.not_before.timestamp()..=validity.not_after.timestamp();
+    let may_serve = |usage: &x509_parser::extensions::KeyUsage| {
+        usage.digital_signature() || usage.key_encipherment() || usage.key_agreement()
+    };
     has_name
+        && certificate.key_usage().is_ok_and(|it| it.is_none_or(|it| may_serve(it.value)))
         && certificate.subject() == certificate.issuer()
         && i64::try_from(now.as_secs()).is_ok_and(|now| period.contains(&now))
         && certificate.extended_key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.server_auth))

@@ -7,9 +7,10 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use http::Uri;
-use keyward_input::{Input, Kind};
+use keyward_input::{Input, Kind, system_authorities_file};
 use keyward_outgoing::{Trust, check_proxy, host_authorities_file};
 use keyward_terminal::Failure;
+use keyward_terminal::output::errln;
 
 use super::http::{Credentials, Endpoint};
 
@@ -121,12 +122,23 @@ impl S3Options {
     }
 
     fn roots(&self) -> Result<Trust, Failure> {
-        let path = self.s3_ca.clone().or_else(host_authorities_file).ok_or_else(|| {
+        let path = self.s3_ca.clone().or_else(system_authorities_file);
+        let path = path.or_else(host_authorities_file).ok_or_else(|| {
             Failure::new("this system has no trusted authorities")
                 .next("install the package ca-certificates, or pass --s3-ca")
         })?;
         let file = Input::file(&path, Kind::PEM)?;
-        let roots = Trust::new(file.authorities()?);
+        let mut authorities = file.authorities()?;
+        // SSL_CERT_FILE only adds to these: a job that has it for another purpose must keep its store.
+        if let Some(named) =
+            host_authorities_file().filter(|it| self.s3_ca.is_none() && *it != path)
+        {
+            match Input::file(named, Kind::PEM).and_then(|file| file.authorities()) {
+                Ok(further) => authorities.extend(further),
+                Err(error) => errln!("warning: SSL_CERT_FILE is ignored: {error}"),
+            }
+        }
+        let roots = Trust::new(authorities);
         match roots.is_empty() {
             true => Err(file.error("it has no certificate that TLS can use").into()),
             false => Ok(roots),
