@@ -62,25 +62,29 @@ def damaged(node):
         return sum(map(float, re.findall(r"(?m)^keyward_unsealed_damaged_total\S* (.+)", page.read().decode())))
 
 
-def under_load(node, call, find):
+def under_load(node, call, find, between_calls=False):
     """Returns all results of calls, from before the flip until after the node has replaced the key."""
-    results, done = [], threading.Event()
+    results, done, locks = [], threading.Event(), [threading.Lock(), threading.Lock()]
 
-    def repeat():
+    def repeat(lock):
         while not done.wait(0.01):
             try:
-                results.append(call())
+                with lock:
+                    results.append(call())
             except ClientError as error:
                 assert error.response["ResponseMetadata"]["HTTPStatusCode"] == 500
 
     with ThreadPoolExecutor(2) as pool:
-        callers = [pool.submit(repeat) for _ in range(2)]
+        callers = [pool.submit(repeat, lock) for lock in locks]
         try:
             wait_until(lambda: len(results) > 4)
-            node.process.send_signal(signal.SIGSTOP)
-            os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
-            flip(node, find)
-            node.process.send_signal(signal.SIGCONT)
+            with contextlib.ExitStack() as held:
+                for lock in locks if between_calls else []:
+                    held.enter_context(lock)
+                node.process.send_signal(signal.SIGSTOP)
+                os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
+                flip(node, find)
+                node.process.send_signal(signal.SIGCONT)
             wait_until(lambda: damaged(node) or callers[0].done())
             enough = len(results) + 8
             wait_until(lambda: len(results) > enough or callers[0].done())
@@ -150,6 +154,9 @@ def test_an_rsa_key_that_encrypts(node, part):
         plaintexts = under_load(node, lambda: node.kms.decrypt(**request)["Plaintext"], copies_of(find))
     else:
         request["Plaintext"], find = MESSAGE, numbers.public_numbers.n.to_bytes(256, "little")
-        blobs = under_load(node, lambda: node.kms.encrypt(**request)["CiphertextBlob"], copies_of(find))
+        # Each call parses a copy of its own. Damage to that copy does not last, so no check can find it.
+        blobs = under_load(
+            node, lambda: node.kms.encrypt(**request)["CiphertextBlob"], copies_of(find), between_calls=True
+        )
         plaintexts = [own.decrypt(blob, oaep) for blob in blobs]
     assert set(plaintexts) == {MESSAGE}

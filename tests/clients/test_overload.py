@@ -12,7 +12,8 @@ from support import REGION, TIMEOUT_SECONDS, Regions
 
 DATA, HEADERS, SETTINGS = 0, 1, 4
 END_STREAM, END_HEADERS = 1, 4
-CONNECTIONS, CALLS = 8, 500
+# An account has places for all of these calls.
+CONNECTIONS, CALLS = 6, 500
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +63,9 @@ def flood(env, timeout):
 def test_a_flood_is_served_if_it_has_time_and_throttled_if_not(regions):
     env = regions.env[REGION]
     assert flood(env, "60S") == CONNECTIONS * CALLS
-    assert any(0 < flood(env, "100m") < CONNECTIONS * CALLS for _ in range(10))
+    # The machine's speed decides which timeout is enough for only some calls.
+    timeouts = ["100m", "400m", "25m", "1600m"] * 4
+    assert any(0 < flood(env, timeout) < CONNECTIONS * CALLS for timeout in timeouts)
     found = Site(regions, REGION).run("audit query --event GenerateRandom --error ThrottlingException --limit 1")
     assert "this node is overloaded" in found.stdout
     assert flood(env, "60S") == CONNECTIONS * CALLS
