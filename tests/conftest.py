@@ -3,9 +3,11 @@
 target/venv/bin/pytest tests/clients -k rotation
 """
 
+import functools
 import os
 import shutil
 
+import botocore.session
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
@@ -28,6 +30,8 @@ def pytest_addoption(parser):
 
 def pytest_configure():
     ignore_aws_configuration()
+    # Otherwise each session of boto3 parses AWS's models again, which takes longer than most calls.
+    botocore.session.create_loader = functools.cache(botocore.session.create_loader)
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -34,10 +34,11 @@ def run(*command, **options):
 
 def wait_until(condition):
     """Polls a function until it returns a true value, and returns the value."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+    began = time.monotonic()
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"the condition is still false after {TIMEOUT_SECONDS} s"
-        time.sleep(0.03)
+        waited = time.monotonic() - began
+        assert waited < TIMEOUT_SECONDS, f"the condition is still false after {TIMEOUT_SECONDS} s"
+        time.sleep(min(0.03 + waited / 20, 0.25))
     return value
 
 

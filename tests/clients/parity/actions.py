@@ -7,6 +7,7 @@ import re
 import typing
 
 import botocore.serialize
+import botocore.loaders
 import botocore.session
 import botocore.validate
 
@@ -16,6 +17,7 @@ from support import ROOT
 NOT_IN_AWS = ["AuthorizeRequest", "CreateForwardAccessSession", "CreateServiceSession",
               "GetOpenIDConnectProviderKeys", "UpdateOpenIDConnectProviderKeys"]
 SESSION = botocore.session.Session()
+SESSION.register_component("data_loader", botocore.loaders.create_loader())
 SESSION.get_component("data_loader").search_paths.append(str(pathlib.Path(__file__).with_name("models")))
 
 
