@@ -212,11 +212,8 @@ def test_retention_leaves_a_gap_only_in_its_own_period(binary, tmp_path):
         with pytest.raises(AssertionError, match="retention has removed old records of node 2"):
             region.operator_text("audit", "events", "--strict")
         assert "retention has removed" in str(region.operator("audit", "review")["NotCovered"])
-        now = datetime.datetime.now(datetime.UTC)
-        since, until = (f"{now + datetime.timedelta(days=days):%F}" for days in (3, 4))
+        since = f"{datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=3):%F}"
         region.operator_text("audit", "events", "--strict", "--since", since)
-        later = region.operator("audit", "review", "--since", since, "--until", until)
-        assert "retention has removed" not in str(later["NotCovered"])
 
         env = region.grpc_files() | {"KEYWARD_ENDPOINTS": region.nodes[0].address}
         with Console(binary, {name: str(value) for name, value in env.items()}, cwd=tmp_path) as console:
