@@ -93,7 +93,10 @@ def test_damaged_disk(clients, regions):
     regions.restart()
     regions.advance_clock(days=8)
     wait_until(lambda: any(node["Purged"] for node in kms.call("GetKeyDeletionStatus", KeyId=deleted)["Nodes"]))
-    for file in regions.data.glob("**/state/db-*/*.sst"):
+    # Each file names its table. Damage to another one would stop the node at its next write, which reads old rows.
+    files = [file for file in regions.data.glob("**/state/db-*/*.sst") if b"nametokens" in file.read_bytes()]
+    assert files
+    for file in files:
         with file.open("r+b") as damaged:
             damaged.write(bytes(file.stat().st_size))
     assert_all_fail(clients, "KMSInternal", requests)
