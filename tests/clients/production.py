@@ -133,6 +133,19 @@ class Region:
         options = ["--endpoint", ",".join(running), "--timeout", "60", "--output", "json"]
         return run(self.binary, *arguments, *files, *options)
 
+    def prune_everything(self):
+        """Prunes the trails of full disks. A node that has just started must commit a head first."""
+
+        def attempt():
+            try:
+                return self.operator("audit", "prune", "--keep-days=0", "--without-backup")["Nodes"]
+            except AssertionError as failure:
+                if "none of its files may go" not in str(failure):
+                    raise
+                return None
+
+        return [node["RemovedRecords"] > 0 for node in wait_until(attempt)]
+
     def members(self):
         return self.operator("cluster", "status")["Nodes"]
 

@@ -206,7 +206,7 @@ def test_retention_leaves_a_gap_only_in_its_own_period(binary, tmp_path):
         pruned.stop()
         pruned.start(KEYWARD_AUDIT_RESERVE_BYTES=str(1 << 60))
         wait_until(lambda: "audit prune" in pruned.log.read_text())
-        region.operator("audit", "prune", "--keep-days=0", "--without-backup")
+        assert region.prune_everything() == [False, True, False]
         pruned.restart()
 
         with pytest.raises(AssertionError, match="retention has removed old records of node 2"):
@@ -215,6 +215,7 @@ def test_retention_leaves_a_gap_only_in_its_own_period(binary, tmp_path):
         since = f"{datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=3):%F}"
         region.operator_text("audit", "events", "--strict", "--since", since)
 
+        region.operator("policy", "attach", "KeywardAuditor", "user/app")
         env = region.grpc_files() | {"KEYWARD_ENDPOINTS": region.nodes[0].address}
         with Console(binary, {name: str(value) for name, value in env.items()}, cwd=tmp_path) as console:
             for query, name in [("since=2020-01-01", "events-partial.jsonl"), (f"since={since}", "events.jsonl")]:
