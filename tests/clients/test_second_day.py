@@ -144,6 +144,9 @@ def test_nodes_start_on_disks_that_another_program_has_filled(binary, tmp_path, 
 
 
 def test_an_operator_prunes_only_full_disks_and_no_only_copy_by_default(binary, tmp_path):
+    def prune(*options):
+        return [node["RemovedRecords"] > 0 for node in region.operator("audit", "prune", *options)["Nodes"]]
+
     with production.Region(binary, tmp_path) as region:
         full = region.nodes[1]
         full.stop()
@@ -151,8 +154,8 @@ def test_an_operator_prunes_only_full_disks_and_no_only_copy_by_default(binary, 
         wait_until(lambda: "audit prune" in full.log.read_text())
         for options in (["--keep-days=0"], ["--keep-days=1", "--without-backup"]):
             with pytest.raises(AssertionError, match="node 2 is nearly full, and none of its files may go"):
-                region.operator("audit", "prune", *options)
-        assert region.prune_everything() == [False, True, False]
+                prune(*options)
+        assert prune("--keep-days=0", "--without-backup") == [False, True, False]
         assert not any(full.directory.glob("data/audit/audit-*00000001.jsonl*"))
         region.operator("audit", "verify")
 
