@@ -120,7 +120,8 @@ struct TpmSealer {
 /// Names a storage key that may not last, and the PCRs that bind nothing or do not last.
 fn warning(tpm: &Tpm, sealed: &Sealed) -> Result<String, TpmError> {
     let mut warnings = Vec::new();
-    if tpm.needs_persistent_key(sealed)? {
+    // A failure of this check must not keep the root closed.
+    if tpm.needs_persistent_key(sealed).unwrap_or(true) {
         warnings.push(
             "whoever evicts the TPM's storage key at 0x81000001 destroys this root: to avoid that, \
              rotate to a root with owner_password_file"
