@@ -62,7 +62,7 @@ pub enum Scene {
     LostLeader,
     /// A follower catches up over a slow link.
     SlowLink,
-    /// Round trips outlast a heartbeat. Then the disks of both followers hang.
+    /// Round trips outlast a heartbeat. Then the disks of both followers hang, and then only pings reach them.
     StalledChanges,
     /// A follower's disk hangs, its audit disk fails, or its roots are gone, for longer than the check may take.
     LastingFault,

@@ -33,6 +33,9 @@ pub(crate) const ADMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of one step of a round.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A command with less time can fail in a healthy Region.
+const FAIR_TIMEOUT: Duration = Duration::from_secs(1);
+
 fn no_change() -> KmsError {
     KmsError::new(
         ErrorCode::DependencyTimeoutException,
@@ -48,6 +51,8 @@ pub(crate) struct Host<E: Env> {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) audit: Audit,
     pub(crate) costly_decisions: CostlyDecisions,
+    /// When this node's last command ran out of time, unless a later one has been committed.
+    pub(crate) commit_failed_at: parking_lot::Mutex<Option<Duration>>,
     /// Weak, because the service holds the host.
     pub(crate) leader: Weak<dyn LeaderCommands>,
 }
@@ -139,7 +144,11 @@ impl<E: Env> Host<E> {
         // The leader sets the time.
         let envelope = Envelope { id, time: Timestamp(0), command, call, author };
         let left = deadline.saturating_sub(self.node.env().boot_now());
-        let outcome = match self.node.propose(envelope, left).await {
+        let proposed = self.node.propose(envelope, left).await;
+        if proposed.is_ok() || left >= FAIR_TIMEOUT {
+            *self.commit_failed_at.lock() = proposed.is_err().then(|| self.boot_now());
+        }
+        let outcome = match proposed {
             Ok(outcome) => outcome,
             Err(ProposeError::NotLeader) => Err(no_change()),
             Err(ProposeError::Unknown) => Err(KmsError::unknown_outcome(

@@ -79,6 +79,7 @@ impl<E: Env> Kms<E> {
                 entropy,
                 audit,
                 costly_decisions,
+                commit_failed_at: Default::default(),
                 leader,
                 emulation: Default::default(),
             });

@@ -50,7 +50,7 @@ impl SceneContext {
         Some(())
     }
 
-    /// In both faults the leader keeps its lease, so only changes show them.
+    /// In all three faults the leader keeps its lease, so only changes show them.
     pub(super) async fn stalled_changes(&mut self) -> Option<()> {
         let leader = self.leader().await?;
         let followers = <[usize; 2]>::from(self.others(leader)?);
@@ -68,6 +68,19 @@ impl SceneContext {
         for follower in followers {
             cluster.stall_disk(follower, GRACE * 3 / 2);
         }
+        self.must_report_stall(leader).await?;
+        must_recover(&self.sim).await;
+        // Once no entry is on its way, the leader refuses changes before it appends them.
+        sleep(Duration::from_secs(3)).await;
+        for follower in followers {
+            cluster.network.block_appends(cluster.id(leader), cluster.id(follower));
+        }
+        sleep(Duration::from_secs(2)).await;
+        self.create_key_through(leader).await;
+        self.must_report_stall(leader).await
+    }
+
+    async fn must_report_stall(&self, leader: usize) -> Option<()> {
         sleep(GRACE).await;
         let (verdict, _) = check(&self.sim, leader).await?;
         if !verdict.reasons.iter().any(|it| it.contains("no majority stores its changes")) {

@@ -131,7 +131,10 @@ impl<E: Env> Cluster<E> {
         let is_behind = seen.log.is_late(state.applied, node.fence_index(), now);
         // A leader keeps its lease while the others answer from memory, also if they store nothing.
         let (committed, appended) = if node.leads() { node.log_progress() } else { (u64::MAX, 0) };
-        let is_stalled = seen.commits.is_late(committed, appended, now);
+        // A refused change never reaches the log. Each call leads to one, for the head of the audit chain.
+        let is_refused =
+            serves && self.host.commit_failed_at.lock().is_some_and(|at| now < at + 2 * LAG_MAX);
+        let is_stalled = seen.commits.is_late(committed, appended, now) || is_refused;
         let trail = self.host.audit.trail.as_ref().filter(|trail| trail.check().is_ok());
         let is_unsynced = trail.is_some_and(|it| {
             seen.trail.is_late(it.checkpoint().head.sequence, it.next_sequence() - 1, now)
@@ -175,7 +178,7 @@ impl<E: Env> Cluster<E> {
                 GRACE,
                 if_so(
                     is_stalled,
-                    "it leads, but no majority stores its changes: check the disks and links of all nodes",
+                    "it serves, but no majority stores its changes: check the disks and links of all nodes",
                 ),
             ),
             (
