@@ -134,17 +134,9 @@ class Region:
         return run(self.binary, *arguments, *files, *options)
 
     def prune_everything(self):
-        """Prunes the trails of full disks. A node that has just started must commit a head first."""
-
-        def attempt():
-            try:
-                return self.operator("audit", "prune", "--keep-days=0", "--without-backup")["Nodes"]
-            except AssertionError as failure:
-                if "none of its files may go" not in str(failure):
-                    raise
-                return None
-
-        return [node["RemovedRecords"] > 0 for node in wait_until(attempt)]
+        """Prunes the trails of full disks."""
+        nodes = self.operator("audit", "prune", "--keep-days=0", "--without-backup")["Nodes"]
+        return [node["RemovedRecords"] > 0 for node in nodes]
 
     def members(self):
         return self.operator("cluster", "status")["Nodes"]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::Env;
-use keyward_model::{KmsError, NodeId, Timestamp};
+use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
 use keyward_state::{AuditHead, RegionVersion, State};
 
 use super::Trails;
@@ -83,6 +83,18 @@ impl<E: Env> Trails<E> {
         let Some(trail) = host.audit.trail.as_ref().filter(|_| host.audit.is_in_reserve()) else {
             return Ok(None);
         };
+        // Only committed heads release records, and a node that has just started may have none.
+        let is_committed = |state: &State| {
+            let head = state.audit_chains.get(&host.node.id()).and_then(|chain| chain.heads.last());
+            self.chain.lock().is_some() && head.map_or(0, |it| it.sequence) + 1 >= trail.opened_at()
+        };
+        let is_known = |state: &State| self.is_chain_broken() || is_committed(state);
+        if !host.node.wait_for(host.remaining(deadline) / 2, is_known).await {
+            return Err(KmsError::new(
+                ErrorCode::DependencyTimeoutException,
+                "it has not committed the head of its trail since its start, and nothing was removed: try again",
+            ));
+        }
         if self.is_chain_broken() {
             return Err(invalid_state(
                 "its trail contradicts its committed heads, and so is evidence: enlarge its disk"
