@@ -23,7 +23,12 @@ import support  # type: ignore[import-not-found]
 
 BULK_KEYS, KEYS_BEFORE_REVOCATION, ROUND_TRIP_MS = 3000, 300, 80
 SPECS = ["RSA_4096", "RSA_2048", "ECC_NIST_P521"]
-CHEAP_CALLS = {"Encrypt": "encrypt", "UpdateKeyDescription": "update-key-description"}
+AWS = "--protocol=aws --connections=400"
+CHEAP_CALLS = {
+    "Encrypt": "encrypt",
+    "Encrypt in AWS's protocol": f"encrypt {AWS}",
+    "UpdateKeyDescription": "update-key-description",
+}
 BUSY_LOOPS, BUSY_LOOPS_FOR_PYTHON = 6, 40
 
 
@@ -102,6 +107,9 @@ def measure_overloads(regions: Any) -> list[bool]:
     for spec in SPECS:
         key = site(f"key create --usage=SIGN_VERIFY --spec={spec}")["KeyId"]
         met.append(measure_overload(site, f"Sign with {spec}", f"--mix=sign --key-id={key}"))
+        if spec == SPECS[0]:
+            slowest = f"--mix=sign --key-id={key}"
+    met.append(measure_overload(site, f"Sign with {SPECS[0]} in AWS's protocol", f"{slowest} {AWS}"))
     with weak_node(regions, BUSY_LOOPS):
         met += [measure_overload(site, name, f"--mix={mix}") for name, mix in CHEAP_CALLS.items()]
     key = site("key create")["KeyId"]

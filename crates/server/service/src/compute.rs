@@ -70,8 +70,10 @@ impl Compute {
             return Ok(work());
         }
         let kind = (operation, spec.name());
-        let _admitted = self.backlog.admit(payer, kind, deadline.saturating_sub(env.boot_now()))?;
+        let left = deadline.saturating_sub(env.boot_now());
+        let mut admitted = self.backlog.admit(payer, kind, left, || env.boot_now())?;
         let (turns, began) = (self.processors.enter(payer).await, env.boot_now());
+        admitted.waits_since = None;
         let work = move || {
             let _turns = turns;
             work()

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use keyward_model::limits::CALL_TIMEOUT_DEFAULT;
 use keyward_model::{AccountId, ErrorCode, KmsError};
 use parking_lot::Mutex;
 
@@ -12,6 +13,10 @@ pub(super) type WorkKind = (&'static str, &'static str);
 
 /// The cost of work that has not been measured yet.
 const FIRST_COST: Duration = Duration::from_millis(2);
+/// A caller that leaves sooner was cancelled, and has not run out of patience.
+const PATIENCE_MIN: Duration = Duration::from_millis(250);
+/// How long the patience of one caller stands for that of its account.
+const PATIENCE_KEPT: Duration = Duration::from_secs(30);
 
 pub(super) struct Backlog {
     threads: u32,
@@ -24,13 +29,18 @@ struct Estimates {
     costs: BTreeMap<WorkKind, Duration>,
     /// The number and the cost of the admitted operations.
     queued: BTreeMap<AccountId, (u32, Duration)>,
+    /// How long the last caller that gave up had waited, and when. AWS's SDKs name no deadline.
+    patience: BTreeMap<AccountId, (Duration, Duration)>,
 }
 
 /// Admitted work. It counts until this is dropped.
-pub(super) struct Admitted<'a> {
+pub(super) struct Admitted<'a, C: Fn() -> Duration> {
     backlog: &'a Backlog,
     payer: AccountId,
     cost: Duration,
+    /// `None` once the work has a processor.
+    pub(super) waits_since: Option<Duration>,
+    clock: C,
 }
 
 impl Backlog {
@@ -40,13 +50,20 @@ impl Backlog {
 
     /// Admits work that should end within half of the time that is `left`. An account's first
     /// operations are always admitted, which also corrects an estimate that is too high.
-    pub(super) fn admit(
+    pub(super) fn admit<C: Fn() -> Duration>(
         &self,
         payer: AccountId,
         kind: WorkKind,
         left: Duration,
-    ) -> Result<Admitted<'_>, KmsError> {
-        let Estimates { costs, queued } = &mut *self.inner.lock();
+        clock: C,
+    ) -> Result<Admitted<'_, C>, KmsError> {
+        let (Estimates { costs, queued, patience }, now) = (&mut *self.inner.lock(), clock());
+        let left = match patience.get(&payer) {
+            Some(&(waited, at)) if now < at + PATIENCE_KEPT && left <= CALL_TIMEOUT_DEFAULT => {
+                left.min(waited)
+            }
+            _ => left,
+        };
         let cost = costs.get(&kind).copied().unwrap_or(FIRST_COST);
         let (count, own) = queued.get(&payer).copied().unwrap_or_default();
         // Accounts take turns, so each gets as many as the payer meanwhile.
@@ -61,7 +78,7 @@ impl Backlog {
             return Err(KmsError::new(ErrorCode::ThrottlingException, message));
         }
         queued.insert(payer, (count + 1, own + cost));
-        Ok(Admitted { backlog: self, payer, cost })
+        Ok(Admitted { backlog: self, payer, cost, waits_since: Some(now), clock })
     }
 
     pub(super) fn measure(&self, kind: WorkKind, took: Duration) {
@@ -74,12 +91,19 @@ impl Backlog {
     }
 }
 
-impl Drop for Admitted<'_> {
+impl<C: Fn() -> Duration> Drop for Admitted<'_, C> {
     fn drop(&mut self) {
-        let queued = &mut self.backlog.inner.lock().queued;
+        let (Estimates { queued, patience, .. }, now) =
+            (&mut *self.backlog.inner.lock(), (self.clock)());
+        if let Some(since) = self.waits_since.filter(|since| now >= *since + PATIENCE_MIN) {
+            patience.insert(self.payer, (now - since, now));
+        }
         match queued.get_mut(&self.payer) {
             Some((count @ 2.., cost)) => (*count, *cost) = (*count - 1, *cost - self.cost),
-            _ => drop(queued.remove(&self.payer)),
+            _ => {
+                queued.remove(&self.payer);
+                patience.retain(|_, (_, at)| now < *at + PATIENCE_KEPT);
+            }
         }
     }
 }
@@ -94,7 +118,14 @@ mod tests {
         backlog.measure(kind, Duration::from_millis(20));
         let flood = |account: &str, left_ms| -> Vec<_> {
             let admit = |_| {
-                backlog.admit(account.parse().unwrap(), kind, Duration::from_millis(left_ms)).ok()
+                backlog
+                    .admit(
+                        account.parse().unwrap(),
+                        kind,
+                        Duration::from_millis(left_ms),
+                        Duration::default,
+                    )
+                    .ok()
             };
             (0..1000).map_while(admit).collect()
         };
@@ -103,5 +134,26 @@ mod tests {
         drop(greedy);
         assert!(backlog.inner.lock().queued.is_empty());
         assert_eq!(flood("111111111111", 1).len(), 2);
+    }
+
+    #[test]
+    fn callers_that_give_up_shorten_only_their_accounts_queue_and_only_for_a_while() {
+        let (backlog, kind, now) = (Backlog::new(1), ("Sign", "RSA_4096"), std::cell::Cell::new(0));
+        backlog.measure(kind, Duration::from_millis(100));
+        let flood = |digit: &str, seconds| -> Vec<_> {
+            let (payer, left) = (digit.repeat(12).parse().unwrap(), Duration::from_secs(seconds));
+            std::iter::from_fn(|| {
+                backlog.admit(payer, kind, left, || Duration::from_secs(now.get())).ok()
+            })
+            .collect()
+        };
+        let impatient = flood("1", 10);
+        now.set(1);
+        drop(impatient);
+        let admitted = |(digit, seconds)| flood(digit, seconds).len();
+        assert_eq!([("1", 10), ("2", 10), ("1", 20)].map(admitted), [5, 50, 100]);
+        now.set(31);
+        assert_eq!(admitted(("1", 10)), 50);
+        assert!(backlog.inner.lock().patience.is_empty());
     }
 }

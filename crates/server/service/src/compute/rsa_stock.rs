@@ -74,8 +74,10 @@ impl<T: Send + 'static> Stock<T> {
         left: Duration,
     ) -> Result<Option<T>, KmsError> {
         let is_empty = self.shelf.lock().keys.is_empty();
-        // No key is wasted on a call that has ended, so the estimate needs no margin.
-        let _admitted = is_empty.then(|| self.backlog.admit(payer, WORK, left * 2)).transpose()?;
+        // No key is wasted on a call that has ended, so the estimate needs no margin, and no clock for its patience.
+        let _admitted = is_empty
+            .then(|| self.backlog.admit(payer, WORK, left * 2, Duration::default))
+            .transpose()?;
         Ok(env.timeout(left, self.take(env, payer)).await)
     }
 
