@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use crate::arena::Secret;
 use crate::error::HsmError;
+use crate::faults::Faults;
 use crate::provider::{
     AES_256_KEY_BYTES, CryptoProvider, GCM_NONCE_BYTES, GCM_TAG_BYTES, SHA_256_BYTES, scrub_stack,
 };
@@ -35,22 +36,32 @@ pub(crate) struct FileKey {
     /// Reveals that the key has changed in memory.
     hash: [u8; SHA_256_BYTES],
     crypto: Arc<dyn CryptoProvider>,
+    faults: Arc<Faults>,
     /// `None` after the last chunk.
     next: Option<u32>,
 }
 
 impl FileKey {
-    pub(crate) fn new(secret: Secret, crypto: Arc<dyn CryptoProvider>) -> Self {
+    pub(crate) fn new(
+        secret: Secret,
+        crypto: Arc<dyn CryptoProvider>,
+        faults: &Arc<Faults>,
+    ) -> Self {
         let hash = crypto.sha256(&[secret.expose()]);
         scrub_stack();
-        Self { secret, hash, crypto, next: Some(0) }
+        Self { secret, hash, crypto, faults: Arc::clone(faults), next: Some(0) }
     }
 
     /// Called after a use, so that damage during the use counts too.
-    fn check_intact(&self) -> Result<(), HsmError> {
+    fn check_intact(&mut self) -> Result<(), HsmError> {
         let hash = self.crypto.sha256(&[self.secret.expose()]);
         scrub_stack();
-        (hash == self.hash).then_some(()).ok_or(HsmError::DamagedFileKey)
+        if hash == self.hash {
+            return Ok(());
+        }
+        self.next = None;
+        self.faults.count_uncached();
+        Err(HsmError::DamagedFileKey)
     }
 
     /// Returns the nonce of the next chunk. Each number is used once.
@@ -184,6 +195,7 @@ mod tests {
         let mut opener = hsm.open_file_key(&token).unwrap();
         opener.0.secret.expose_mut()[7] ^= 1;
         assert!(matches!(opener.open(false, b"header", &mut chunk), Err(HsmError::DamagedFileKey)));
+        assert_eq!(hsm.cache_stats().damaged, 2);
     }
 
     #[test]

@@ -26,6 +26,7 @@ use crate::ciphertext::{self, ParsedCiphertext};
 use crate::context::CanonicalContext;
 use crate::domain::{DOMAIN_KEY_BYTES, domain_key_id, wrap_aad};
 use crate::error::{ArenaError, HsmError, RootError};
+use crate::faults::Faults;
 use crate::material::{BACKING_KEY_BYTES, BackingKey, PlainMaterial, material_id};
 use crate::provider::{CryptoProvider, RingProvider, scrub_stack};
 use crate::recovery::{self, RecoverySecret};
@@ -92,9 +93,7 @@ pub struct Hsm {
     /// Open domain keys. There are few: a Region creates about one a day, and only recent ones are
     /// in use.
     domains: RwLock<BTreeMap<DomainKeyId, Arc<Secret>>>,
-    damaged_domains: AtomicU64,
-    /// How many keys have changed in a way that only a fault of memory explains.
-    memory_faults: AtomicU64,
+    faults: Arc<Faults>,
     /// Unsealed symmetric encryption keys.
     cache: Cache,
     /// Unsealed asymmetric and HMAC keys.
@@ -138,8 +137,7 @@ impl Hsm {
                 allow_unlocked,
             })?,
             domains: RwLock::default(),
-            damaged_domains: 0.into(),
-            memory_faults: 0.into(),
+            faults: Arc::default(),
             cache: Cache::new(entries_max),
             parsed_keys: Cache::new(entries_max.min(PARSED_KEYS_MAX)),
         }))
@@ -175,7 +173,7 @@ impl Hsm {
             evictions: symmetric.evictions + parsed.evictions,
             damaged: symmetric.damaged
                 + parsed.damaged
-                + self.damaged_domains.load(Ordering::Relaxed),
+                + self.faults.uncached.load(Ordering::Relaxed),
         }
     }
 
@@ -274,7 +272,7 @@ impl Hsm {
             return Ok(());
         }
         if self.cache.remove_damaged(key) || self.parsed_keys.remove_damaged(key) {
-            self.memory_faults.fetch_add(1, Ordering::Relaxed);
+            self.faults.of_memory.fetch_add(1, Ordering::Relaxed);
         }
         Err(HsmError::DamagedKey { key: key.key_id(), material: key.material_id() })
     }

@@ -52,6 +52,7 @@ mod ciphertext;
 mod context;
 mod domain;
 mod error;
+mod faults;
 mod file_key;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_env::Entropy;
-use keyward_model::{KeyId, KeyMaterialId, KeySpec};
+use keyward_model::{Algorithm, KeyFamily, KeyId, KeyMaterialId, KeySpec};
 
 use crate::arena::Secret;
 use crate::check_value;
@@ -114,6 +114,7 @@ struct ParsedKey {
     check_value: Option<[u8; SHA_256_BYTES]>,
     /// When the next round trip is due, in seconds since boot. Zero before the first use.
     round_trip_at: AtomicU64,
+    was_sound: AtomicBool,
 }
 
 impl BackingKey {
@@ -130,7 +131,12 @@ impl BackingKey {
             Plain::Labeled(..) => {
                 let key = plain.parse()?;
                 let check_value = check_value::of_parsed_key(&key);
-                Unsealed::Parsed(Box::new(ParsedKey { key, check_value, round_trip_at: 0.into() }))
+                Unsealed::Parsed(Box::new(ParsedKey {
+                    key,
+                    check_value,
+                    round_trip_at: 0.into(),
+                    was_sound: false.into(),
+                }))
             }
         };
         Ok(Self { key, material, unsealed, used: AtomicBool::new(true) })
@@ -175,6 +181,27 @@ impl BackingKey {
             .round_trip_at
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
             .is_ok_and(|due| due > 0)
+    }
+
+    /// Notes that the material has no flaw of its own, as when this Region has generated it.
+    pub fn note_sound(&self) {
+        if let Unsealed::Parsed(parsed) = &self.unsealed {
+            parsed.was_sound.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether only a fault of memory explains a failed round trip. Flawed material must not stop a node.
+    pub(crate) fn was_sound(&self) -> bool {
+        matches!(&self.unsealed, Unsealed::Parsed(it) if it.was_sound.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn passes_round_trip(&self, algorithm: Algorithm) -> Result<bool, HsmError> {
+        let passes = matches!(self.parsed()?.round_trip(algorithm), Ok(true));
+        // An RSA key whose factors are not prime can pass with some paddings, and fail with others.
+        if passes && self.spec().family() != KeyFamily::Rsa {
+            self.note_sound();
+        }
+        Ok(passes)
     }
 
     pub(crate) fn secret(&self) -> Result<&Secret, HsmError> {

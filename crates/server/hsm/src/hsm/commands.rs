@@ -268,9 +268,10 @@ impl Hsm {
                 (operation, &result),
                 (KeyOperation::Test, _) | (KeyOperation::Decrypt(_), Err(_))
             );
-        if is_due && !matches!(key.parsed()?.round_trip(algorithm), Ok(true)) {
-            // This must not stop the node: anybody can import an RSA key whose factors are not prime.
-            self.parsed_keys.remove_damaged(key);
+        if is_due && !key.passes_round_trip(algorithm)? {
+            if self.parsed_keys.remove_damaged(key) && key.was_sound() {
+                self.faults.of_memory.fetch_add(1, Ordering::Relaxed);
+            }
             return Err(HsmError::DamagedKey { key: key.key_id(), material: key.material_id() });
         }
         Ok(result?)
@@ -348,7 +349,7 @@ impl Hsm {
         &self,
         domain: DomainKeyId,
     ) -> Result<(FileSealer, SealedToken), HsmError> {
-        let key = FileKey::new(self.random_secret(AES_256_KEY_BYTES)?, self.crypto());
+        let key = FileKey::new(self.random_secret(AES_256_KEY_BYTES)?, self.crypto(), &self.faults);
         let sealed =
             self.seal_with_binding(domain, TokenBinding::Secret(file_key::LABEL), key.key()?)?;
         Ok((FileSealer(key), sealed))
@@ -365,7 +366,7 @@ impl Hsm {
             TokenBinding::Secret(file_key::LABEL),
             AES_256_KEY_BYTES,
         )?;
-        Ok(FileOpener(FileKey::new(secret, self.crypto())))
+        Ok(FileOpener(FileKey::new(secret, self.crypto(), &self.faults)))
     }
 
     /// Checks that a token opens, and wipes its content at once.

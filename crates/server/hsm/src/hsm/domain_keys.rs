@@ -55,8 +55,7 @@ impl Hsm {
             let mut domains = self.domains.write();
             if domains.get(&id).is_some_and(|open| Arc::ptr_eq(open, secret)) {
                 domains.remove(&id);
-                self.damaged_domains.fetch_add(1, Ordering::Relaxed);
-                self.memory_faults.fetch_add(1, Ordering::Relaxed);
+                self.faults.count_uncached();
             }
             HsmError::DamagedDomainKey(id)
         })

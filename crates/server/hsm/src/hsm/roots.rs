@@ -156,7 +156,7 @@ impl Hsm {
     pub fn check_available(&self) -> Result<(), HsmError> {
         if self.roots_unavailable.load(Ordering::Acquire) {
             self.unavailable_error()
-        } else if self.memory_faults.load(Ordering::Relaxed) >= MEMORY_FAULTS_MAX {
+        } else if self.faults.of_memory.load(Ordering::Relaxed) >= MEMORY_FAULTS_MAX {
             Err(HsmError::FaultyMemory)
         } else {
             Ok(())

@@ -82,7 +82,7 @@ fn a_key_with_any_flipped_bit_gives_no_result_and_is_unsealed_again() {
     let blob = hsm.encrypt(&unseal(), b"data", &context).unwrap();
     let blob = ParsedCiphertext::parse(&blob).unwrap();
     let damage = |bit| {
-        hsm.memory_faults.store(0, Ordering::Relaxed);
+        hsm.faults.of_memory.store(0, Ordering::Relaxed);
         drop(unseal());
         hsm.cache.change(&material, |key| key.flip(bit));
         hsm.cache.get(&material).unwrap()
@@ -137,7 +137,7 @@ fn a_damaged_domain_key_seals_nothing_and_opens_again() {
         &|| block_on(hsm.copy_for_root(id, &hsm.root_id())).err(),
     ];
     for (number, error) in uses.into_iter().enumerate() {
-        hsm.memory_faults.store(0, Ordering::Relaxed);
+        hsm.faults.of_memory.store(0, Ordering::Relaxed);
         Arc::get_mut(hsm.domains.write().get_mut(&id).unwrap()).unwrap().expose_mut()[number] ^= 1;
         assert!(matches!(error(), Some(HsmError::DamagedDomainKey(_))), "use {number}");
         assert_eq!(hsm.cache_stats().damaged, number as u64 + 1);
@@ -210,7 +210,17 @@ fn a_changed_hmac_key_gives_no_result_and_a_private_key_is_replaced_within_five_
         assert!(matches!(call(10 + seconds), Err(HsmError::DamagedKey { .. })), "{spec}");
         assert!(call(20).is_ok() && call(30).is_ok(), "{spec}");
         assert_eq!(hsm.cache_stats().damaged, 1);
-        assert_eq!(hsm.memory_faults.load(Ordering::Relaxed), u64::from(seconds == 0));
+        assert_eq!(
+            hsm.faults.of_memory.load(Ordering::Relaxed),
+            u64::from(spec != KeySpec::Rsa2048)
+        );
+
+        let (before, other) =
+            (hsm.faults.of_memory.load(Ordering::Relaxed), generate().parse().unwrap());
+        hsm.unseal(key, material, &token).unwrap().note_sound();
+        hsm.parsed_keys.change(&material, |key| key.parsed_mut().replace_secret(other));
+        assert!(matches!(call(40), Err(HsmError::DamagedKey { .. })), "{spec}");
+        assert_eq!(hsm.faults.of_memory.load(Ordering::Relaxed), before + 1);
     }
 }
 

@@ -61,9 +61,14 @@ impl<E: Env> Keys<E> {
             .ok_or_else(|| internal_error("a sealed token is damaged", &material.id))?;
         self.host.open_domain_key(ctx.state, domain_key).await?;
         let (hsm, node) = (Arc::clone(&self.host.hsm), Arc::clone(&self.host.node));
+        let is_generated_here =
+            key.key_type.origin == Origin::Generated && !key.id.is_multi_region();
         let (spec, key, material) = (key.key_type.spec, key.id, material.id);
         let unseal = move || {
             let unsealed = hsm.unseal(key, material, &token)?;
+            if is_generated_here {
+                unsealed.note_sound();
+            }
             // The material may have been deleted meanwhile, after it was evicted from memory. And a
             // malicious Region can replicate a key whose material has another spec.
             let has_spec = unsealed.spec() == spec;
