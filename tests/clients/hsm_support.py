@@ -35,6 +35,7 @@ class Fault(enum.IntEnum):
     ONE_DEVICE_ERROR = 11
     SOME_DEVICE_ERRORS = 12
     SLOW_START = 13
+    LONG_DECRYPTS_FAIL = 14
 
 
 class Control(ctypes.Structure):

@@ -273,6 +273,15 @@ def test_one_error_of_the_device_does_not_make_a_ciphertext_invalid(hsm):
         assert hsm.token.control.fault == Fault.NONE
 
 
+def test_errors_of_the_device_in_a_row_do_not_make_a_ciphertext_invalid(hsm):
+    blob = hsm.kms.encrypt(KeyId=hsm.key, Plaintext=bytes(2000))["CiphertextBlob"]
+    with hsm.token.fault(Fault.LONG_DECRYPTS_FAIL):
+        assert error_of(lambda: hsm.kms.decrypt(CiphertextBlob=blob)) in UNAVAILABLE
+        forged = blob[:-1] + bytes([blob[-1] ^ 1])
+        assert error_of(lambda: hsm.kms.decrypt(CiphertextBlob=forged)) == "InvalidCiphertextException"
+    assert hsm.kms.decrypt(CiphertextBlob=blob)["Plaintext"] == bytes(2000)
+
+
 def test_a_token_that_fails_some_requests_serves_the_others(hsm):
     control, served = hsm.token.control, []
     logins, checks = control.logins, control.random_bytes

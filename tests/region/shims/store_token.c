@@ -43,6 +43,7 @@ enum {
     ONE_DEVICE_ERROR,     /* in the next C_Decrypt */
     SOME_DEVICE_ERRORS,   /* in every tenth C_EncryptInit, and every second C_GenerateRandom */
     SLOW_START,           /* C_Initialize takes longer than any other call may */
+    LONG_DECRYPTS_FAIL,   /* a device error for more than 1,000 bytes, so the tests of a key pass */
 };
 static struct {
     atomic_ulong slot, fault, pulls;
@@ -118,6 +119,7 @@ static ul filter(int function, ul *a) {
             control->fault = NONE;
             return CKR_DEVICE_ERROR;
         }
+        if (fault == LONG_DECRYPTS_FAIL && function == DECRYPT && a[2] > 1000) return CKR_DEVICE_ERROR;
         if (function == ENCRYPT) control->encryptions++;
         if (function == DECRYPT) control->decryptions++;
         if (function == SIGN) control->signatures++;

@@ -31,11 +31,16 @@ return_values!(
     CryptokiNotInitialized,
     CurveNotSupported,
     DataLenRange,
+    DeviceError,
+    DeviceMemory,
     DeviceRemoved,
     DomainParamsInvalid,
     EncryptedDataInvalid,
     EncryptedDataLenRange,
+    FunctionFailed,
     FunctionNotSupported,
+    GeneralError,
+    HostMemory,
     KeyFunctionNotPermitted,
     KeyHandleInvalid,
     KeySizeRange,
@@ -93,6 +98,12 @@ pub(crate) enum Error {
     /// The call may have had its effect.
     #[error("the module's process {0}")]
     Ended(String),
+}
+
+impl Error {
+    pub(crate) fn return_value(&self) -> Option<RvError> {
+        if let Self::Pkcs11(code, _) = self { Some(*code) } else { None }
+    }
 }
 
 impl From<library::Error> for Error {

@@ -7,10 +7,10 @@ use super::Result;
 use super::error::invalid_response;
 use super::worker::Worker;
 use crate::gcm;
-use crate::module::ObjectHandle;
+use crate::module::{Error, ObjectHandle};
 
-/// A ciphertext is invalid if it fails this often, while the key passes a test after each failure.
-const DECRYPT_ATTEMPTS: usize = 3;
+/// A ciphertext is invalid if it fails this often as a forged one does, while the key passes a test after each failure.
+const DECRYPT_ATTEMPTS: usize = 6;
 
 fn not_authentic() -> StoreError {
     StoreError::new(Fault::InvalidCiphertext, "the token rejects the ciphertext")
@@ -59,16 +59,24 @@ impl Worker<'_> {
         let style = gcm::Iv::ALL.into_iter().find(|style| style.bytes() == sealed.iv.len());
         let style = style.filter(|_| sealed.metadata.is_empty()).ok_or_else(not_authentic)?;
         let joined = [&sealed.iv[..], &sealed.ciphertext, &sealed.tag].concat();
+        let attempt = |aad: &[u8]| gcm::decrypt(self.session, key, style, aad, &joined);
+        let mut verdict = not_authentic();
         for _ in 0..DECRYPT_ATTEMPTS {
-            match self.checked(gcm::decrypt(self.session, key, style, aad, &joined)) {
+            let result = attempt(aad);
+            let code = result.as_ref().err().and_then(Error::return_value);
+            match self.checked(result) {
                 Ok(mut plaintext) => return Ok(std::mem::take(&mut *plaintext)),
                 // Many tokens return a general error for a wrong tag or a wrong length of the IV.
                 Err(error) if matches!(error.fault, Fault::Internal | Fault::Unsupported) => {
+                    let forged = attempt(&aad.iter().map(|byte| !byte).collect::<Vec<_>>());
+                    if forged.err().and_then(|it| it.return_value()) != code {
+                        verdict = error;
+                    }
                     self.test_encryption(key)?;
                 }
                 Err(error) => return Err(error),
             }
         }
-        Err(not_authentic())
+        Err(verdict)
     }
 }
