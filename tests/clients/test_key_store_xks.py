@@ -471,6 +471,7 @@ def test_a_failing_health_check_alone_fails_no_call(store, fault):
     setattr(store.proxy, *fault)
     assert store.is_down()
     assert store.decrypt(store.encrypt()) == PLAINTEXT
+    assert store.create_key(store.proxy.add_key())
     assert store.is_down()
 
 

@@ -159,7 +159,7 @@ impl<E: Env> KeyStores<E> {
     ) -> Result<(), Failure> {
         let slot = self.slot_for(call)?;
         let _place = slot.places.enter().ok_or(Failure::Full)?;
-        self.backend(&slot, call, None).await.map(drop)
+        self.backend(&slot, call).await.map(drop)
     }
 
     /// Generates a key in a token, after [`KeyStoreCommand::BeginKey`]. Returns its public key.
@@ -210,7 +210,7 @@ impl<E: Env> KeyStores<E> {
         let slot = self.slot_for(call)?;
         let result = async {
             let _place = slot.places.enter().ok_or(Failure::Full)?;
-            let (link, backend) = self.backend(&slot, call, key).await?;
+            let (link, backend) = self.backend(&slot, call).await?;
             let result = work(backend).await;
             self.note(&slot, &link, key, result.as_ref().err());
             result.map_err(|error| Failure::Call(error.fault))
@@ -229,7 +229,6 @@ impl<E: Env> KeyStores<E> {
         self: &Arc<Self>,
         slot: &Slot,
         call: StoreCall<'_>,
-        key: Option<KeyId>,
     ) -> Result<(Arc<Link>, Backend), Failure> {
         let current = || slot.link().filter(|link| link.store.revision >= call.store.revision);
         let mut end = None;
@@ -243,8 +242,7 @@ impl<E: Env> KeyStores<E> {
                 Some((link, Status::Up(backend))) => return Ok((Arc::clone(link), backend)),
                 Some((link, Status::Down(error))) => {
                     // A proxy that fails only some requests, such as its health checks, must still serve.
-                    let proxy = link.proxy.read().clone().filter(|_| key.is_some());
-                    let proxy = proxy.ok_or(Failure::Down(error.fault))?;
+                    let proxy = link.proxy.read().clone().ok_or(Failure::Down(error.fault))?;
                     return Ok((Arc::clone(link), Backend::Proxy(proxy)));
                 }
                 Some((_, Status::Retired)) => continue,
