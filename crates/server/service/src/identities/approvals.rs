@@ -511,13 +511,35 @@ impl<'a> ActionContext<'a> {
         self.is_approver() && (is_of_account || self.requester.identity.is_operator())
     }
 
+    fn open_approvals(&self) -> impl Iterator<Item = &Approval> {
+        let all = self.state.approvals.values().map(|one| &**one);
+        all.filter(|one| one.used_by.is_none() && self.requester.now < one.expires)
+    }
+
+    /// Returns whether the caller may decide about another principal's new key policy.
+    fn reviews(&self, approval: &Approval) -> bool {
+        approval.operation == Operation::PutKeyPolicy.name()
+            && approval.requester != self.requester.identity.reference()
+            && self.may_decide(approval)
+    }
+
+    /// Returns whether the request asks about exactly a key policy that the caller reviews.
+    pub(crate) fn is_about_reviewed_policy(&self) -> bool {
+        let (Some(policy), key) = (self.request.get("PolicyDocument"), self.request.get("KeyId"))
+        else {
+            return false;
+        };
+        self.is_approver()
+            && self.open_approvals().any(|one| {
+                self.reviews(one)
+                    && field(&one.parameters, "policy") == Some(policy)
+                    && key.is_none_or(|key| field(&one.parameters, "keyArn") == Some(key))
+            })
+    }
+
     /// Returns the key policy that a request would replace. Its requester must call GetKeyPolicy.
     fn present_policy(&self, approval: &Approval) -> Option<String> {
-        let is_own = approval.requester == self.requester.identity.reference();
-        if approval.operation != Operation::PutKeyPolicy.name()
-            || is_own
-            || !self.may_decide(approval)
-        {
+        if !self.reviews(approval) {
             return None;
         }
         let (_, arn) = approval.parameters.iter().find(|(name, _)| name == "keyArn")?;
@@ -527,10 +549,9 @@ impl<'a> ActionContext<'a> {
 
     pub(crate) fn list_approvals(&self) -> Result<Json, KmsError> {
         let identity = &self.requester.identity;
-        let unused = self.state.approvals.values().filter(|one| one.used_by.is_none());
-        let open = unused.filter(|one| self.requester.now < one.expires);
-        let visible =
-            open.filter(|one| self.may_decide(one) || one.requester == identity.reference());
+        let visible = self
+            .open_approvals()
+            .filter(|one| self.may_decide(one) || one.requester == identity.reference());
         let mut response = self.page(
             "Approvals",
             visible.map(|one| (format!("{}{}", one.expires.0, one.id), one)),

@@ -116,6 +116,9 @@ impl ActionContext<'_> {
             }
             // The list has only the caller's own requests, and those that it may decide.
             (H::ListApprovals, _) => Rule::Allowed,
+            (H::LintPolicies | H::PreviewKeyPolicy, _) if self.is_about_reviewed_policy() => {
+                Rule::Allowed
+            }
             // The handlers leave out each member that the caller may not see.
             (H::SearchKeys, _) if request.get("KeyId").is_some() => Rule::Allowed,
             (H::SearchIdentities, _) if request.get("Principal").is_some() => Rule::Allowed,

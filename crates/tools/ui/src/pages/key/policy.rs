@@ -99,17 +99,18 @@ pub(crate) async fn changes(
     present: Option<&str>,
     policy: &str,
 ) -> Result<Markup, Problem> {
-    let key = Key::load(visit, key_arn).await;
-    let (stored, may_lint) = match &key {
-        Ok(key) => {
-            (read(visit, key).await.and_then(|stored| stored), may_analyze(visit, key).await.0)
-        }
-        Err(why) => (Err(why.clone()), May::No(why.message().to_owned())),
+    let stored = match present {
+        Some(present) => Ok(present.to_owned()),
+        None => async { read(visit, &Key::load(visit, key_arn).await?).await? }.await,
     };
-    let findings = Findings::of(&with_plain_breaks(policy), visit.analyst()?, may_lint).await;
+    // The Region lets an approver ask about exactly this text.
+    let findings = Findings::of(policy, visit.analyst()?, May::Yes).await;
     Ok(html! {
         @for finding in &findings.all { (notice(finding.tone(), finding.text())) }
-        @match present.map_or(stored, |present| Ok(present.to_owned())) {
+        @if let Some(why) = &findings.unchecked {
+            (notice(Tone::Warning, html! { "Warnings about principals are missing. " (why) }))
+        }
+        @match stored {
             Ok(stored) => (form::changed_lines(&stored, policy)),
             Err(why) => (notice(Tone::Neutral, html! { "The changed lines need the present policy. " (why.message()) })),
         }
@@ -119,9 +120,6 @@ pub(crate) async fn changes(
 /// Shows who would gain and who would lose access if the key had this policy.
 pub(crate) async fn effects(visit: &Visit, key_arn: &str, policy: &str) -> Result<Markup, Problem> {
     let (key, analyst) = (Key::load(visit, key_arn).await?, visit.analyst()?);
-    if let May::No(reason) = analyst.permissions(Some(&key.arn), &[PREVIEW]).await?.of(PREVIEW) {
-        return Err(Problem::not_allowed(reason));
-    }
     let impact = Impact::of(visit, analyst, &key, policy, None).await?;
     Ok(html! {
         @if impact.locks_out_everybody() {

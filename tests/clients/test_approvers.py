@@ -1,0 +1,47 @@
+"""What approvers and auditors see of a request from another account than the operators' (docs/govern/approvals.md)."""
+
+from types import SimpleNamespace
+
+import pytest
+from console_support import Console
+from parity.access import OTHER_ACCOUNT, allow, policy, root
+from support import ACCOUNT, REGION, Regions
+from test_access_commands import Person
+from test_key_access import person_with
+
+SHARED = policy(allow("kms:*", to=root(OTHER_ACCOUNT)), allow("kms:Decrypt", to=root(ACCOUNT)))
+
+
+@pytest.fixture(scope="module")
+def people(binary):
+    with Regions(binary, names=[REGION]) as regions:
+        operator = Person(regions, regions.env[REGION])
+        author = person_with(operator, allow(["kms:*", "keyward:*"]), account=OTHER_ACCOUNT)
+        approver = person_with(operator, allow("kms:GenerateRandom"), account=OTHER_ACCOUNT)
+        auditor = person_with(operator, allow("keyward:LookupEvents"))
+        operator(f"principal create {operator.person('second').arn} --kind operator --out second")
+        operator(f"approval require PutKeyPolicy --approver arn:aws:iam::{OTHER_ACCOUNT}:user/{approver.name}")
+        yield SimpleNamespace(operator=operator, author=author, approver=approver, auditor=auditor)
+
+
+@pytest.mark.parametrize("who", ["approver", "operator"])
+def test_an_approver_sees_the_warnings_of_the_author_and_who_gains(people, binary, who):
+    key, approver = people.author("key create")["Arn"], getattr(people, who)
+    request = people.author.asks(f"key policy put {key} -", stdin=SHARED)
+    own, review = (person(f"approval show {request}")["Review"] for person in [people.author, approver])
+    assert review["NotShown"] == [] and review["Warnings"] == own["Warnings"] != []
+    assert any(ACCOUNT in row["Arn"] and row["Gains"] for row in review["Preview"]["Changes"])
+    with Console(binary, approver.env, cwd=approver.regions.data) as console:
+        page = console.client.get(f"/approvals/{request}")
+        assert "Decrypt" in page.one(".card", "Who gains").text and "are missing" not in page.text
+
+
+def test_an_approver_can_ask_only_about_the_text_and_the_key_of_an_open_request(people):
+    key, other = (people.author("key create")["Arn"] for _ in range(2))
+    request = people.author.asks(f"key policy put {key} -", stdin=SHARED)
+    people.approver(f"policy preview {key} -", stdin=SHARED)
+    people.approver.fails(f"policy preview {other} -", stdin=SHARED)
+    people.approver.fails(f"policy preview {key} -", stdin=SHARED.replace("Decrypt", "Encrypt"))
+    people.approver(f"approval approve {request}")
+    people.author(f"key policy put {key} -", stdin=SHARED)
+    people.approver.fails(f"policy preview {key} -", stdin=SHARED)
