@@ -7,9 +7,10 @@ from console_support import Console
 from parity.access import OTHER_ACCOUNT, allow, policy, root
 from support import ACCOUNT, REGION, Regions
 from test_access_commands import Person
+from test_auditors import events
 from test_key_access import person_with
 
-SHARED = policy(allow("kms:*", to=root(OTHER_ACCOUNT)), allow("kms:Decrypt", to=root(ACCOUNT)))
+SHARED = policy(allow("kms:*", to=root(OTHER_ACCOUNT)), allow("kms:Decrypt", to="*"))
 
 
 @pytest.fixture(scope="module")
@@ -45,3 +46,14 @@ def test_an_approver_can_ask_only_about_the_text_and_the_key_of_an_open_request(
     people.approver(f"approval approve {request}")
     people.author(f"key policy put {key} -", stdin=SHARED)
     people.approver.fails(f"policy preview {key} -", stdin=SHARED)
+
+
+def test_a_decision_and_its_use_are_events_of_the_account_that_asked(people):
+    key = people.author("key create")["Arn"]
+    request = people.author.asks(f"key policy put {key} -", stdin=SHARED)
+    people.operator.person("second")(f"approval approve {request} --reason merger")
+    people.author(f"key policy put {key} -", stdin=SHARED)
+    found = {event["eventName"]: event for event in events(people.author, f"--key-id {key}")}
+    assert found["ApproveRequest"]["requestParameters"]["reason"] == "merger"
+    assert found["UseApproval"]["serviceEventDetails"]["approvalId"] == request
+    assert request not in str(events(people.auditor))

@@ -22,6 +22,9 @@ pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Opti
         .enumerate()
         .find(|(_, event)| owner(event) == Some(account))?;
     let hides_caller = place > 0;
+    if !event["recipientAccountId"].is_null() {
+        event["recipientAccountId"] = account.as_str().into();
+    }
     // That would also match the sessions which a stranger has begun here.
     let names_stranger =
         filter.principal.as_deref().is_some_and(|arn| account_in(arn) != Some(account));
@@ -56,6 +59,9 @@ pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Opti
 
 /// An operator's ARN has an account too, but its calls concern the Region, or the accounts that they name.
 fn owner(event: &Json) -> Option<&str> {
+    if let Some(of_request) = event["additionalEventData"]["requestAccountId"].as_str() {
+        return Some(of_request);
+    }
     let (recipient, parameters) =
         (event["recipientAccountId"].as_str(), &event["requestParameters"]);
     // Only an operator's call in another account gets past authorization, and then fails.

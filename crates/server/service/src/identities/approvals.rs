@@ -115,6 +115,24 @@ pub(crate) struct GuardedCall {
     digest: Option<[u8; 32]>,
 }
 
+/// The account whose auditors see the events of a request, and the key that these name.
+pub(crate) struct Concern {
+    pub(crate) account: String,
+    pub(crate) key: Option<String>,
+}
+
+impl Concern {
+    /// Returns `None` for an operator's request, which concerns the Region.
+    pub(crate) fn of(approval: &Approval) -> Option<Self> {
+        let account = approval.requester.arn.account();
+        // The owner of another account's key must not learn the requester's name.
+        let key =
+            field(&approval.parameters, "keyArn").filter(|arn| account_in(arn) == Some(account));
+        (!approval.is_of_operator)
+            .then(|| Self { account: account.to_string(), key: key.map(str::to_owned) })
+    }
+}
+
 fn has_digests(state: &State) -> bool {
     state.version() >= RegionVersion::GUARDS
 }
@@ -371,6 +389,8 @@ impl<E: Env> Identities<E> {
             used_by: invocation::call_id(),
             reason: String::new(),
         };
+        let (account, key) = Concern::of(&approval).map(|it| (it.account, it.key)).unzip();
+        let key = key.flatten().unwrap_or_default();
         let reason =
             match self.host.change(deadline, Command::UseApproval(Box::new(approval))).await? {
                 Reply::Approval(
@@ -384,10 +404,13 @@ impl<E: Env> Identities<E> {
                         ("requester", identity.arn()),
                         ("approver", by.as_str()),
                     ];
-                    let details = details.map(|(name, text)| (name, Value::Str(text)));
+                    let details =
+                        details.into_iter().chain(account.as_deref().map(|id| ("accountId", id)));
+                    let details: Vec<_> =
+                        details.map(|(name, text)| (name, Value::Str(text))).collect();
                     self.host
                         .audit
-                        .required_event(self.host.env(), "UseApproval", "", &details)
+                        .required_event(self.host.env(), "UseApproval", &key, &details)
                         .await?;
                     return Ok(matches!(status, ApprovalStatus::ApprovedWithHolderKey(_)));
                 }

@@ -19,7 +19,7 @@ use crate::access::call::{Caller, InvocationId};
 use crate::analysis::policies::Analysis;
 use crate::audit::{Trace, uuid};
 use crate::host::ADMIT_TIMEOUT;
-use crate::identities::approvals::GuardedCall;
+use crate::identities::approvals::{Concern, GuardedCall};
 use crate::identities::context::{ActionContext, ActionNotes};
 use crate::identities::request_digest;
 use crate::identities::retries::returns_secret;
@@ -34,6 +34,8 @@ struct ActionCall<'a> {
     /// The request id of the earlier attempt that has made the change.
     retry_of: OnceLock<String>,
     notes: ActionNotes,
+    /// Of the request for approval that the call decides or justifies.
+    concern: OnceLock<Concern>,
 }
 
 impl<E: Env> Kms<E> {
@@ -57,8 +59,9 @@ impl<E: Env> Kms<E> {
         timeout: Duration,
         invocation_id: Option<InvocationId>,
     ) -> BoxFuture<'a, Result<ActionResponse, KmsError>> {
-        let (retry_of, notes) = Default::default();
-        let call = ActionCall { caller, request, trace, timeout, invocation_id, retry_of, notes };
+        let (retry_of, notes, concern) = Default::default();
+        let call =
+            ActionCall { caller, request, trace, timeout, invocation_id, retry_of, notes, concern };
         Box::pin(super::run(self, call))
     }
 }
@@ -114,7 +117,13 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
     }
 
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
-        attempt.kms.identities.authorize(&self.context(attempt)?, &self.notes.decisions).await
+        let ctx = &self.context(attempt)?;
+        attempt.kms.identities.authorize(ctx, &self.notes.decisions).await?;
+        let approval = self.request.get("ApprovalId").and_then(|id| ctx.state.approvals.get(id));
+        if let Some(concern) = approval.and_then(|it| Concern::of(it)) {
+            self.concern.get_or_init(|| concern);
+        }
+        Ok(())
     }
 
     fn guarded(&self, attempt: &Attempt<'_, E>, (): &()) -> Result<Option<GuardedCall>, KmsError> {
@@ -212,6 +221,8 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
         let signer_id = signer.as_deref().map(|signer| kms.signer_id(signer));
         let changed = result.ok().filter(|_| action.changes());
         let elements = changed.and_then(|response| ResponseElements::of(&response.0));
+        let concern = self.concern.get();
+        let key = concern.and_then(|it| it.key.as_deref());
         self.notes.decisions.with_audit_member(|reasons| {
             put(&Record {
                 source: match action.service() {
@@ -220,12 +231,14 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
                     _ => EventSource::Operator,
                 },
                 parameters: (!parameters.is_empty()).then_some(&parameters),
+                key_arns: key.as_slice(),
                 principal_id: signer_id.as_deref(),
                 response: issued.map(|_| &response[..]),
                 elements: elements.as_ref(),
                 additional: &[
                     ("service", service.into()),
                     ("retryOf", self.retry_of.get().map(String::as_str).into()),
+                    ("requestAccountId", concern.map(|it| &*it.account).into()),
                     reasons,
                 ],
                 failure: result.err().or(error.as_ref()),
