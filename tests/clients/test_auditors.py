@@ -188,6 +188,12 @@ def test_the_text_of_users_stays_text(regions, dev, auditor, tmp_path):
         assert row["Note"] == "'=1+1,\"<script>;'=2"
 
 
+def test_a_period_without_a_start_has_90_days(regions, auditor):
+    review = auditor(f"audit review --until {regions.time_in(days=-120):%F}")
+    since, until = (datetime.datetime.fromisoformat(review[name]) for name in ["Since", "Until"])
+    assert (until - since).days == 90
+
+
 def test_a_node_that_is_down_fails_the_search_and_the_review(regions, auditor):
     regions.fault("down", f"{REGION}/3")
     try:

@@ -146,7 +146,9 @@ impl<E: Env> Analyses<E> {
         keys: &[KeyId],
     ) -> Result<Option<KeyCalls>, KmsError> {
         let end = self.usage.usage_query(Grouping::Principal)?.hours.end;
-        let (hours, removed) = ctx.period(&(Hour(end.0.saturating_sub(DEFAULT_HOURS + 1))..end))?;
+        let until = ctx.time("Until")?.map_or(end, Hour::at_or_after).min(end);
+        let (hours, removed) =
+            ctx.period(&(Hour(until.0.saturating_sub(DEFAULT_HOURS + 1))..end))?;
         if !self.permits(ctx, "keyward:GetUsage").await? {
             return Ok(None);
         }
