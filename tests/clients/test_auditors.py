@@ -188,6 +188,12 @@ def test_the_text_of_users_stays_text(regions, dev, auditor, tmp_path):
         assert row["Note"] == "'=1+1,\"<script>;'=2"
 
 
+def test_the_files_of_a_review_show_control_characters_as_codes(dev, auditor, tmp_path):
+    dev.key(Description="a\x1b[2J\u202eb")
+    auditor(f"audit review --save {tmp_path}/a.csv --save {tmp_path}/a.html")
+    assert all("a\\u001b[2J\\u202eb" in (tmp_path / name).read_text() for name in ["a.csv", "a.html"])
+
+
 def test_a_period_without_a_start_has_90_days(regions, auditor):
     review = auditor(f"audit review --until {regions.time_in(days=-120):%F}")
     since, until = (datetime.datetime.fromisoformat(review[name]) for name in ["Since", "Until"])

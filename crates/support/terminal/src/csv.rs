@@ -10,12 +10,14 @@ fn is_formula(cell: &str) -> bool {
         .starts_with(['=', '+', '-', '@'])
 }
 
-/// Quotes a field, and keeps a spreadsheet from reading any part of it as a formula.
+/// Quotes a field, and keeps a spreadsheet from reading any part of it as a formula. Escapes what would
+/// control a terminal or the direction of text.
 pub fn csv_field(text: &str) -> Cow<'_, str> {
+    let text = crate::output::escape_control(text, &['\t', '\n', '\r']);
     let cells = || text.split_inclusive(OTHER_SEPARATORS);
     let text: Cow<'_, str> = match cells().any(is_formula) {
         true => cells().flat_map(|cell| [if is_formula(cell) { "'" } else { "" }, cell]).collect(),
-        false => text.into(),
+        false => text,
     };
     match text.contains([',', '"']) || text.contains(OTHER_SEPARATORS) {
         true => Cow::Owned(format!("\"{}\"", text.replace('"', "\"\""))),

@@ -103,7 +103,7 @@ pub fn report(failure: &Failure) -> u8 {
 
 /// Escapes control characters in the syntax of JSON, for example as `\u001b`. Also escapes
 /// characters that change the direction of text. Leaves the characters in `kept` unchanged.
-fn escape_control<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
+pub fn escape_control<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     let is_escaped = |c: char| {
         (c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
             && !kept.contains(&c)

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use keyward_terminal::csv_field;
+use keyward_terminal::output::escape_control;
 use keyward_usage::review::{ReviewedKey, SetId};
 use maud::{DOCTYPE, PreEscaped, html};
 
@@ -172,7 +173,7 @@ impl Review {
                     section {
                         h3 { @if key.aliases.is_empty() { "No alias" } @else { (key.aliases.join(", ")) } }
                         div { code { (key.arn) } }
-                        div { bdi { (key.description) } }
+                        div { bdi { (escape_control(&key.description, &[])) } }
                         div { (key.key_state) ". Rotation: " (rotation(key)) "." }
                         table {
                             tr { th { "Who can" } th { "Use" } th { "Manage" } th { "Used by none of them" } }
