@@ -44,6 +44,7 @@ pub(crate) struct Console {
     pub sessions: Sessions,
     pub audit: pages::audit::Memory,
     pub quotas: pages::quotas::Memory,
+    pub review: pages::review::Memory,
     address: SocketAddr,
     reach: Reach,
 }
@@ -94,6 +95,7 @@ impl Server {
             sessions: Sessions::default(),
             audit: pages::audit::Memory::default(),
             quotas: pages::quotas::Memory::default(),
+            review: pages::review::Memory::default(),
             address: listener.address().map_err(Failure::from_error)?,
             reach,
         };

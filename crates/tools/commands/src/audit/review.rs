@@ -54,17 +54,18 @@ pub struct Review {
 }
 
 impl Review {
-    /// Reads all pages of a request of ReviewAccess, and verifies the trails. `progress` hears of each step.
-    pub async fn fetch(
+    /// Reads all pages of a request of ReviewAccess, and verifies the trails. `progress` hears of each step,
+    /// with the number of keys so far, and can end the review.
+    pub async fn fetch<E: From<FetchError>>(
         client: &Client,
         mut request: Request,
-        progress: &mut (dyn FnMut(String) + Send),
-    ) -> Result<Self, FetchError> {
+        progress: &mut (dyn FnMut(usize, String) -> Result<(), E> + Send),
+    ) -> Result<Self, E> {
         let (mut review, mut sets) = (Self::default(), Places::default());
         loop {
             let page: Value = fetch(client, request.clone()).await?;
             review.add(&page, &mut sets).ok_or(FetchError::Unreadable)?;
-            progress(format!("{} keys are reviewed", review.keys.len()));
+            progress(review.keys.len(), format!("{} keys are reviewed", review.keys.len()))?;
             let Some(marker) = page["Marker"].as_str() else { break };
             // All pages get the period of the first.
             request = request
@@ -78,7 +79,7 @@ impl Review {
         loop {
             let step: Value = fetch(client, request).await?;
             let node = step["NodeId"].as_u64().ok_or(FetchError::Unreadable)?;
-            progress(format!("verifying the audit trail of node {node}"));
+            progress(review.keys.len(), format!("verifying the audit trail of node {node}"))?;
             review.trails.insert(node, text(&step["Status"]).to_owned());
             let gaps = Vec::<Gap>::deserialize(&step["NotCovered"]);
             let gaps = gaps.map_err(|_| FetchError::Unreadable)?.into_iter();
@@ -155,7 +156,14 @@ pub async fn review(connect: &ConnectArgs, args: ReviewArgs) -> Result<(), Failu
     let files = Destinations::new(&args.save, &[("html", Review::page), ("csv", Review::csv)])?;
     let request =
         args.range.add_to(Request::new("ReviewAccess"))?.optional("Account", args.account);
-    let review = Review::fetch(&connect.operator_or_caller()?, request, &mut status_line()).await?;
+    let review = {
+        let mut show = status_line();
+        let mut progress = |_, step| {
+            show(step);
+            Ok::<_, Failure>(())
+        };
+        Review::fetch(&connect.operator_or_caller()?, request, &mut progress).await?
+    };
     files.write(&review)?;
     match connect.output {
         Format::Json => print_json(json!(review)),
