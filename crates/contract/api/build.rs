@@ -465,15 +465,39 @@ impl Generator {
                         .and_then(|value| value.as_bool())
                         .unwrap_or_default()
                 };
+                // A call that only reads has nothing to declare.
+                let declared = |field: &str, is_needed: bool, of_reads: &str| {
+                    let mut values = enum_values(&rpc, field);
+                    values.retain(|value| !value.starts_with("Undeclared"));
+                    match (is_needed, values.is_empty()) {
+                        (true, true) => {
+                            return Err(format!("{} must declare `{field}`", method.name()));
+                        }
+                        (false, false) => {
+                            return Err(format!("`{field}` has no effect on {}", method.name()));
+                        }
+                        (false, true) => values.push(of_reads.to_owned()),
+                        (true, false) => {}
+                    }
+                    let of = field.to_upper_camel_case();
+                    Ok(values.iter().map(|value| format!("{of}::{value},")).collect::<String>())
+                };
                 writeln!(
                     rpcs,
-                    "Rpc {{ service: {:?}, name: {:?}, access: Access::{}, changes: {}, without_lease: {}, backup: {} }},",
+                    "Rpc {{ service: {:?}, name: {:?}, access: Access::{}, changes: {}, without_lease: {}, backup: {}, approval: &[{}], rehearsal: {} reach: {} }},",
                     service.name(),
                     method.name(),
                     enum_values(&rpc, "access")[0],
                     flag("changes"),
                     flag("without_lease"),
                     flag("backup"),
+                    declared("approval", flag("changes"), "Never")?,
+                    declared("rehearsal", flag("changes") || flag("backup"), "Served")?,
+                    declared(
+                        "reach",
+                        flag("changes") && service.name() == "KeyService",
+                        "AllLinks"
+                    )?,
                 )?;
                 writeln!(paths, "\"/{}/{}\" => {count},", service.full_name(), method.name())?;
                 count += 1;

@@ -131,31 +131,44 @@ impl Action {
     /// Returns whether the action changes state.
     #[must_use]
     pub const fn changes(&self) -> bool {
-        !matches!(
-            self.handler,
+        match self.handler {
             H::List(_)
-                | H::Read(..)
-                | H::ListVirtualMfaDevices
-                | H::ListAccountAliases
-                | H::GetCallerIdentity
-                | H::AuthorizeRequest
-                | H::GetUsage
-                | H::ExplainRequest
-                | H::SimulateRequest
-                | H::WhoCan
-                | H::LintPolicies
-                | H::SearchKeys
-                | H::SearchIdentities
-                | H::CheckPermissions
-                | H::ListKeyAccess
-                | H::PreviewKeyPolicy
-                | H::LookupEvents
-                | H::VerifyTrail
-                | H::ReviewAccess
-                | H::ListApprovals
-                | H::ListBreakGlass
-                | H::ListServiceScopes
-        )
+            | H::Read(..)
+            | H::ListVirtualMfaDevices
+            | H::ListAccountAliases
+            | H::GetCallerIdentity
+            | H::AuthorizeRequest
+            | H::GetUsage
+            | H::ExplainRequest
+            | H::SimulateRequest
+            | H::WhoCan
+            | H::LintPolicies
+            | H::SearchKeys
+            | H::SearchIdentities
+            | H::CheckPermissions
+            | H::ListKeyAccess
+            | H::PreviewKeyPolicy
+            | H::LookupEvents
+            | H::VerifyTrail
+            | H::ReviewAccess
+            | H::ListApprovals
+            | H::ListBreakGlass
+            | H::ListServiceScopes => false,
+            H::Write(..)
+            | H::AssumeRole
+            | H::AssumeRoleWithWebIdentity
+            | H::GetSessionToken
+            | H::CreateForwardAccessSession
+            | H::CreateServiceSession
+            | H::SetApprovalRule
+            | H::ApproveRequest
+            | H::DenyRequest
+            | H::JustifyRequest
+            | H::SealBreakGlass
+            | H::OpenBreakGlass
+            | H::CloseBreakGlass
+            | H::SetServiceScope => true,
+        }
     }
 }
 

@@ -12,6 +12,7 @@
 //! * `json.rs`: AWS JSON 1.1.
 //! * `actions.rs`: one table of the actions of IAM and STS. `action_request.rs` has their requests
 //!   and responses.
+//! * `guards.rs`: what an RPC declares about approvals, rehearsals and links.
 //! * `error_names.rs`: the names of errors in KMS, IAM and STS.
 //! * `error_detail.rs`: an error as Keyward's own clients get it.
 
@@ -19,6 +20,7 @@ mod action_request;
 pub mod actions;
 mod error_detail;
 mod error_names;
+pub mod guards;
 mod json;
 mod member;
 mod operation;
@@ -69,6 +71,7 @@ mod generated {
     use serde::{Deserialize, Serialize};
     use zeroize::Zeroize as _;
 
+    use crate::guards::{Approval, Reach, Rehearsal};
     use crate::json::{self, FromJson, JsonObject, ToJson};
     use crate::member::{Member, Pattern, Secret, Value};
     use crate::messages::*;

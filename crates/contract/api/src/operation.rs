@@ -5,6 +5,7 @@ use std::fmt;
 use keyward_model::{ErrorCode, KeyState, KeyUsage, KmsError};
 
 use crate::generated::{Operation, rpc_at};
+use crate::guards::{Approval, Reach, Rehearsal};
 
 /// The declaration of an RPC in `proto/`.
 #[derive(Debug)]
@@ -21,6 +22,12 @@ pub struct Rpc {
     pub without_lease: bool,
     /// Whether a backup identity may call the RPC. It may call no other.
     pub backup: bool,
+    /// When the two-person rule guards the RPC.
+    pub approval: &'static [Approval],
+    /// Whether a rehearsal serves it.
+    pub rehearsal: Rehearsal,
+    /// The links that grant it, if it is an operation of the key service.
+    pub reach: Reach,
 }
 
 impl Rpc {

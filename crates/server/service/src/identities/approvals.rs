@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use keyward_api::Request;
 use keyward_api::actions::{Action, Handler};
-use keyward_api::{Access, Operation, RPCS, Rpc, Value as Member};
+use keyward_api::guards::Approval as Needs;
+use keyward_api::{Operation, RPCS, Rpc, Value as Member};
 use keyward_audit::Value;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
@@ -33,74 +34,6 @@ pub(crate) const IDENTITY_CHANGES: &str = "IdentityChanges";
 pub const PUBLIC_KEY_FIELD: &str = "publicKeySha256";
 /// The groups that nodes of earlier Region versions would ignore.
 const GROUPS_BY_EFFECT: [&str; 2] = ["Destruction", "Access"];
-/// Names that stand for several calls.
-const GROUPS: [(&str, &[&str]); 4] = [
-    // An import can set a date on which the material is deleted. Disconnecting a store stops all
-    // its keys, and allows replacing its PIN.
-    (
-        "Destruction",
-        &[
-            "ScheduleKeyDeletion",
-            "DeleteImportedKeyMaterial",
-            "ImportKeyMaterial",
-            "DisconnectCustomKeyStore",
-            "DeleteCustomKeyStore",
-            "RemoveNode",
-            "RemoveRoot",
-            "RemoveHsm",
-            "ForgetRegion",
-            "Reconcile",
-        ],
-    ),
-    // Aliases decide which key encrypts, and policies can depend on aliases and tags.
-    (
-        "Access",
-        &[
-            "PutKeyPolicy",
-            "CreateGrant",
-            "ImportKeyMaterial",
-            "CreateAlias",
-            "UpdateAlias",
-            "DeleteAlias",
-            "TagResource",
-            "UntagResource",
-            "ReplicateKey",
-            "UpdatePrimaryRegion",
-            "UpdateCustomKeyStore",
-            IDENTITY_CHANGES,
-        ],
-    ),
-    (
-        "Resealing",
-        &["AddRoot", "RemoveRoot", "RotateDomainKey", "SetRecoveryKey", "RemoveRecoveryKey"],
-    ),
-    ("Restore", &["AdmitRegion", "Reconcile"]),
-];
-/// The RPCs with which one operator could become a second person, get a node's power, destroy a
-/// key or a record, revive what has expired, make backups useless, or make calls fail.
-const ALWAYS: [&str; 21] = [
-    "AddFaultRule",
-    "PruneAuditTrail",
-    "RetireNode",
-    "ResetTime",
-    "ConfirmDeletions",
-    "RegisterHsm",
-    "AddRoot",
-    "SetRecoveryKey",
-    "RemoveRecoveryKey",
-    "SetBackupRule",
-    "ReplaceSecrets",
-    "CreatePrincipal",
-    "EnablePrincipal",
-    "IssueCertificate",
-    "CreateAccessKey",
-    "AddAuthority",
-    "AddRegion",
-    "AddNarrowRegion",
-    "TrustRegion",
-    "Invite",
-    "AddNode",
-];
 const VALID_SECONDS_DEFAULT: u32 = 86_400;
 /// Maximum size of the parameters of a call that waits for approval, in bytes.
 const PARAMETERS_BYTES_MAX: usize = 2 * POLICY_BYTES_MAX;
@@ -141,10 +74,10 @@ fn field<'a>(fields: &'a [(String, String)], name: &str) -> Option<&'a str> {
     fields.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
 }
 
-/// Returns whether an RPC could take away the last certificate with which another operator approves.
-fn locks_out(
+/// Returns whether the request of an RPC needs approval, whatever the rule names.
+fn is_always_guarded(
     state: &State,
-    rpc: &Rpc,
+    needs: Needs,
     caller: &Caller,
     fields: &[(String, String)],
     now: Timestamp,
@@ -153,11 +86,16 @@ fn locks_out(
     // A caller with a copy of an operator's certificate is not that operator.
     let mut others =
         state.operators().filter(|one| holders.iter().any(|holder| *holder != one.arn));
-    match rpc.name {
-        "DisablePrincipal" | "RevokeCertificate" => {
+    match needs {
+        Needs::Always => true,
+        Needs::IfItActivates => field(fields, "status") == Some("Active"),
+        Needs::IfItOffersToken => fields
+            .iter()
+            .any(|(name, _)| name != "clusterId" && !name.starts_with("removeAccounts.")),
+        Needs::IfOfOtherOperator => {
             others.any(|one| field(fields, "arn") == Some(one.arn.as_str()))
         }
-        "RemoveAuthority" => {
+        Needs::IfOperatorNeedsAuthority => {
             let fingerprint =
                 field(fields, "fingerprint").and_then(|hex| hex::FromHex::from_hex(hex).ok());
             let authority =
@@ -173,20 +111,20 @@ fn locks_out(
             authority.is_some_and(|authority| authority.is_trusted())
                 && others.any(|one| !one.is_disabled() && !has_own_certificate(one))
         }
-        _ => false,
+        Needs::Never
+        | Needs::IfNamed
+        | Needs::InDestruction
+        | Needs::InAccess
+        | Needs::InResealing
+        | Needs::InRestore => false,
     }
 }
 
 /// Returns whether a rule can have this name.
 fn can_need_approval(name: &str) -> bool {
-    let is_rpc = |rpc: &Rpc| {
-        rpc.name == name
-            && rpc.changes
-            && !rpc.backup
-            && matches!(rpc.access, Access::Operator | Access::KeyAdministrator)
-    };
+    let is_rpc = |rpc: &Rpc| rpc.name == name && rpc.approval != [Needs::Never];
     name == IDENTITY_CHANGES
-        || GROUPS.iter().any(|(group, _)| *group == name)
+        || Needs::GROUPS.iter().any(|(_, group)| *group == name)
         || RPCS.iter().any(is_rpc)
         || Action::named(name).is_some_and(|action| {
             matches!(action.handler, Handler::Write(..) | Handler::AssumeRole)
@@ -195,7 +133,16 @@ fn can_need_approval(name: &str) -> bool {
 
 /// Returns whether the rule is on, and names the operation or its group.
 pub(crate) fn is_named(state: &State, name: &str) -> bool {
-    let group = GROUPS.iter().filter(|(_, names)| names.contains(&name)).map(|(group, _)| *group);
+    match RPCS.iter().find(|rpc| rpc.name == name) {
+        Some(rpc) => names(state, name, rpc.approval),
+        None if name == IDENTITY_CHANGES => names(state, name, &[Needs::InAccess]),
+        None => names(state, name, &[]),
+    }
+}
+
+fn names(state: &State, name: &str, declared: &[Needs]) -> bool {
+    let group =
+        Needs::GROUPS.iter().filter(|(group, _)| declared.contains(group)).map(|(_, name)| *name);
     state
         .approval_rule
         .as_ref()
@@ -210,7 +157,9 @@ impl GuardedCall {
         key: Option<&KeyArn>,
     ) -> Option<Self> {
         let name = request.operation().name();
-        if !is_named(state, name) || matches!(request.member("dryRun"), Some(Member::Flag(true))) {
+        if !names(state, name, request.operation().rpc().approval)
+            || matches!(request.member("dryRun"), Some(Member::Flag(true)))
+        {
             return None;
         }
         let mut parameters: Parameters =
@@ -291,19 +240,8 @@ impl GuardedCall {
         sha256: [u8; 32],
         now: Timestamp,
     ) -> Option<Self> {
-        let enables_key =
-            rpc.name == "SetAccessKeyStatus" && field(fields, "status") == Some("Active");
-        // Taking a token from an account must not wait.
-        let offers_token = rpc.name == "UpdateHsm"
-            && fields
-                .iter()
-                .any(|(name, _)| name != "clusterId" && !name.starts_with("removeAccounts."));
-        if !(is_named(state, rpc.name)
-            || offers_token
-            || ALWAYS.contains(&rpc.name)
-            || enables_key
-            || locks_out(state, rpc, caller, fields, now))
-        {
+        let is_guarded = |needs: &Needs| is_always_guarded(state, *needs, caller, fields, now);
+        if !names(state, rpc.name, rpc.approval) && !rpc.approval.iter().any(is_guarded) {
             return None;
         }
         let mut parameters: Parameters =
@@ -610,37 +548,5 @@ impl<'a> ActionContext<'a> {
             json!({"Operations": rule.operations, "Approvers": approvers, "ValidSeconds": rule.valid_seconds})
         });
         Ok(response)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use keyward_api::{Operation, Plane};
-
-    use super::*;
-
-    /// A new operation fails this test until somebody decides whether a group must guard it.
-    #[test]
-    fn each_change_of_kms_is_in_a_group_or_known_to_need_none() {
-        let is_in_group = |name: &&str| GROUPS.iter().any(|(_, names)| names.contains(name));
-        let changes = Operation::ALL.iter().filter(|one| one.plane() == Plane::Manage);
-        let mut unguarded: Vec<_> = changes.map(|one| one.name()).collect();
-        unguarded.retain(|name| !is_in_group(name));
-        unguarded.sort_unstable();
-        let expected = [
-            "CancelKeyDeletion",
-            "ConnectCustomKeyStore",
-            "CreateCustomKeyStore",
-            "CreateKey",
-            "DisableKey",
-            "DisableKeyRotation",
-            "EnableKey",
-            "EnableKeyRotation",
-            "RetireGrant",
-            "RevokeGrant",
-            "RotateKeyOnDemand",
-            "UpdateKeyDescription",
-        ];
-        assert_eq!(unguarded, expected);
     }
 }

@@ -2,6 +2,7 @@
 //! to another Region, or whose session derives from such a principal. No policy lifts them.
 
 use keyward_api::Operation;
+use keyward_api::guards::Reach;
 use keyward_model::Region;
 use keyward_policy::{Explanation, Finding, Side};
 use keyward_state::{LinkTrust, TrustedKeys};
@@ -21,13 +22,10 @@ impl<'a> Requester<'a> {
 }
 
 /// Returns whether an action of KMS changes something that belongs to no key, such as a custom key
-/// store. That holds for each new change that names no key, until it is listed here.
+/// store.
 fn changes_more_than_keys(action: &str) -> bool {
     Operation::ALL.iter().any(|operation| {
-        operation.rpc().changes
-            && !operation.has_key()
-            && !matches!(operation, Operation::CreateKey | Operation::RetireGrant)
-            && operation.action().eq_ignore_ascii_case(action)
+        operation.rpc().reach == Reach::WideLinks && operation.action().eq_ignore_ascii_case(action)
     })
 }
 

@@ -1,0 +1,45 @@
+//! What each RPC declares about the guards that it passes. `proto/keyward/options.proto` explains each value.
+
+#![allow(missing_docs)]
+
+/// When the two-person rule guards an RPC.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Approval {
+    Never,
+    IfNamed,
+    Always,
+    InDestruction,
+    InAccess,
+    InResealing,
+    InRestore,
+    IfOfOtherOperator,
+    IfOperatorNeedsAuthority,
+    IfItActivates,
+    IfItOffersToken,
+}
+
+impl Approval {
+    /// The groups, with their names in a rule.
+    pub const GROUPS: [(Self, &str); 4] = [
+        (Self::InDestruction, "Destruction"),
+        (Self::InAccess, "Access"),
+        (Self::InResealing, "Resealing"),
+        (Self::InRestore, "Restore"),
+    ];
+}
+
+/// Whether a rehearsal serves an RPC, or why it does not.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rehearsal {
+    Served,
+    LeavesTheNode,
+    ContactsAStore,
+    ContactsARegion,
+}
+
+/// The links over which a principal of another Region can call an operation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reach {
+    AllLinks,
+    WideLinks,
+}
