@@ -64,6 +64,7 @@ mod secrets;
 mod signing_keys;
 mod state;
 mod store;
+mod tables;
 mod usage;
 mod version;
 

@@ -21,43 +21,23 @@ use crate::state::{
     META_CLOCK, META_COUNTERS, META_JOURNAL, META_KEY_USES_SINCE, META_LAST_BACKUP, META_RETENTIONS,
 };
 use crate::store::{Change, Table};
+use crate::tables::Urgency;
 use crate::usage::META_USAGE;
 use crate::version::RegionVersion;
 
 /// The length of [`Journal::restored`].
 const RESTORED_MAX: usize = 32;
 
-/// When a changed row goes to the backup store.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Urgency {
-    AtOnce,
-    /// With a row that the same command has changed, and that may refer to it.
-    WithOthers,
-    /// With the next snapshot, if at all.
-    Later,
-}
-
-/// A new table, and a new row of `meta`, is stored at once unless it is listed here.
+/// Some rows can wait longer than the rest of their table.
 fn urgency(table: Table, key: &[u8]) -> Urgency {
     match (table, key) {
-        (
-            Table::Outcomes
-            | Table::Receipts
-            | Table::Journal
-            | Table::WaitingMaterials
-            | Table::Authors
-            | Table::RecentUsage
-            | Table::AuditChains,
-            _,
-        )
-        | (Table::Meta, META_JOURNAL | META_USAGE | META_LAST_BACKUP | META_RETENTIONS | META_CLOCK) => {
+        (Table::Meta, META_JOURNAL | META_USAGE | META_LAST_BACKUP | META_RETENTIONS | META_CLOCK) => {
             Urgency::Later
         }
-        (Table::QuotaUse | Table::KeyUses | Table::UsageHistory | Table::Approvals, _)
-        | (Table::Meta, META_COUNTERS | META_KEY_USES_SINCE)
+        (Table::Meta, META_COUNTERS | META_KEY_USES_SINCE)
         // A session, which a restore ends anyway.
         | (Table::AccessKeys, [b'A', b'S', b'I', b'A', ..]) => Urgency::WithOthers,
-        _ => Urgency::AtOnce,
+        _ => table.urgency(),
     }
 }
 
