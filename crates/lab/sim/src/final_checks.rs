@@ -117,26 +117,6 @@ pub async fn replicas_agree(sim: &Simulation) {
 }
 
 fn compare_rows(sim: &Simulation) {
-    const TABLES: [Table; 18] = [
-        Table::WaitingMaterials,
-        Table::IssuerKeys,
-        Table::KeyStores,
-        Table::Keys,
-        Table::Tokens,
-        Table::Aliases,
-        Table::Principals,
-        Table::DomainKeys,
-        Table::Roots,
-        Table::Outcomes,
-        Table::Receipts,
-        Table::Tombstones,
-        Table::AccessKeys,
-        Table::Entities,
-        Table::Grants,
-        Table::AuditChains,
-        Table::RecentUsage,
-        Table::UsageHistory,
-    ];
     let rows = |index: usize, table: Table| {
         let mut rows = Vec::new();
         let store = sim.cluster.state_store(index);
@@ -147,7 +127,8 @@ fn compare_rows(sim: &Simulation) {
         (scanned.is_ok(), rows)
     };
     let members = sim.cluster.members();
-    for table in TABLES {
+    // `meta` also has rows of the node itself.
+    for table in Table::STATE.into_iter().filter(|table| *table != Table::Meta) {
         let first = rows(members[0], table);
         for index in &members[1..] {
             if rows(*index, table) != first {

@@ -5,6 +5,7 @@ pub mod acknowledged;
 mod audit;
 mod audit_heads;
 pub mod ciphertexts;
+mod consistent_rows;
 mod deleted_replicas;
 mod deletion_dates;
 pub mod health;
@@ -148,6 +149,7 @@ impl Invariants {
     /// Checks the disks after every node has reported that it has purged all deleted keys.
     pub fn check_final(&self, cluster: &Cluster, model: &mut ReferenceModel) {
         self.check(cluster, model);
+        consistent_rows::violation(cluster).into_iter().for_each(|it| model.add_violation(it));
         self.rules.lock().purged_material.check_final(cluster, model);
     }
 }

@@ -22,6 +22,7 @@
 //! * `receipt.rs` has what the state remembers of a call for its retries.
 //! * `codec.rs` encodes rows and commands, with the schemas that `version.rs` names. `frozen.rs`
 //!   encodes what is hashed, signed or sealed.
+//! * `tables.rs` declares the tables, and `invariants.rs` checks their rows against each other.
 //! * `store.rs` is the store's trait, and `mem_store.rs` a store for tests and the simulator.
 
 mod access;
@@ -45,6 +46,7 @@ mod history;
 mod holders;
 mod home_rows;
 mod import;
+mod invariants;
 mod issuer_keys;
 mod journal;
 mod key_map;

@@ -42,7 +42,12 @@ impl RegionalKey<'_> {
 pub fn differences(regions: &Regions) -> Vec<String> {
     with_states(regions, |states| {
         let links = link_differences(&regions.clusters, states);
-        [keys(states), principals(states), authorities(states), links].concat()
+        let rows = regions
+            .clusters
+            .iter()
+            .filter_map(|it| super::consistent_rows::violation(it))
+            .collect();
+        [rows, keys(states), principals(states), authorities(states), links].concat()
     })
 }
 

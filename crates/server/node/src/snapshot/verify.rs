@@ -68,6 +68,15 @@ pub async fn verify(
         check_authority(config, &authority, &succession)?;
     }
     content.trailer.verify(&authority).map_err(Failure::from_error)?;
+    if let all @ [first, ..] = &content.state.contradictions()[..] {
+        let what = format!(
+            "the snapshot can be restored, but {first} (contradictions in all: {})",
+            all.len()
+        );
+        return Err(
+            Failure::new(what).next("keep it and the earlier snapshots, and report this as a bug")
+        );
+    }
     let trail = match &config {
         Some(config) => check_audit_trail(config, &header).await?,
         None => json!("not checked with a recovery key"),

@@ -72,6 +72,11 @@ impl Grants {
         }
     }
 
+    /// Returns the key of each grant.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &KeyId> {
+        self.rows.keys().map(|(key, _)| key)
+    }
+
     pub(crate) fn count(&self, key: &KeyId) -> usize {
         self.sets.get(key).map_or(0, |(count, _)| *count)
     }
