@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of a test")]
 
+mod all_rpcs;
 #[allow(dead_code, reason = "shared with other tests")]
 #[path = "../service/common.rs"]
 mod common;
@@ -50,8 +51,19 @@ async fn violation(rule: Rule) -> Option<String> {
     None
 }
 
+/// Keeps the known bugs of one test from the other.
+static PROCESS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+#[tokio::test]
+async fn each_rpc_admits_exactly_the_callers_of_its_row() {
+    let _alone = PROCESS.lock().await;
+    select(None);
+    all_rpcs::check().await;
+}
+
 #[tokio::test]
 async fn no_sequence_breaks_a_rule_and_each_known_bug_is_found() {
+    let _alone = PROCESS.lock().await;
     for rule in [Rule::OnePerson, Rule::DerivedAccess] {
         assert_eq!(violation(rule).await, None, "{rule:?}");
     }
