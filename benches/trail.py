@@ -36,11 +36,14 @@ def measure(site: Any) -> list[bool]:
     first = seconds(f"--key-id={uuid.uuid4()}")
     later = max(seconds(f"--key-id={uuid.uuid4()}"), seconds(f"--principal=arn:aws:iam::{support.ACCOUNT}:user/x"))
     whole = seconds("--event=Absent")
+    site.regions.restart()
+    cold = seconds(f"--key-id={uuid.uuid4()}")
     searches = [("the first search for a key", first), ("later searches for a key or a principal", later)]
     return [
         report("records", f"{records:,}"),
         report("disk for the record of an Encrypt", f"{size:.0f} bytes", "130 bytes", size <= 130),
         *(report(name, f"{took:.2f} s; {took / whole:.2f} x", "0.5 s", took <= 0.5) for name, took in searches),
+        report("the first search after a restart", f"{cold:.2f} s; {cold / whole:.2f} x", "0.5 s", cold <= 0.5),
     ]
 
 

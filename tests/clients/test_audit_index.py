@@ -4,14 +4,17 @@ import json
 import re
 import uuid
 
-from support import REGION, Regions
+import pytest
+from support import REGION, Regions, wait_until
 from test_access_commands import Person, policy
 
 
-def test_each_way_to_name_a_key_or_a_principal_is_found(binary):
+@pytest.mark.parametrize("compress", ["false", "true"])
+def test_each_way_to_name_a_key_or_a_principal_is_found(binary, compress):
     with Regions(binary, names=[REGION]) as regions:
         [config] = regions.data.rglob("keyward.toml")
-        config.write_text(re.sub(r"segment_bytes = \d+", "segment_bytes = 4096", config.read_text()))
+        settings = f"[audit]\nsegment_bytes = 4096\ncompress = {compress}\n\n"
+        config.write_text(re.sub(r"\[audit\][^[]*", settings, config.read_text()))
         regions.restart()
         dev, absent = Person(regions, regions.env[REGION]), str(uuid.uuid4())
         key, user = dev("key create --alias alias/a"), dev.new_user()
@@ -28,6 +31,7 @@ def test_each_way_to_name_a_key_or_a_principal_is_found(binary):
             for _ in range(6):
                 dev("key random")
         assert len(list(config.parent.glob("data/audit/audit-*"))) > 8
+        wait_until(lambda: compress == "false" or len(list(config.parent.glob("data/audit/*.jsonl"))) == 1)
         for options, events in 2 * [
             (f"--key-id {key['KeyId']}", ["CreateKey", "CreateAlias", "Encrypt"]),
             (f"--key-id {key['Arn']} --newest", ["Encrypt", "CreateAlias", "CreateKey"]),

@@ -23,13 +23,13 @@ const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
 /// Replaces a closed segment with its compressed copy, unless `is_cancelled` returns true first.
 /// The copy is on disk before the original is removed. If a crash leaves both, readers use the
-/// original.
+/// original. Returns the versions of the original and of the copy.
 pub(crate) fn compress(
     files: &dyn Files,
     dir: &Path,
     first: u64,
     is_cancelled: impl Fn() -> bool,
-) -> io::Result<()> {
+) -> io::Result<Option<[FileVersion; 2]>> {
     let (original, unfinished) = (segment::path(dir, first), segment::unfinished_path(dir, first));
     let replace = || {
         let mut input = Stream { file: files.open(&original, false)?, offset: 0 };
@@ -38,14 +38,16 @@ pub(crate) fn compress(
         let mut chunk = vec![0; CHUNK_BYTES];
         while let read @ 1.. = input.read(&mut chunk)? {
             if is_cancelled() {
-                return files.remove(&unfinished);
+                return files.remove(&unfinished).map(|()| None);
             }
             encoder.write_all(&chunk[..read])?;
         }
-        encoder.finish()?.file.sync()?;
+        let copy = encoder.finish()?.file;
+        copy.sync()?;
         files.rename(&unfinished, &segment::compressed_path(dir, first))?;
+        let versions = [input.file.version()?, copy.version()?];
         files.sync_dir(dir)?;
-        files.remove(&original)
+        files.remove(&original).map(|()| Some(versions))
     };
     // If this removal fails too, the next start removes the file.
     replace().inspect_err(|_| drop(files.remove(&unfinished)))

@@ -1,13 +1,15 @@
 //! What a closed segment contains, so that searches can skip it.
 //!
-//! An index on disk could be forged. So the node reads a segment at its first search, and remembers
-//! the result until the file changes.
+//! An index on disk could be forged. So the node reads a segment before it compresses it, or at its first
+//! search, and remembers the result until the file changes.
 
+use std::io;
 use std::sync::Arc;
 
 use memchr::memmem::Finder;
 
 use crate::budget::SUMMARY_EVENT;
+use crate::compress::compress;
 use crate::files::FileVersion;
 use crate::json;
 use crate::read::{Filter, event_time, open_segment};
@@ -79,6 +81,20 @@ fn index_of(trail: &TrailInner, first: u64, next: u64) -> Option<Arc<SegmentInde
         trail.indexes.lock().insert((first, next), Arc::clone(&index));
         Some(index)
     })
+}
+
+/// Compresses a closed segment, and gives the copy the index of the original, which is cheaper to read.
+pub(crate) fn compress_indexed(trail: &TrailInner, first: u64, next: u64) -> io::Result<()> {
+    let index = index_of(trail, first, next);
+    let versions = compress(&*trail.files, &trail.config.dir, first, || trail.is_closed())?;
+    if let (Some(index), Some([original, version])) = (index, versions)
+        && index.version == original
+    {
+        let index =
+            SegmentIndex { version, times: index.times.clone(), names: Names(index.names.0) };
+        trail.indexes.lock().insert((first, next), Arc::new(index));
+    }
+    Ok(())
 }
 
 /// Returns the rest of a JSON string, with its escapes.

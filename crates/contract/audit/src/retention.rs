@@ -9,9 +9,9 @@ use std::time::Duration;
 use keyward_env::Env;
 use keyward_model::Timestamp;
 
-use crate::compress::compress;
 use crate::config::Retention;
 use crate::error::AuditError;
+use crate::index::compress_indexed;
 use crate::json::{self, Value};
 use crate::record::Record;
 use crate::scan::{ScanItem, SegmentScanner};
@@ -129,7 +129,8 @@ fn archive(inner: &Arc<TrailInner>) -> Result<bool, AuditError> {
     let Some(first) = oldest.filter(|first| inner.config.compress && *first < current) else {
         return Ok(false);
     };
-    compress(&*inner.files, dir, first, || inner.is_closed())
+    let next = segment::first_sequences(&names).into_iter().find(|next| *next > first);
+    compress_indexed(inner, first, next.unwrap_or(current))
         .map_err(AuditError::file("compress", segment::path(dir, first)))?;
     Ok(true)
 }
