@@ -3,14 +3,16 @@
 //! log. This benchmark also measures the memory of a node at rest.
 
 use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
+use keyward_load::percentile;
 use keyward_node::{Config, Overrides};
 use tokio_rustls::TlsConnector;
 
 use crate::https::EncryptWorkload;
-use crate::loads::{IN_FLIGHT, measure_window};
+use crate::loads::{IN_FLIGHT, closed_loop, count_calls, measure, measure_window};
 use crate::openbao::{OpenBao, find_program};
 use crate::report::{Verdict, figure, figure_with_limit};
 use crate::sdk::{AccessKey, connect, connector, encrypt_body, exchange};
@@ -32,6 +34,10 @@ const RESIDENT_MB_MAX: u64 = 80;
 pub async fn measure_memory_and_encrypt() {
     let program = find_program().filter(|program| program.is_file());
     let mut region = Region::start(1);
+    region.environment.extend([
+        ("KEYWARD_AUDIT_COMPRESS".into(), "true".into()),
+        ("KEYWARD_AUDIT_SEGMENT_BYTES".into(), crate::embedded_node::SEGMENT_BYTES.to_string()),
+    ]);
     let endpoint = restart_with_tls(&mut region).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let tls = connector(&fs::read(region.pki("ca.pem")).expect("a PEM file"));
@@ -94,6 +100,11 @@ pub async fn measure_memory_and_encrypt() {
             );
         }
     }
+    let peers = [("Keyward", servers.first()), ("OpenBao", servers.get(3))];
+    report_capacity(&Vec::from_iter(
+        peers.into_iter().filter_map(|(name, it)| Some((name, &it?.0))),
+    ))
+    .await;
     drop(servers);
     let after_mb = measure_memory_at_rest(&region).await;
     println!("resident memory: {before_mb} MB before the load, {after_mb} MB after it");
@@ -104,6 +115,26 @@ pub async fn measure_memory_and_encrypt() {
         &format!("{RESIDENT_MB_MAX} MB"),
         Verdict::of(high_mb < RESIDENT_MB_MAX),
     );
+}
+
+/// Reports each server's calls a second, with p50 and p99. The servers take turns.
+async fn report_capacity(servers: &[(&str, &Arc<EncryptWorkload>)]) {
+    let mut samples = vec![[const { Vec::new() }; 3]; servers.len()];
+    for _ in 0..ROUNDS / 2 {
+        for ((_, workload), [rates, p50, p99]) in servers.iter().zip(&mut samples) {
+            let calls = measure(workload, closed_loop(IN_FLIGHT, Duration::from_secs(1))).await;
+            rates.push(count_calls(&calls).0 as f64 / calls.duration.as_secs_f64());
+            p50.extend(percentile(&calls, 0.5));
+            p99.extend(percentile(&calls, 0.99));
+        }
+    }
+    for ((name, _), samples) in servers.iter().zip(samples) {
+        let [rate, p50, p99] = samples.map(median);
+        figure(
+            &format!("{name}: rate, p50 and p99"),
+            &format!("{rate:.0} calls/s; {p50:.1} ms; {p99:.1} ms"),
+        );
+    }
 }
 
 async fn measure_memory_at_rest(region: &Region) -> u64 {

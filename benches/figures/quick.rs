@@ -1,6 +1,6 @@
 //! The cost of calls compared with an echo server: the server's CPU time per call with 64 calls in
 //! flight, and the latency of a single Encrypt. Both servers have the same TLS, payloads and
-//! clients. Everything is on in the node: audit trail, two quotas, leases, permissions and metrics. Prints
+//! clients. Everything is on in the node: a compressed audit trail, two quotas, leases, permissions and metrics. Prints
 //! one line for each figure, with its limit.
 
 use std::time::Duration;
@@ -72,12 +72,12 @@ pub async fn measure_ratios() -> bool {
     ];
     // The index of a window, the index of its baseline, and the highest ratio.
     let limits = [
-        (2, 0, Some(1.15)),
-        (3, 0, Some(1.15)),
-        (4, 0, Some(1.15)),
+        (2, 0, Some(1.05)),
+        (3, 0, Some(1.05)),
+        (4, 0, Some(1.05)),
         (5, 1, Some(1.6)),
         (6, 0, Some(1.0)),
-        (7, 0, Some(0.3)),
+        (7, 0, Some(0.35)),
         (8, 0, None),
         (9, 0, None),
     ];

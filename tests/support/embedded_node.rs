@@ -21,6 +21,9 @@ use keyward_server_grpc::{GrpcServer, GrpcTransport, ServerConfig};
 use keyward_service::{Audit, Kms};
 use keyward_state::{Table, Timers};
 
+/// So small that each window of a benchmark pays for the compression of its records.
+pub const SEGMENT_BYTES: u64 = 2 << 20;
+
 /// Reads the certificates and the key in a node's directory.
 pub fn tls_files(dir: &Path) -> TlsFiles {
     let read = |name: &str| std::fs::read(dir.join(name)).expect("a PEM file");
@@ -63,6 +66,7 @@ pub async fn serve(dir: &Path, listen: &str, aws_listen: Option<&str>, has_trail
         .expect("a node");
     let trail = has_trail.then(|| {
         let config = TrailConfig::new(data.join("audit"), 1, region.clone());
+        let config = TrailConfig { compress: true, segment_bytes: SEGMENT_BYTES, ..config };
         Trail::open(&RealEnv, Arc::new(RealFiles), config).expect("an audit trail").0
     });
     let audit = Audit::new(trail, region.clone(), *b"recorded");
