@@ -306,12 +306,26 @@ def measure(benchmark: Benchmark) -> tuple[list[Figure], bool]:
     return [Figure(*line.split("\t")) for line in lines[:-1]], process.returncode == 0
 
 
+def has_grown(figure: Figure, last: Run) -> bool:
+    """Returns whether the whole interval of a ratio with an upper limit is over a tenth above the recorded one."""
+    recorded = next((one.value for one in last.figures if one.name == figure.name), "")
+    now, before = (re.search(r"x \(([\d.]+) to ([\d.]+)\)", value) for value in [figure.value, recorded])
+    return figure.limit.startswith("median") and bool(now and before and float(now[1]) > 1.1 * float(before[2]))
+
+
 def has_only_known_misses(figures: Sequence[Figure], last: Run | None) -> bool:
-    """A target that the recorded run has missed too is a goal, and no regression."""
+    """A target that the recorded run has missed too is a goal, and no regression, unless its figure has grown."""
     now, before = (
         {one.name for one in run if one.limit.endswith("NOT MET")} for run in [figures, last.figures if last else []]
     )
-    return bool(now) and now <= before
+    return bool(now) and now <= before and not any(last and has_grown(it, last) for it in figures if it.name in now)
+
+
+def passes(root: Path, benchmark: Benchmark, figures: Sequence[Figure], succeeded: bool) -> bool:
+    """Some benchmarks succeed although they report a missed target."""
+    if any(one.limit.endswith("NOT MET") for one in figures):
+        return has_only_known_misses(figures, read_runs(root).get(benchmark.name))
+    return succeeded
 
 
 def update(root: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], hardware: str, build: str) -> list[str]:
@@ -322,7 +336,7 @@ def update(root: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], ha
             continue
         print(f"== {benchmark.name}: {' '.join(benchmark.command)}", flush=True)
         figures, succeeded = measure(benchmark)
-        if not succeeded and not has_only_known_misses(figures, read_runs(root).get(benchmark.name)):
+        if not passes(root, benchmark, figures, succeeded):
             failed.append(benchmark.name)
         if not figures:
             print(f"{benchmark.name} has no complete figures, so its section stays as it is", flush=True)
@@ -343,13 +357,18 @@ def main() -> None:
     known = [benchmark.name for benchmark in BENCHMARKS]
     parser = argparse.ArgumentParser(description="Runs benchmarks, and rewrites their sections of the figures.")
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(known)} (default: all)")
-    names = parser.parse_args().names or known
+    parser.add_argument("--check", action="store_true", help="only compare with the recorded figures")
+    arguments = parser.parse_args()
+    names = arguments.names or known
     if unknown := [name for name in names if name not in known]:
         parser.error(f"no benchmark is named {', '.join(unknown)}: choose from {', '.join(known)}")
     hardware = describe_hardware(Path("/proc/cpuinfo").read_text(), len(os.sched_getaffinity(0)))
-    failed = update(ROOT, BENCHMARKS, names, hardware, describe_build())
-    for page, text in derived_pages().items():
-        page.write_text(text, encoding="utf-8")
+    if arguments.check:
+        failed = [one.name for one in BENCHMARKS if one.name in names and not passes(ROOT, one, *measure(one))]
+    else:
+        failed = update(ROOT, BENCHMARKS, names, hardware, describe_build())
+        for page, text in derived_pages().items():
+            page.write_text(text, encoding="utf-8")
     if failed:
         sys.exit(f"error: these benchmarks failed, or did not meet a limit: {', '.join(failed)}")
 

@@ -112,3 +112,12 @@ def test_a_run_without_complete_figures_keeps_its_section(root: Path, program: s
 )
 def test_the_hardware_says_whether_the_cpu_has_sha_instructions(cpuinfo: str, expected: str) -> None:
     assert figures.describe_hardware(cpuinfo, 2) == expected
+
+
+def test_a_missed_goal_that_gets_worse_is_a_regression():
+    def missed(value):
+        return [figures.Figure("Encrypt", value, "median 1.05: NOT MET")]
+
+    last = figures.Run("hardware", "build", missed("1.20 x (1.10 to 1.30)"))
+    assert figures.has_only_known_misses(missed("1.45 x (1.40 to 1.50)"), last)
+    assert not figures.has_only_known_misses(missed("1.50 x (1.45 to 1.55)"), last)
