@@ -9,7 +9,7 @@ SHELL := /bin/sh
 .PHONY: test test-long test-timing long-binaries reference book
 .PHONY: test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
-.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-review screenshot chaos fuzz sim clean
+.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-beside bench-review screenshot chaos fuzz sim clean
 
 VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
@@ -236,6 +236,9 @@ bench-fit: build $(VENV)/long-ready ## Measure `quota fit`, and compare it with 
 
 bench-trail: build $(VENV)/long-ready ## Measure the disk and the searches of a compressed audit trail; fails if a target is missed
 	$(PYTHON) benches/trail.py target/release/keyward
+
+bench-beside: build $(VENV)/long-ready ## Compare the cost of calls with a build of 0.9.0; fails if a target is missed
+	$(PYTHON) benches/beside.py $$(tests/upgrade/build-release.sh b3a7e88 release)/keyward target/release/keyward
 
 bench-review: build $(VENV)/long-ready ## Measure the access review of 10,000 keys and 1,000 principals; fails if it takes over a minute
 	$(PYTHON) benches/review.py target/release/keyward

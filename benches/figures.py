@@ -85,6 +85,13 @@ BENCHMARKS = [
     region(
         "client", "The load generator", "CPU time of Encrypt in `keyward bench`, compared with the node's. All use TLS."
     ),
+    Benchmark(
+        "beside",
+        "Compared with 0.9.0",
+        "A node's CPU time for a call, compared with 0.9.0, which compresses no audit segments by default. A row has"
+        " the ratio\nwithout compression, and the one with it. SigV4 has no TLS here.",
+        ["make", "bench-beside"],
+    ),
     region("signatures", "Signatures", "CPU time of Sign, compared with aws-lc-rs."),
     region(
         "failover",

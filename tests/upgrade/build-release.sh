@@ -1,6 +1,7 @@
 #!/bin/sh
 # Builds the binaries of a released commit from this repository's history, once per machine, and prints their directory.
 #   tests/upgrade/build-release.sh ac50cd6
+#   tests/upgrade/build-release.sh b3a7e88 release    # optimised, for benchmarks
 set -eu
 cd "$(dirname "$0")/../.."
 
@@ -10,13 +11,14 @@ if ! full=$(git rev-parse --quiet --verify "$commit^{commit}"); then
     exit 1
 fi
 releases="${XDG_CACHE_HOME:-$HOME/.cache}/keyward/releases"
-binaries="$releases/$full"
+profile=${2:-quick}
+binaries="$releases/$full${2:+-$2-lto-${CARGO_PROFILE_RELEASE_LTO:-false}}"
 mkdir -p "$releases"
 exec 9>"$releases/lock"
 flock 9
 
 if [ ! -d "$binaries" ]; then
-    echo "building Keyward at $commit; this takes about seven minutes, once" >&2
+    echo "building Keyward at $commit; this takes seven minutes or more, once" >&2
     rocksdb=$(deploy/rocksdb.sh quick)
     # All releases share one target directory, and so most of their libraries.
     rm -rf "$releases/source" "$binaries.new"
@@ -34,8 +36,8 @@ if [ ! -d "$binaries" ]; then
     if [ -d crates/s3 ] || [ -d crates/tools/s3 ]; then set -- keyward keyward-s3; fi
     for name; do
         ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR=$rocksdb \
-            cargo build --quiet --locked --workspace --profile quick --target-dir ../target --bin "$name" 9>&-
-        strip -o "$binaries.new/$name" "../target/quick/$name"
+            cargo build --quiet --locked --workspace --profile "$profile" --target-dir ../target --bin "$name" 9>&-
+        strip -o "$binaries.new/$name" "../target/$profile/$name"
     done
     mv "$binaries.new" "$binaries"
 fi
