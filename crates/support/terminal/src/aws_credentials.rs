@@ -68,6 +68,21 @@ mod tests {
     }
 
     #[test]
+    fn fuzz_aws_credentials() {
+        let sample = b"[default] # a\naws_access_key_id = a\naws_secret_access_key: b\n".to_vec();
+        crate::fuzz::fuzz_with(crate::fuzz::Replay::SHORT, &[sample], |bytes| {
+            let text = [bytes, b"\n[other]\naws_session_token = of another profile\n"].concat();
+            let file = Input::memory("credentials", &text, Kind::SECRET);
+            let Ok(values) = file.and_then(|file| profile_in(&file, "default")) else {
+                return false;
+            };
+            let is_leaked = values[2].as_ref().is_some_and(|it| **it == "of another profile");
+            assert!(!is_leaked || String::from_utf8_lossy(bytes).contains("of another profile"));
+            true
+        });
+    }
+
+    #[test]
     fn each_profile_has_only_its_own_values() {
         let text = "[default]\naws_access_key_id = a\naws_secret_access_key = b:=\n\
                     # aws_session_token = c\n[other] # staging\nAWS_ACCESS_KEY_ID: d\naws_secret_access_key=e\n";

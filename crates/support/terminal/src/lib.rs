@@ -17,6 +17,9 @@ mod config_file;
 mod connect;
 mod csv;
 mod failure;
+#[cfg(test)]
+#[path = "../../../../tests/support/fuzz.rs"]
+mod fuzz;
 mod new_file;
 mod old_fields;
 pub mod output;
