@@ -7,7 +7,7 @@ QUICK_PYTHON = {
     "surface/": "",
     "tiers/": "",
     # The newest stored data.
-    "upgrade/": "d21a691",
+    "upgrade/": "5ec03ad",
 }
 
 # Rust tests, as filters of cargo-nextest. `test_tiers.py` checks that each test matches exactly one.

@@ -31,6 +31,7 @@ VERSIONS = {
     "03f3f68": 12,
     "a73fa9f": 13,
     "d21a691": 14,
+    "5ec03ad": 15,
 }
 NEWEST_VERSION = 15
 LATER_SCHEMA = 100
