@@ -24,7 +24,7 @@ def benchmarks(program: str) -> list[object]:
         command = [sys.executable, "-B", "-c", f"import os, sys; sys.path[0] = 'benches'; import figures; {program}"]
         return figures.Benchmark(name, name.title(), "What it measures.", command)
 
-    return [benchmark("first", program), benchmark("second", f"{REPORT}; figures.finish()")]
+    return [benchmark("first", program), benchmark("second", f"{REPORT.replace('NOT MET', 'met')}; figures.finish()")]
 
 
 @pytest.fixture
@@ -69,10 +69,11 @@ def test_sizes_are_calculated_for_the_loss_of_a_node() -> None:
         figures.derived.recalculate(page, {**values, "aws": {"CPU time of Encrypt": "1.2 ms"}})
 
 
-@pytest.mark.parametrize(("exit_code", "failed"), [(0, []), (1, ["first"])])
-def test_a_complete_run_replaces_its_own_section_only(root: Path, exit_code: int, failed: list[str]) -> None:
+@pytest.mark.parametrize("exit_code", [0, 1])
+def test_a_complete_run_replaces_its_own_section_only(root: Path, exit_code: int) -> None:
     program = f"{REPORT}; figures.finish(); sys.exit({exit_code})"
-    assert figures.update(root, benchmarks(program), ["first"], "new CPU", "release") == failed
+    assert figures.update(root, benchmarks(program), ["first"], "new CPU", "release") == ["first"]
+    assert figures.update(root, benchmarks(program), ["first"], "new CPU", "release") == []
     rows = [figures.Figure("Encrypt", "1.6 x", "1.5: NOT MET"), figures.Figure("echo", "36 µs", "")]
     assert figures.read_runs(root) == {"first": figures.Run("new CPU", "release", rows), "second": OLD_RUN}
     section = (
