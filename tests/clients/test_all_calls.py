@@ -140,7 +140,9 @@ def requests(admin, title):
         yield "kms", name, message(**{it: values[it] for it in message.DESCRIPTOR.fields_by_name if it in values})
     for service, name, required, optional in ACTIONS:
         request = {"Account": ACCOUNT} if title == "foreign" and service != "sts" else {}
-        for one in required.split() + [it for it in optional.split() if it in {"UserName", "SecretSha256", "Unrestricted"}]:
+        for one in required.split() + [
+            it for it in optional.split() if it in {"UserName", "SecretSha256", "Unrestricted"}
+        ]:
             request |= LISTS.get(one, {one: PARAMETERS.get(one, uuid.uuid4().hex)})
         if name == "SetServiceScope":
             request["Principal"] = f"arn:aws:iam::000000000000:service/{SERVICE}"
