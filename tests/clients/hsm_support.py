@@ -36,6 +36,7 @@ class Fault(enum.IntEnum):
     SOME_DEVICE_ERRORS = 12
     SLOW_START = 13
     LONG_DECRYPTS_FAIL = 14
+    SOME_SESSIONS_END = 15
 
 
 class Control(ctypes.Structure):

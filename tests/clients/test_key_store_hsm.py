@@ -292,6 +292,14 @@ def test_a_token_that_fails_some_requests_serves_the_others(hsm):
     assert control.logins == logins
 
 
+def test_a_token_that_ends_some_sessions_keeps_its_login(hsm):
+    logins = hsm.token.control.logins
+    with hsm.token.fault(Fault.SOME_SESSIONS_END):
+        served = [bool(succeeds(encrypt, hsm.kms, hsm.key)) for _ in range(200)]
+    assert served.count(False) == 20
+    assert hsm.token.control.logins == logins
+
+
 def test_wrong_answers_of_the_token_are_never_returned(hsm):
     blob, signing = encrypt(hsm.kms, hsm.key), hsm.create("ECC_NIST_P256")
     with hsm.token.fault(Fault.WRONG_ANSWERS):

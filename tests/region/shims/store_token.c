@@ -44,6 +44,7 @@ enum {
     SOME_DEVICE_ERRORS,   /* in every tenth C_EncryptInit, and every second C_GenerateRandom */
     SLOW_START,           /* C_Initialize takes longer than any other call may */
     LONG_DECRYPTS_FAIL,   /* a device error for more than 1,000 bytes, so the tests of a key pass */
+    SOME_SESSIONS_END,    /* in every tenth C_EncryptInit */
 };
 static struct {
     atomic_ulong slot, fault, pulls;
@@ -93,6 +94,7 @@ static ul filter(int function, ul *a) {
     if (fault == NO_KEY_PAIRS && function == GENERATE_PAIR) return CKR_MECHANISM_INVALID;
     if (fault == SOME_DEVICE_ERRORS && function == ENCRYPT_INIT && ++starts_seen % 10 == 0) return CKR_DEVICE_ERROR;
     if (fault == SOME_DEVICE_ERRORS && function == RANDOM && ++randoms_seen % 2 == 0) return CKR_DEVICE_ERROR;
+    if (fault == SOME_SESSIONS_END && function == ENCRYPT_INIT && ++starts_seen % 10 == 0) call_real(CLOSE, a);
     if (function == LOGIN) control->logins++;
     if (fault == LOCKED && function == LOGIN) return CKR_PIN_LOCKED;
     if (fault == BROKEN_LOGIN && function == LOGIN) return CKR_GENERAL_ERROR;

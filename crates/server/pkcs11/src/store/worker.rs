@@ -1,5 +1,6 @@
 //! The threads of a login.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use cryptoki::object::Attribute;
@@ -15,6 +16,8 @@ use crate::module::{Error, ObjectHandle, Session};
 pub(super) struct Worker<'a> {
     pub(super) login: &'a Login,
     pub(super) session: &'a Session,
+    /// Replaces the session after the job, if the token has failed only that.
+    successor: OnceCell<Session>,
 }
 
 /// The first thread of a login, which starts the others.
@@ -46,11 +49,17 @@ pub(super) fn log_in_and_work(
     work(&login, session);
 }
 
-fn work(login: &Login, session: Session) {
+fn work(login: &Login, mut session: Session) {
     let thread = login.queue.add_thread();
     while let Some(job) = login.queue.next(thread) {
         match login.enter() {
-            Ok(_inside) => job.run(&Worker { login, session: &session }),
+            Ok(_inside) => {
+                let worker = Worker { login, session: &session, successor: OnceCell::new() };
+                job.run(&worker);
+                if let Some(successor) = worker.successor.into_inner() {
+                    std::mem::replace(&mut session, successor).close();
+                }
+            }
             Err(_) => login.queue.close(),
         }
     }
@@ -74,11 +83,20 @@ impl Worker<'_> {
         self.checked(call(self.session))
     }
 
-    /// Ends the login if the error means that the token has ended it.
+    /// Ends the login if the token has ended it. The loss of one session must not fail the calls of the others.
     fn noted(&self, error: StoreError) -> StoreError {
-        if matches!(error.fault, Fault::LoggedOut | Fault::Unreachable) {
-            self.login.queue.close();
+        if !matches!(error.fault, Fault::LoggedOut | Fault::Unreachable) {
+            return error;
         }
+        match self.login.open_session() {
+            Ok(session) if is_logged_in(&session).unwrap_or(false) => {
+                self.successor.set(session).unwrap_or_else(Session::close);
+                return StoreError { fault: Fault::Internal, ..error };
+            }
+            Ok(session) => session.close(),
+            Err(_) => {}
+        }
+        self.login.queue.close();
         error
     }
 
