@@ -37,6 +37,7 @@ class Fault(enum.IntEnum):
     SLOW_START = 13
     LONG_DECRYPTS_FAIL = 14
     SOME_SESSIONS_END = 15
+    ONE_GENERAL_ERROR = 16
 
 
 class Control(ctypes.Structure):

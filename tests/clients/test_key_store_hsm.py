@@ -282,6 +282,15 @@ def test_errors_of_the_device_in_a_row_do_not_make_a_ciphertext_invalid(hsm):
     assert hsm.kms.decrypt(CiphertextBlob=blob)["Plaintext"] == bytes(2000)
 
 
+def test_a_token_that_has_just_rejected_a_good_ciphertext_calls_none_invalid(hsm):
+    blob = encrypt(hsm.kms, hsm.key)
+    with hsm.token.fault(Fault.ONE_GENERAL_ERROR):
+        assert decrypt(hsm.kms, blob) == MESSAGE
+    assert error_of(decrypt, hsm.kms, blob[:-1] + bytes([blob[-1] ^ 1])) in UNAVAILABLE
+    hsm.disconnect()
+    hsm.reconnect()
+
+
 def test_a_token_that_fails_some_requests_serves_the_others(hsm):
     control, served = hsm.token.control, []
     logins, checks = control.logins, control.random_bytes

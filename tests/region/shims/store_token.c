@@ -45,6 +45,7 @@ enum {
     SLOW_START,           /* C_Initialize takes longer than any other call may */
     LONG_DECRYPTS_FAIL,   /* a device error for more than 1,000 bytes, so the tests of a key pass */
     SOME_SESSIONS_END,    /* in every tenth C_EncryptInit */
+    ONE_GENERAL_ERROR,    /* in the next C_Decrypt, as SoftHSM returns it for a wrong tag */
 };
 static struct {
     atomic_ulong slot, fault, pulls;
@@ -117,9 +118,9 @@ static ul filter(int function, ul *a) {
     if (function == RANDOM) control->random_bytes += a[2];
     /* Without a buffer, the call only asks for the length. */
     if ((function == ENCRYPT || function == DECRYPT || function == SIGN) && a[3] && result == 0) {
-        if (fault == ONE_DEVICE_ERROR && function == DECRYPT) {
+        if ((fault == ONE_DEVICE_ERROR || fault == ONE_GENERAL_ERROR) && function == DECRYPT) {
             control->fault = NONE;
-            return CKR_DEVICE_ERROR;
+            return fault == ONE_DEVICE_ERROR ? CKR_DEVICE_ERROR : CKR_GENERAL_ERROR;
         }
         if (fault == LONG_DECRYPTS_FAIL && function == DECRYPT && a[2] > 1000) return CKR_DEVICE_ERROR;
         if (function == ENCRYPT) control->encryptions++;

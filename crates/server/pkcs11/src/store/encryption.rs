@@ -1,16 +1,21 @@
 //! AES-256-GCM in the token.
 
+use std::time::Duration;
+
 use keyward_hsm::GCM_NONCE_BYTES;
 use keyward_key_store::{Fault, StoreCiphertext, StoreError};
 
 use super::Result;
 use super::error::invalid_response;
+use super::queue::now;
 use super::worker::Worker;
 use crate::gcm;
 use crate::module::{Error, ObjectHandle};
 
 /// A ciphertext is invalid if it fails this often as a forged one does, while the key passes a test after each failure.
 const DECRYPT_ATTEMPTS: usize = 6;
+/// For so long after a token has failed a good ciphertext like a forged one, its general errors prove nothing.
+const DISTRUST: Duration = Duration::from_secs(60);
 
 fn not_authentic() -> StoreError {
     StoreError::new(Fault::InvalidCiphertext, "the token rejects the ciphertext")
@@ -60,16 +65,24 @@ impl Worker<'_> {
         let style = style.filter(|_| sealed.metadata.is_empty()).ok_or_else(not_authentic)?;
         let joined = [&sealed.iv[..], &sealed.ciphertext, &sealed.tag].concat();
         let attempt = |aad: &[u8]| gcm::decrypt(self.session, key, style, aad, &joined);
-        let mut verdict = not_authentic();
+        let (mut verdict, mut seemed_forged) = (not_authentic(), false);
         for _ in 0..DECRYPT_ATTEMPTS {
             let result = attempt(aad);
             let code = result.as_ref().err().and_then(Error::return_value);
             match self.checked(result) {
-                Ok(mut plaintext) => return Ok(std::mem::take(&mut *plaintext)),
+                Ok(mut plaintext) => {
+                    if seemed_forged {
+                        *self.login.misjudged_at.lock() = Some(now());
+                    }
+                    return Ok(std::mem::take(&mut *plaintext));
+                }
                 // Many tokens return a general error for a wrong tag or a wrong length of the IV.
                 Err(error) if matches!(error.fault, Fault::Internal | Fault::Unsupported) => {
                     let forged = attempt(&aad.iter().map(|byte| !byte).collect::<Vec<_>>());
-                    if forged.err().and_then(|it| it.return_value()) != code {
+                    seemed_forged = forged.err().and_then(|it| it.return_value()) == code;
+                    if !seemed_forged
+                        || self.login.misjudged_at.lock().is_some_and(|at| now() < at + DISTRUST)
+                    {
                         verdict = error;
                     }
                     self.test_encryption(key)?;

@@ -5,7 +5,7 @@
 //! token at a time.
 
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use keyward_key_store::{Fault, SecretBytes, StoreError};
 use parking_lot::{Mutex, RwLock};
@@ -37,6 +37,8 @@ pub(super) struct Login {
     pub(super) handles: Handles,
     /// Who makes the IV in this token, once that is known.
     pub(super) iv: OnceLock<gcm::Iv>,
+    /// When the token last failed a good ciphertext in the same way as a forged one.
+    pub(super) misjudged_at: Mutex<Option<Instant>>,
     /// Keeps searches apart from changes. In SoftHSM, a search damages an object that another thread
     /// is creating. Other tokens have no such lock, since generating a key can take seconds.
     pub(super) objects: Option<RwLock<()>>,
@@ -142,6 +144,7 @@ impl Place {
             epoch: *epoch,
             handles: Handles::default(),
             iv: OnceLock::new(),
+            misjudged_at: Mutex::default(),
             objects: info.manufacturer.starts_with("SoftHSM").then(RwLock::default),
             _claim: claim,
         });
