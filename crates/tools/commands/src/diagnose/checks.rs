@@ -301,7 +301,13 @@ fn roots(check: &mut Check, listed: &v1::ListRootsResponse) -> String {
     }
     let missing: Vec<String> = listed.missing_nodes.iter().map(|id| format!("node {id}")).collect();
     check.add_list(Severity::Unknown, "no response", &missing, "keyward cluster status");
-    format!("all {} roots work", listed.roots.len())
+    match listed.roots.iter().filter(|root| root.health == "unknown").count() {
+        0 => format!("all {} roots work", listed.roots.len()),
+        new => format!(
+            "all {} roots have opened, and {new} of them were not probed since",
+            listed.roots.len()
+        ),
+    }
 }
 
 fn recovery_key(check: &mut Check, key: Option<&v1::RecoveryKey>) -> String {
