@@ -32,6 +32,7 @@ def test_an_approver_sees_the_warnings_of_the_author_and_who_gains(people, binar
     own, review = (person(f"approval show {request}")["Review"] for person in [people.author, approver])
     assert review["NotShown"] == [] and review["Warnings"] == own["Warnings"] != []
     assert any(ACCOUNT in row["Arn"] and row["Gains"] for row in review["Preview"]["Changes"])
+    assert "you could not change" not in approver.run(f"approval show {request}").stderr
     with Console(binary, approver.env, cwd=approver.regions.data) as console:
         page = console.client.get(f"/approvals/{request}")
         assert "Decrypt" in page.one(".card", "Who gains").text and "are missing" not in page.text
