@@ -110,7 +110,7 @@ pub(crate) fn limits_callers(condition: &Condition) -> bool {
         && requires_key(condition)
 }
 
-fn requires_key(condition: &Condition) -> bool {
+pub(crate) fn requires_key(condition: &Condition) -> bool {
     let budget = Budget::unlimited();
     condition.matches(&Matcher::new(&EmptyContext, Mode::Exact, &budget)) == Match::No
 }

@@ -13,8 +13,23 @@ use crate::{
     ASSUME_ROLE_WITH_WEB_IDENTITY, Budget, Claim, ConditionKey, Policy, PrincipalName, issuer_of,
 };
 
-/// How all subjects of GitHub and GitLab begin. The owner of the repository follows.
-const REPOSITORY_PREFIXES: [&str; 2] = ["repo:", "project_path:"];
+/// How all subjects of GitHub, GitLab, Terraform, Buildkite, Scalr and Codefresh begin. The owner follows.
+const OWNER_PREFIXES: [&str; 4] = ["repo:", "project_path:", "organization:", "account:"];
+/// The further claims that begin with an owner, or have an id that no other owner can get.
+const OWNER_CLAIMS: [&str; 12] = [
+    "enterprise_id",
+    "organization_id",
+    "organization_slug",
+    "job_workflow_ref",
+    "namespace_id",
+    "namespace_path",
+    "project_id",
+    "project_path",
+    "repository",
+    "repository_id",
+    "repository_owner",
+    "repository_owner_id",
+];
 /// The words that all subjects of Kubernetes, GitHub or GitLab have in common.
 const COMMON_WORDS: [&str; 4] = ["system", "serviceaccount", "repo", "project_path"];
 
@@ -68,6 +83,7 @@ impl Policy {
         }
         let (_, issuer) = statement.providers().find(|(provider, issuer)| {
             !statement.on_subject(issuer).any(|one| !one.is_negated && lists_subjects(one))
+                && !statement.conditions.iter().any(|one| names_owner(one, issuer))
                 && !self.statements.iter().any(|one| one.denies_other_subjects(provider, issuer))
         })?;
         let issuer = shorten(issuer, 255);
@@ -192,6 +208,18 @@ fn lists_subjects(condition: &Condition) -> bool {
     }
 }
 
+/// Returns whether a condition admits only tokens that name particular owners in another claim than the subject.
+fn names_owner(condition: &Condition, issuer: &str) -> bool {
+    let has_owner = |one: &Pattern| {
+        one.is_exact()
+            || matches!(&one.first[..], [Piece::Literal(start), ..] if start.contains('/'))
+    };
+    !condition.is_negated
+        && crate::lint::requires_key(condition)
+        && condition.key.further_claim_of(issuer).is_some_and(|claim| OWNER_CLAIMS.contains(&claim))
+        && matches!(&condition.test, Test::String(patterns) if patterns.iter().all(has_owner))
+}
+
 /// Returns whether a pattern leaves the choice of the subject to the issuer's users.
 fn is_open(pattern: &Pattern) -> bool {
     let is_fixed = |piece: &Piece| match piece {
@@ -205,7 +233,7 @@ fn is_open(pattern: &Pattern) -> bool {
         }
     };
     let has_any_owner = matches!(&pattern.first[..], [Piece::Literal(start), rest @ ..]
-        if REPOSITORY_PREFIXES.contains(&start.as_str()) && !rest.iter().any(is_fixed));
+        if OWNER_PREFIXES.contains(&start.as_str()) && !rest.iter().any(is_fixed));
     let has_wildcards = !pattern.pieces().all(|piece| matches!(piece, Piece::Literal(_)))
         || !pattern.rest.is_empty();
     has_wildcards && (has_any_owner || !pattern.pieces().any(is_fixed))

@@ -247,11 +247,16 @@ fn lint_reports_a_provider_without_an_effective_condition_on_the_subject() {
         &like(r#""repo:*/*""#),
         &like(r#""repo:*:ref:refs/heads/main""#),
         &like(r#""project_path:*""#),
+        &like(r#""organization:*:project:*""#),
+        r#""StringLike":{"ISSUER:job_workflow_ref":"*/deploy.yml"}"#,
+        r#""StringEqualsIfExists":{"ISSUER:project_id":"7"}"#,
     ];
     for condition in open {
         assert!(rules(&[&allow(condition)]).contains(&"any-subject"), "{condition}");
     }
     let limited = [
+        r#""StringLike":{"ISSUER:job_workflow_ref":"acme/*"}"#,
+        r#""StringEquals":{"ISSUER:project_id":"7"}"#,
         r#""StringEquals":{"ISSUER:sub":["SUBJECT","system"],"ISSUER:aud":"client"}"#,
         r#""StringEqualsIfExists":{"ISSUER:sub":"SUBJECT"}"#,
         r#""ArnLike":{"ISSUER:sub":"arn:aws:iam::111122223333:role/*"}"#,
