@@ -20,7 +20,8 @@ const ASSUME_ROLE: &str = "sts:AssumeRole";
 
 /// What no answer about access covers.
 pub(super) const NOT_INCLUDED: &str = "Operators, and whoever may change IAM or the key's grants, \
-    tags or aliases, may be able to get further access. Disabled principals are not listed.";
+    tags or aliases, may be able to get further access. Disabled principals are not listed, nor later \
+    ones that \"*\" will allow: `keyward policy lint` names the keys that are open to everybody.";
 
 /// Who can assume which role.
 pub(super) struct Roles<'a> {
