@@ -69,8 +69,8 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
             @if visit.operator().is_ok() {
                 input type="text" name="account" pattern="[0-9]{12}" aria-label="Account" placeholder="Your own account";
             }
-            button.primary name="format" value="html" { "Download the page" }
-            button name="format" value="csv" { "Download CSV" }
+            button.primary data-download name="format" value="html" { "Download the page" }
+            button data-download name="format" value="csv" { "Download CSV" }
         }
     };
     let body = html! {
