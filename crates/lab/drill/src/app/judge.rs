@@ -86,7 +86,10 @@ pub fn no_fault(operations: &[Operation], at_start: &[WatchedCall], region: &str
     {
         return Judgment::new(
             seen,
-            Some("Read application.log, and give it its keys with --seed."),
+            Some(match operations.iter().any(|it| it.outcome == Outcome::TimedOut) {
+                true => "Read application.log, and raise --patience if it is only slow.",
+                false => "Read application.log, and give it its keys with --seed.",
+            }),
         );
     }
     let count = operations.len() as f64;
@@ -126,6 +129,10 @@ pub fn retries(operations: &[Operation], usual: &[Operation], needs_backoff: boo
         |pair: &[&WatchedCall]| pair[1].began_ms - pair[0].ended_ms.unwrap_or(pair[0].began_ms);
     let mut pauses: Vec<_> = chains.iter().flat_map(|chain| chain.windows(2).map(pause)).collect();
     pauses.sort_unstable();
+    // On a busy machine, a client needs longer for any call.
+    let gaps =
+        usual.iter().flat_map(|it| it.calls.windows(2).map(|pair| pause(&[&pair[0], &pair[1]])));
+    let usual_gap = gaps.min().unwrap_or(0);
     let (most, pause) = (
         chains.iter().map(Vec::len).max().unwrap_or(0),
         pauses.get(pauses.len() / 2).copied().unwrap_or(0),
@@ -156,6 +163,11 @@ pub fn retries(operations: &[Operation], usual: &[Operation], needs_backoff: boo
             Some("Limit the total time of all attempts.")
         }
         _ if hides_errors(operations) => return Judgment::not_observed(HIDDEN),
+        _ if needs_backoff && pause < usual_gap + BACKOFF_MS_MIN => {
+            return Judgment::not_observed(format!(
+                "its attempts are {pause} ms apart, but so are its usual calls: try an idle machine"
+            ));
+        }
         _ => None,
     };
     Judgment::new(
@@ -180,12 +192,22 @@ fn survives(operations: &[Operation], advice: &'static str) -> Judgment {
     }
 }
 
+/// Like [`survives`], for a rule. The calls that it has not selected prove nothing.
+fn survives_rule(operations: &[Operation], advice: &'static str) -> Judgment {
+    match survives(operations, advice) {
+        it if it.grade == Grade::Passed && !operations.iter().any(Operation::is_hit) => {
+            Judgment::not_observed(NO_CALL)
+        }
+        it => it,
+    }
+}
+
 pub fn slow(operations: &[Operation]) -> Judgment {
-    survives(operations, "Allow a call at least a second, and make fewer calls in a row.")
+    survives_rule(operations, "Allow a call at least a second, and make fewer calls in a row.")
 }
 
 pub fn lost_node(operations: &[Operation]) -> Judgment {
-    match survives(operations, "Retry a call whose connection breaks, on a new connection.") {
+    match survives_rule(operations, "Retry a call whose connection breaks, on a new connection.") {
         it if it.grade == Grade::Passed && hides_errors(operations) => {
             Judgment::not_observed(HIDDEN)
         }
@@ -380,6 +402,21 @@ mod tests {
         assert_eq!(grade(&[false, true, true, true], &["k"]), Grade::Passed);
         assert_eq!(grade(&[true, false, true, true, true], &["k"]), Grade::Weakness);
         assert_eq!(grade(&[true, true, true], &["k", "cached"]), Grade::NotObserved);
+    }
+
+    #[test]
+    fn a_rule_that_has_selected_no_call_is_not_observed() {
+        let others = [operation(true, &[served("k")])];
+        assert_eq!([slow(&others).grade, lost_node(&others).grade], [Grade::NotObserved; 2]);
+    }
+
+    #[test]
+    fn a_pause_that_the_client_always_needs_is_no_backoff() {
+        let usual = [operation(true, &[served("k"), WatchedCall { began_ms: 190, ..served("k") }])];
+        let grade = |ms| {
+            retries(&[operation(false, &[refused(0, "a"), refused(ms, "a")])], &usual, true).grade
+        };
+        assert_eq!([200, 400].map(grade), [Grade::NotObserved, Grade::Passed]);
     }
 
     #[test]

@@ -162,7 +162,7 @@ impl Run<'_> {
                 self.each_kind_of_call(
                     name,
                     &[rule("--reset --count=1"), format!("dev fault down {first}/1")],
-                    has_called,
+                    |all| has_failed(all) || has_called(all) && hits(1)(all),
                     judge::lost_node,
                 )
                 .await
