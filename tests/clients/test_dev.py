@@ -12,6 +12,7 @@ import urllib.request
 
 import boto3
 import pytest
+import support
 from botocore.config import Config
 from botocore.exceptions import ClientError
 from support import REGION, ROOT, TIMEOUT_SECONDS, accepts_connections, reserve_ports, run, wait_until
@@ -148,6 +149,13 @@ def test_faults_end_with_a_supervisor_that_is_killed(dev):
     dev.up()
     assert REGION not in dev.keyward("dev", "fault", "--data", dev.data, "list")
     dev.keyward("key", "create")
+
+
+def test_no_node_is_destroyed_without_a_supervisor(binary):
+    with support.Regions(binary, names=[REGION]) as regions:
+        regions._stop()
+        with pytest.raises(AssertionError, match="no `keyward dev up` runs"):
+            regions.fault("destroy", REGION)
 
 
 def test_a_port_of_a_node_cannot_be_published(dev):

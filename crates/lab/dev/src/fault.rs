@@ -437,12 +437,23 @@ pub async fn reset(directory: &Path) -> Result<String, Failure> {
 /// Requests a fault, and returns what has happened.
 pub async fn run(directory: &Path, command: FaultCommand) -> Result<String, Failure> {
     let config = DevRegions::open(directory)?;
-    if config.is_single {
+    // These happen once, to running nodes. The other faults last, and can wait for the next start.
+    let is_event = matches!(
+        command,
+        FaultCommand::Kill { .. }
+            | FaultCommand::Lose { .. }
+            | FaultCommand::Destroy { .. }
+            | FaultCommand::Restart { .. }
+    );
+    if config.is_single || is_event {
         directory::wait_for_start(directory).await;
         directory::require_running(directory)?;
     }
     let waits = matches!(command, FaultCommand::Heal { wait: true, .. });
     let lock = directory::lock(directory, LOCK).await?;
+    if !is_running(directory) {
+        clear_leftovers(directory);
+    }
     let mut faults = requested(directory);
     let message = match command {
         FaultCommand::Kill { target } => {
@@ -558,7 +569,10 @@ pub async fn run(directory: &Path, command: FaultCommand) -> Result<String, Fail
             }
         }
     }
-    Ok(message)
+    Ok(match is_running(directory) {
+        true => message,
+        false => format!("no `keyward dev up` runs; from its next start on, {message}"),
+    })
 }
 
 #[cfg(test)]
