@@ -54,6 +54,8 @@ def test_every_form_has_the_same_calls_and_they_count_once(fit, tmp_path):
             7,
             "2026-11-02T12:00:01Z",
         )
+    own = f"[[quota]]\nscope = 'principal'\nholder = 'arn:aws:iam::{ACCOUNT}:role/app'\nper_day = 1"
+    assert fit(tree / "a.csv", "--quotas=aws", quotas=own, status=1)["Verdict"] == "Unknown"
     report = fit(tree.parent)
     assert [(one["Principal"], one["Calls"]) for one in report["Principals"]] == [
         (f"arn:aws:iam::{ACCOUNT}:role/app", 10)

@@ -78,6 +78,8 @@ pub struct Log {
     pub(crate) calls: Vec<Call>,
     /// Whether calls were left out that would have counted.
     pub(crate) lacks_calls: bool,
+    /// Whether a CSV file was read.
+    pub(crate) has_table: bool,
     pub(crate) has_whole_seconds: bool,
     /// Whether a page of `lookup-events` was the last one. `None` without such pages.
     pub(crate) has_last_page: Option<bool>,

@@ -78,6 +78,10 @@ impl Quotas {
         Ok(())
     }
 
+    pub(crate) fn names_principal(&self) -> bool {
+        self.added.iter().any(|it| matches!(it.name.scope, keyward_quota::Scope::Principal(_)))
+    }
+
     /// Returns the quotas whose holder has no call in the log.
     pub(crate) fn unused(&self, log: &Log) -> Vec<String> {
         let names: BTreeSet<_> = log

@@ -286,8 +286,15 @@ impl FitReport {
         let mut order: Vec<_> =
             (0..growths.len()).filter(|at| limiter.buckets[*at].demand.total > 0).collect();
         order.sort_by(|a, b| growths[*a].total_cmp(&growths[*b]));
-        let (verdict, summary) =
-            judge(log, &whole, order.first().map(|at| growths[*at]), percent_max);
+        let judged = judge(log, &whole, order.first().map(|at| growths[*at]), percent_max);
+        let (verdict, summary) = match judged {
+            (Verdict::Fits, _) if log.has_table && quotas.names_principal() => (
+                Verdict::Unknown,
+                "A quota names a principal, and a CSV file has no ARNs: use CloudTrail's JSON"
+                    .to_owned(),
+            ),
+            judged => judged,
+        };
         Ok(Self {
             verdict,
             summary,

@@ -35,6 +35,7 @@ pub(crate) fn read(log: &mut Log, input: &mut dyn BufRead) -> io::Result<()> {
             COLUMNS[at]
         )));
     }
+    log.has_table = true;
     let mut row = csv::ByteRecord::new();
     while reader.read_byte_record(&mut row)? {
         let error = |why| {
