@@ -21,7 +21,11 @@ const FAULTS: [&str; 5] = [
 ];
 
 /// Returns whether all calls of a load match, from before the grace period until after the check.
-fn lasts(calls: &[&CallRecord], check: &HealthSample, matches: fn(&CallRecord) -> bool) -> bool {
+fn lasts(
+    calls: &[&CallRecord],
+    check: &HealthSample,
+    matches: impl Fn(&CallRecord) -> bool,
+) -> bool {
     let first = calls.partition_point(|call| call.scheduled_us + GRACE_US <= check.at_us);
     let last =
         calls.partition_point(|call| call.scheduled_us < check.at_us + micros(CHECK_INTERVAL));
@@ -34,10 +38,15 @@ pub(super) fn check_health(history: &DrillHistory, names: &ResourceNames) -> Opt
     for load in history.sources.iter().filter(|source| source.kind == SourceKind::Load) {
         let calls = history.calls_by(&load.name);
         let checks: Vec<_> = history.checks.iter().filter(|it| it.region == load.region).collect();
+        // Wrong clocks end certificates too. Only the principals of a drill are revoked on purpose.
+        let is_fault = |outcome: &str| {
+            FAULTS.contains(&outcome)
+                || (outcome == "UnrecognizedClientException" && load.principal.is_none())
+        };
         for check in &checks {
             // A custom key store is its owner's, and no part of the Region.
             let fails = !names.keys_in_stores.contains(&load.key)
-                && lasts(&calls, check, |call| FAULTS.contains(&call.outcome.as_str()));
+                && lasts(&calls, check, |call| is_fault(&call.outcome));
             let mut recent =
                 checks.iter().filter(|it| (it.at_us..it.at_us + GRACE_US).contains(&check.at_us));
             let wrong = if fails && check.health == Some(Health::Healthy) {
