@@ -143,6 +143,22 @@ def test_nodes_start_on_disks_that_another_program_has_filled(binary, tmp_path, 
             node.wait_ready()
 
 
+def test_a_node_that_only_just_serves_has_the_ballast_for_a_start(binary, small_disk):
+    def leave(reserves):
+        space, filler = os.statvfs(small_disk), small_disk / "filler"
+        filler.touch()
+        size = filler.stat().st_size + int(space.f_bavail - reserves * space.f_blocks / 4) * space.f_frsize
+        os.truncate(filler, size)
+        run("fallocate", "--length", str(size), filler)
+
+    with production.Region(binary, small_disk, KEYWARD_AUDIT_SEGMENT_BYTES="1000000") as region:
+        wait_until(lambda: len(list(small_disk.glob("*/data/ballast-2"))) == 3)
+        leave(0.85)
+        (ballast := region.nodes[0].directory / "data/ballast-2").unlink()
+        wait_until(lambda: ballast.exists() or leave(1.1))
+        region.nodes[0].wait_ready()
+
+
 def test_an_operator_prunes_only_full_disks_and_no_only_copy_by_default(binary, tmp_path):
     def prune(*options):
         return [node["RemovedRecords"] > 0 for node in region.operator("audit", "prune", *options)["Nodes"]]

@@ -50,6 +50,10 @@ fn disks(config: &Config) -> impl Iterator<Item = (Space, PathBuf)> {
         .filter_map(|directory| Some((Space::of(&directory, config)?, directory)))
 }
 
+fn allocated(file: &Path) -> u64 {
+    fs::metadata(file).map_or(0, |it| it.blocks() * 512)
+}
+
 fn release(file: &Path) {
     if fs::remove_file(file).is_ok() {
         tracing::warn!(file = %file.display(), "the disk is full, so this node uses the space of its ballast");
@@ -73,14 +77,16 @@ pub(crate) fn segment_bytes(config: &Config) -> u64 {
 pub(crate) fn maintain(config: &Config) -> bool {
     for (space, directory) in disks(config) {
         let files = BALLAST.map(|name| directory.join(name));
-        let useful = space.reserve.saturating_add(space.ballast())
-            ..space.reserve.saturating_mul(AMPLE_RESERVES);
+        // The second file is a part of the reserve, so every node that serves has room for it.
+        let missing = files
+            .iter()
+            .zip([space.ballast(), 0])
+            .rfind(|(file, _)| allocated(file) < space.ballast());
+        let ample = space.reserve.saturating_mul(AMPLE_RESERVES);
         if space.free < space.ballast() {
             release(&files[0]);
-        } else if useful.contains(&space.free)
-            && let Some(path) = files.iter().rfind(|file| {
-                !fs::metadata(file).is_ok_and(|it| it.blocks() * 512 >= space.ballast())
-            })
+        } else if let Some((path, besides_reserve)) = missing
+            && (space.reserve.saturating_add(besides_reserve)..ample).contains(&space.free)
         {
             // The file stays empty, so a copy of the directory does not grow.
             let allocate =
@@ -90,5 +96,7 @@ pub(crate) fn maintain(config: &Config) -> bool {
             }
         }
     }
-    Space::of(&config.audit_directory(), config).is_some_and(|space| space.free < space.reserve)
+    disks(config).last().is_some_and(|(space, directory)| {
+        space.free + allocated(&directory.join(BALLAST[1])).min(space.ballast()) < space.reserve
+    })
 }

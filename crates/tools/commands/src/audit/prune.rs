@@ -58,6 +58,11 @@ pub async fn prune(connect: &ConnectArgs, args: PruneArgs) -> Result<(), Failure
     if !rows.is_empty() {
         print_list(connect.output, "Nodes", &["Node", "WasNearlyFull", "RemovedRecords"], &rows);
     }
+    if rows.iter().any(|row| row[1] == true) {
+        errln!(
+            "note: `keyward cluster status --check` shows in a few seconds whether that was enough"
+        );
+    }
     let last = failures.pop();
     failures.iter().for_each(|failure| errln!("error: {failure}"));
     last.map_or(Ok(()), Err)
