@@ -37,7 +37,7 @@ pub fn start(
                     .map(|it| judge_from_here(it, 0))
                     .min_by_key(|it| it.health);
                 let health = best.as_ref().map(|it| it.health);
-                let reason = best.and_then(|it| it.reasons.into_iter().next());
+                let reason = best.map(|it| it.reasons.join("; ")).filter(|all| !all.is_empty());
                 samples.lock().push(HealthSample { at_us, region: region.clone(), health, reason });
                 RealEnv.sleep(next.saturating_sub(RealEnv.boot_now())).await;
             }
