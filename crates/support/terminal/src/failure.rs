@@ -269,7 +269,8 @@ impl From<keyward_client::CallError> for Failure {
             Some("UnrecognizedClientException") => Some(
                 "ask an operator to check `keyward principal list`, and to run `keyward principal \
                  enable ARN` or `keyward principal renew ARN`. If no operator has a valid \
-                 certificate, run `keyward cluster recover-operator` on the host of a node",
+                 certificate, run `keyward cluster recover-operator` on the host of a node. \
+                 After correcting wrong clocks, wait a minute first",
             ),
             Some("KeyUnavailableException") => {
                 Some("`keyward root list` shows which roots are unavailable")
@@ -282,7 +283,7 @@ impl From<keyward_client::CallError> for Failure {
             }
             None if error.message.contains("certificate") => Some(
                 "check that the CA file (--ca or KEYWARD_CA) and your certificate belong to the \
-                 Region of these endpoints",
+                 Region of these endpoints, and that the clocks of its nodes are right",
             ),
             None => Some(
                 "check the endpoints (--endpoint or KEYWARD_ENDPOINTS), and whether the nodes are \
