@@ -66,7 +66,10 @@ def unit(machine, name):
 
 
 def test_lintian_finds_no_error(packages):
-    run(program("lintian"), "--fail-on", "error", "--no-override", *packages.glob("*-1_*.deb"))
+    found = run(program("lintian"), "--fail-on", "none", "--no-override", *packages.glob("*-1_*.deb")).splitlines()
+    # The reader of local-kms's seeds is a translation of libyaml into Rust, which lintian knows by its messages.
+    errors = [line for line in found if line.startswith("E: ")]
+    assert errors == ["E: keyward: embedded-library libyaml [usr/bin/keyward]"]
 
 
 def test_installing_starts_nothing_and_brings_all_files(machine):
