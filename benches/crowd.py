@@ -27,7 +27,11 @@ class Crowd:
         self.counts: collections.Counter[str] = collections.Counter()
 
     async def call(self) -> None:
-        status = await next(self.methods)(self.request, timeout=TIMEOUT).code()
+        try:
+            # One call that outlasts its deadline must not hang the benchmark.
+            status = await asyncio.wait_for(next(self.methods)(self.request, timeout=TIMEOUT).code(), 5 * TIMEOUT)
+        except TimeoutError:
+            status = stubs.grpc.StatusCode.DEADLINE_EXCEEDED
         self.counts[status.name] += 1
 
     async def capacity(self) -> float:
