@@ -60,17 +60,15 @@ def keys(values: Values) -> str:
 
 
 def headlines(values: Values) -> str:
-    aws, grpc = values["aws"], number(values["quick"]["Encrypt, 32 bytes"], "x")
+    lines = ["| Encrypt over HTTPS, 64 in flight | calls a second | p50 | p99 |", "| --- | --- | --- | --- |"]
     # The benchmark also runs without OpenBao.
-    peer = aws.get("compared with OpenBao")
-    comparison = f", {number(peer, 'x'):.2f} times that of OpenBao" if peer else ""
+    for name in ["Keyward", "OpenBao"]:
+        if value := values["aws"].get(f"{name}: rate, p50 and p99"):
+            rate, p50, p99 = value.split("; ")
+            lines.append(f"| {name} | {round(number(rate, 'calls'), -2):,.0f} | {p50} | {p99} |")
     memory, restart = (values["keys"][name] for name in ["memory after a restart", "restart after kill -9"])
-    return (
-        f"* An Encrypt from an AWS SDK takes {number(aws['CPU time of Encrypt'], 'µs'):.0f} µs of a node's CPU time"
-        f"{comparison}.\n"
-        f"* Over gRPC, it takes {grpc:.2f} times the CPU time of a server that only echoes.\n"
-        f"* A node with a million keys restarts in {number(restart, 's'):.0f} s, with {number(memory, 'MB'):.0f} MB.\n"
-    )
+    size = f"A node with a million keys restarts in {number(restart, 's'):.0f} s, with {number(memory, 'MB'):.0f} MB."
+    return "\n".join([*lines, "", size, ""])
 
 
 PARTS: dict[str, Callable[[Values], str]] = {"calls": calls, "keys": keys, "headlines": headlines}

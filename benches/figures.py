@@ -80,8 +80,12 @@ def ignored_test(crate: str, name: str) -> list[str]:
 
 
 BENCHMARKS = [
-    region("quick", "Calls", "Server CPU time, compared with an echo. `make bench-quick` measures the same."),
-    region("aws", "AWS's protocol", "HTTP/1.1 with TLS and SigV4."),
+    region(
+        "quick",
+        "Calls",
+        "CPU time with a compressed trail, compared with an echo. `make bench-quick` measures the same.",
+    ),
+    region("aws", "AWS's protocol", "HTTP/1.1 with TLS and SigV4, and a compressed trail."),
     region(
         "client", "The load generator", "CPU time of Encrypt in `keyward bench`, compared with the node's. All use TLS."
     ),
