@@ -28,11 +28,9 @@ type NameInRegion = (String, String);
 
 /// Checks all invariants.
 pub fn check_all(history: &DrillHistory, names: &ResourceNames) -> Vec<Verdict> {
-    let mut verdicts = vec![
-        check_plaintexts(history),
-        check_final_decrypts(history, names),
-        check_key_states(history, names),
-    ];
+    let mut verdicts = vec![check_plaintexts(history)];
+    verdicts.extend(check_final_decrypts(history, names));
+    verdicts.push(check_key_states(history, names));
     verdicts.extend(check_principal_states(history, names));
     verdicts.extend(check_linearizability(history, names));
     verdicts.extend(quotas::check_quotas(history, names));
@@ -205,8 +203,9 @@ fn check_key_states(history: &DrillHistory, names: &ResourceNames) -> Verdict {
     )
 }
 
-/// At the end, every ciphertext can be decrypted if its key is enabled.
-fn check_final_decrypts(history: &DrillHistory, names: &ResourceNames) -> Verdict {
+/// At the end, every ciphertext can be decrypted if its key is enabled. There is no verdict if
+/// no ciphertext has an enabled key.
+fn check_final_decrypts(history: &DrillHistory, names: &ResourceNames) -> Option<Verdict> {
     let states = key_states(history, names);
     let (mut decrypted, mut rejected, mut violations) = (0, 0, Vec::new());
     let calls = cryptographic_calls(history);
@@ -224,18 +223,21 @@ fn check_final_decrypts(history: &DrillHistory, names: &ResourceNames) -> Verdic
             )),
         }
     }
+    if decrypted == 0 && violations.is_empty() {
+        return None;
+    }
     let measured = match rejected {
         0 => format!("all {decrypted} ciphertexts were decrypted"),
         _ => format!(
             "{decrypted} ciphertexts were decrypted; the keys of {rejected} others are not enabled"
         ),
     };
-    verdict(
+    Some(verdict(
         "every ciphertext can be decrypted at the end",
         "every Region that has the key enabled can decrypt",
         &measured,
         &violations,
-    )
+    ))
 }
 
 /// No call is accepted or rejected by a principal state that had changed before the call began.

@@ -177,6 +177,9 @@ fn finds_a_wrong_plaintext_and_a_ciphertext_that_cannot_be_decrypted() {
     history.steps = vec![step(500, &format!("key disable {KEY} --all-regions"))];
     history.calls.retain(|call| call.source != 4);
     assert!(broken(&history).is_empty());
+    let verdicts = check_all(&history, &names());
+    let is_judged = verdicts.iter().any(|one| one.name.ends_with("can be decrypted at the end"));
+    assert!(!is_judged, "nothing was decrypted");
 }
 
 #[test]
