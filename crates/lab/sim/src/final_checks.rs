@@ -121,10 +121,7 @@ fn compare_rows(sim: &Simulation) {
         let mut rows = Vec::new();
         let store = sim.cluster.state_store(index);
         let scanned = store.scan(table, &mut |key, value| {
-            // A node that gets a command after its key was purged from the log writes no token, and
-            // its entry in the journal names none. So only the numbers of entries are compared.
-            let value = if table == Table::Journal { Vec::new() } else { value.to_vec() };
-            rows.push((key.to_vec(), value));
+            rows.push((key.to_vec(), value.to_vec()));
             Ok(())
         });
         (scanned.is_ok(), rows)

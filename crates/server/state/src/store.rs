@@ -22,6 +22,8 @@ pub enum Change {
 pub struct Batch {
     /// The changes in order: a later change of the same row wins.
     pub changes: Vec<Change>,
+    /// The materials whose tokens the log no longer had. The journal names them, as on the nodes that wrote them.
+    pub scrubbed: Vec<keyward_model::KeyMaterialId>,
 }
 
 impl Batch {

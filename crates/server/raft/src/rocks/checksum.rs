@@ -131,8 +131,8 @@ mod tests {
             let memory = MemStore::default();
             let store = RocksStore::open(directory.path(), &Table::LOG).expect("made");
             for changes in batches {
-                memory.write(Batch { changes: changes.clone() }, false).expect("written");
-                store.write(Batch { changes }, false).expect("written");
+                memory.write(Batch { changes: changes.clone(), ..Batch::default() }, false).expect("written");
+                store.write(Batch { changes, ..Batch::default() }, false).expect("written");
             }
             prop_assert_eq!(rows(&store), rows(&memory));
             drop(store);

@@ -82,6 +82,7 @@ impl Tx<'_> {
         if let Err(error) = grown.try_for_each(|account| state.check_room(account, reserve)) {
             *self.state = before;
             self.batch.changes.truncate(changes);
+            self.batch.scrubbed.clear();
             return Err(error);
         }
         outcome

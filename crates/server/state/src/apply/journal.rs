@@ -70,6 +70,8 @@ impl Tx<'_> {
         id: [u8; 16],
         author: Option<crate::AuthoredChange>,
     ) {
+        let scrubbed: Vec<_> =
+            self.batch.scrubbed.drain(..).map(|id| id.bytes().to_vec()).collect();
         let facts = self.state.region.as_ref();
         let Some(facts) = facts.filter(|it| it.version >= RegionVersion::JOURNAL) else { return };
         let written = self.batch.changes[before.rows..].iter().map(|change| match change {
@@ -106,6 +108,7 @@ impl Tx<'_> {
         journal.changes.add(self.date());
         journal.counts = (self.state.key_count() as u64, self.state.tombstones.size() as u64);
         // Only a snapshot has the change that begins a base, so nobody asks for its rows.
+        let written = written.chain(scrubbed.iter().map(|id| (Table::Tokens, id, Urgency::AtOnce)));
         let rows = written.filter(|row| row.2 != Urgency::Later && journal.base != number);
         let rows = rows.map(|(table, key, _)| (table.name().to_owned(), key.clone())).collect();
         let (mark, materials) = (journal.mark, journal.materials.total);

@@ -174,6 +174,7 @@ impl Tx<'_> {
         token: &SealedToken,
     ) -> Result<(), KmsError> {
         if token.as_bytes().is_empty() {
+            self.batch.scrubbed.push(*material);
             return Ok(());
         }
         let known =

@@ -208,7 +208,9 @@ fn a_key_with_a_tombstone_is_detected() {
         .changes
         .into_iter()
         .filter(|change| matches!(change, keyward_state::Change::Put(Table::Tombstones, ..)));
-    store.write(Batch { changes: tombstones.collect() }, true).expect("written");
+    store
+        .write(Batch { changes: tombstones.collect(), ..Batch::default() }, true)
+        .expect("written");
     let mixed = State::load(&store).expect("loads");
     assert_eq!(mixed.resurrected_key(), Some(key(3)));
 }
