@@ -1,5 +1,6 @@
 """Faults of disks, addresses and links: the check names each one, and it ends with its cause."""
 
+import contextlib
 import os
 import subprocess
 
@@ -141,6 +142,35 @@ def test_nodes_start_on_disks_that_another_program_has_filled(binary, tmp_path, 
         (small_disk / "filler").unlink()
         for node in region.nodes:
             node.wait_ready()
+
+
+def test_a_node_sends_snapshots_after_another_program_has_taken_its_reserve(binary, tmp_path, small_disk):
+    def fill():
+        with contextlib.suppress(OSError), (small_disk / "filler").open("ab", buffering=0) as filler:
+            while filler.write(bytes(1 << 20)):
+                pass
+
+    def supervise():
+        for node in region.nodes:
+            if (status := node.process.poll()) is not None:
+                assert status not in (0, 3), "systemd would not start this node again"
+                node.start()
+
+    def saves():
+        supervise()
+        fill()
+        with contextlib.suppress(AssertionError):
+            return region.operator("snapshot", "save", tmp_path / "snapshot")
+
+    with production.Region(binary, small_disk, KEYWARD_AUDIT_SEGMENT_BYTES="1000000") as region:
+        for node in region.nodes:
+            node.log = tmp_path / node.log.name
+        wait_until(lambda: len(list(small_disk.glob("*/data/ballast-2"))) == 3)
+        wait_until(lambda: supervise() or fill() or not any(small_disk.glob("*/data/ballast-1")))
+        wait_until(saves)
+        (small_disk / "filler").unlink()
+        wait_until(lambda: supervise() or all(node.is_ready() for node in region.nodes))
+        region.operator("audit", "verify")
 
 
 def test_a_node_that_only_just_serves_has_the_ballast_for_a_start(binary, small_disk):

@@ -156,7 +156,7 @@ impl GrpcServer {
             SecretsServiceServer::new(secrets).max_decoding_message_size(REQUEST_BYTES_MAX);
         let snapshot = SnapshotServiceHandler {
             operator: Arc::clone(&operator_service),
-            spool: self.config.spool,
+            spools: crate::snapshot::Spools::new(self.config.spool),
         };
         let snapshot =
             SnapshotServiceServer::new(snapshot).max_decoding_message_size(REQUEST_BYTES_MAX);

@@ -2,7 +2,6 @@
 
 mod spool;
 
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -15,6 +14,7 @@ use keyward_service::Changes;
 use keyward_state::JournalPosition;
 use tonic::{Request, Response, Status};
 
+pub(crate) use self::spool::Spools;
 use self::spool::{create_spool, spool};
 use crate::operator::OperatorServiceHandler;
 
@@ -25,8 +25,7 @@ pub const LAST_BACKUP_FILE: &str = "last-backup";
 /// Operator calls about backups.
 pub(crate) struct SnapshotServiceHandler {
     pub(crate) operator: Arc<OperatorServiceHandler>,
-    /// The directory for the unlinked file.
-    pub(crate) spool: PathBuf,
+    pub(crate) spools: Arc<Spools>,
 }
 
 /// The messages of a snapshot.
@@ -85,11 +84,11 @@ impl SnapshotService for SnapshotServiceHandler {
         let witness = crate::secrets::SnapshotWitness::new(&self.operator.kms);
         let prepare = |call| async move {
             let job = self.operator.kms.cluster.begin_snapshot(call).await?;
-            Ok((job, create_spool(&self.spool).await?))
+            Ok((job, create_spool(&self.spools).await?))
         };
         // The audit record is written before the first byte is sent.
         let prepared = self.operator.serve(&request, Vec::new(), prepare).await?;
-        Ok(prepared.map(|(job, file)| witness.watch(spool(job, file, &self.spool))))
+        Ok(prepared.map(|(job, file)| witness.watch(spool(job, file, &self.spools.directory))))
     }
 
     async fn record_backup(

@@ -1,17 +1,19 @@
 //! A node writes a snapshot to an unlinked file as fast as the disk allows, and sends it from there, so
-//! that a slow client does not delay the snapshot.
+//! that a slow client does not delay the snapshot. If the disk is nearly full, the file is in memory.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures_util::stream;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{ErrorCode, KmsError};
 use keyward_proto::v1;
 use keyward_service::{SnapshotJob, snapshot_error};
+use parking_lot::Mutex;
+use rustix::fs::{MemfdFlags, memfd_create, statvfs};
 use tokio::sync::{oneshot, watch};
 use tonic::Status;
 
@@ -20,10 +22,37 @@ use crate::errors::status;
 
 /// The most bytes in one message.
 const PIECE_BYTES_MAX: u64 = 256 * 1024;
+/// With less free space, a snapshot could take the rest from the databases, or fail.
+const DISK_BYTES_MIN: u64 = 256 << 20;
 
-pub(super) async fn create_spool(directory: &Path) -> Result<File, KmsError> {
-    let path = directory.to_owned();
-    RealEnv.blocking(move || unlinked_file(&path)).await.map_err(|error| {
+/// Where a node keeps the snapshots that it sends.
+pub(crate) struct Spools {
+    pub(super) directory: PathBuf,
+    /// Only one is in memory, however many slow clients there are.
+    in_memory: Mutex<Weak<File>>,
+}
+
+impl Spools {
+    pub(crate) fn new(directory: PathBuf) -> Arc<Self> {
+        Arc::new(Self { directory, in_memory: Mutex::default() })
+    }
+
+    fn create(&self) -> io::Result<Arc<File>> {
+        let (disk, mut in_memory) = (statvfs(&self.directory)?, self.in_memory.lock());
+        if disk.f_bavail.saturating_mul(disk.f_frsize) >= DISK_BYTES_MIN
+            || in_memory.strong_count() > 0
+        {
+            return unlinked_file(&self.directory).map(Arc::new);
+        }
+        let file = Arc::new(File::from(memfd_create("snapshot", MemfdFlags::CLOEXEC)?));
+        *in_memory = Arc::downgrade(&file);
+        Ok(file)
+    }
+}
+
+pub(super) async fn create_spool(spools: &Arc<Spools>) -> Result<Arc<File>, KmsError> {
+    let spools = Arc::clone(spools);
+    RealEnv.blocking(move || spools.create()).await.map_err(|error| {
         KmsError::new(
             ErrorCode::KMSInternalException,
             format!(
@@ -36,10 +65,9 @@ pub(super) async fn create_spool(directory: &Path) -> Result<File, KmsError> {
 /// Begins to write a snapshot to a file, and returns a stream that sends the file while it grows.
 pub(super) fn spool(
     snapshotting: SnapshotJob<RealEnv>,
-    file: File,
+    file: Arc<File>,
     directory: &Path,
 ) -> SnapshotStream {
-    let file = Arc::new(file);
     let (length, written) = watch::channel(0);
     let (done, ended) = oneshot::channel();
     let spool = SpoolWriter { file: Arc::clone(&file), length };
