@@ -84,14 +84,21 @@ struct Stream<'a> {
 
 pub(crate) fn read(log: &mut Log, input: &mut dyn Read) -> io::Result<()> {
     let mut stream = Stream { input, buffer: Vec::new(), at: 0, passed: 0 };
+    let mut result = Ok(());
     while let Some(first) = stream.peek()? {
         match first {
             b'[' => stream.array(log)?,
             b'{' if stream.is_outer()? => stream.outer(log)?,
-            _ => stream.take(|bytes| add_event(log, bytes))?,
+            _ => {
+                if let Err(stop) = stream.try_take(|bytes| add_event(log, bytes))? {
+                    result = result.and(Err(stream.error(stop.why())));
+                    log.skip("damaged events", 1);
+                    stream.skip_event()?;
+                }
+            }
         }
     }
-    Ok(())
+    result
 }
 
 impl Stream<'_> {
@@ -120,8 +127,30 @@ impl Stream<'_> {
         }
     }
 
+    /// Goes to the next line that begins with an object.
+    fn skip_event(&mut self) -> io::Result<()> {
+        loop {
+            if let Some(found) = self.buffer[self.at..].windows(2).position(|two| two == b"\n{") {
+                self.at += found;
+                return Ok(());
+            }
+            self.at = self.buffer.len().saturating_sub(1);
+            if !self.read_more()? {
+                self.at = self.buffer.len();
+                return Ok(());
+            }
+        }
+    }
+
+    fn take(&mut self, use_value: impl FnMut(&[u8]) -> Result<usize, Stop>) -> io::Result<()> {
+        self.try_take(use_value)?.map_err(|stop| self.error(stop.why()))
+    }
+
     /// Passes as many bytes as `use_value` has used.
-    fn take(&mut self, mut use_value: impl FnMut(&[u8]) -> Result<usize, Stop>) -> io::Result<()> {
+    fn try_take(
+        &mut self,
+        mut use_value: impl FnMut(&[u8]) -> Result<usize, Stop>,
+    ) -> io::Result<Result<(), Stop>> {
         loop {
             let rest = &self.buffer[self.at..];
             // serde calls a number invalid that ends with its sign, point or exponent.
@@ -130,21 +159,21 @@ impl Stream<'_> {
             match use_value(&rest[..whole]) {
                 Ok(length) => {
                     self.at += length;
-                    return Ok(());
+                    return Ok(Ok(()));
                 }
                 Err(Stop::Short) if self.read_more()? => {}
-                Err(stop) => return Err(self.error(stop.why())),
+                Err(stop) => return Ok(Err(stop)),
             }
         }
     }
 
     fn is_outer(&mut self) -> io::Result<bool> {
         let mut is_outer = false;
-        self.take(|bytes| {
+        let read = self.try_take(|bytes| {
             is_outer = OUTER_MEMBERS.contains(&&*parse::<Text<'_>>(&bytes[1..])?.0.0);
             Ok(0)
         })?;
-        Ok(is_outer)
+        Ok(read.is_ok() && is_outer)
     }
 
     fn outer(&mut self, log: &mut Log) -> io::Result<()> {
@@ -183,6 +212,20 @@ impl Stream<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_damaged_line_is_named_and_costs_no_other_line() {
+        let good = r#"{"eventSource":"s3.amazonaws.com"}"#;
+        for bad in (1..good.len()).map(|cut| &good[..cut]).chain(["text", "{]"]) {
+            let (mut log, text) = (Log::default(), [good, bad, good, good, bad].join("\n"));
+            let error = read(&mut log, &mut text.as_bytes()).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("after {} bytes", good.len() + 1)), "{error}");
+            assert_eq!(
+                [log.skipped["events of other services"], log.skipped["damaged events"]],
+                [3, 2]
+            );
+        }
+    }
 
     #[test]
     fn a_read_can_end_at_any_byte() {
