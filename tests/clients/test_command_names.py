@@ -46,3 +46,10 @@ def test_a_profile_wins_over_the_variables_and_an_option_over_the_profile(region
     here("profile delete there")
     assert "no profile there" in here.fails("--profile there key list", status=USAGE)
     assert "1 to 64" in here.fails("profile save ../up", status=USAGE)
+
+
+def test_json_names_the_key_of_an_alias(regions):
+    dev = Person(regions, regions.env[REGION])
+    key = dev("key create --alias alias/in-json")
+    for command in ["key disable", "key schedule-deletion"]:
+        assert key["Arn"] in dev(f"{command} alias/in-json").values()

@@ -132,6 +132,7 @@ impl Start {
         print_status(&format!(
             "Region {} is up: {} node(s), ready in {:.1} s\n  gRPC    {}\n  AWS     {}{}\n  health  \
          http://{}/readyz\n\n{consoles}In another terminal:\n  eval \"$(keyward dev env --data {})\"\n  \
+         keyward profile save dev-{0}       then --profile selects this Region\n  \
          keyward key create --alias alias/demo\n  aws kms list-aliases\n\nCtrl-C stops it; the \
          data is kept.",
             dev_region.config.region,

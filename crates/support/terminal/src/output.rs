@@ -236,10 +236,23 @@ fn format_json(mut value: Value) -> String {
     serde_json::to_string_pretty(&value).unwrap_or_default()
 }
 
-/// Prints what a command has done. The JSON output is an empty object.
+/// The key whose alias the command has looked up.
+static RESOLVED_KEY: OnceLock<String> = OnceLock::new();
+
+/// Says which key an alias stands for: to people at once, and to programs in [`print_done`].
+pub fn print_resolved_key(format: Format, alias: &str, arn: &str) {
+    match format {
+        Format::Json => drop(RESOLVED_KEY.set(arn.to_owned())),
+        Format::Table => print_error_line(&format!("{alias} is {arn}")),
+    }
+}
+
+/// Prints what a command has done. The JSON output is an object, with the key that an alias stood for.
 pub fn print_done(format: Format, what: &str) {
     match format {
-        Format::Json => outln!("{{}}"),
+        Format::Json => {
+            outln!("{}", RESOLVED_KEY.get().map_or(json!({}), |arn| json!({"KeyArn": arn})))
+        }
         Format::Table => outln!("{what}"),
     }
 }

@@ -3,7 +3,7 @@
 use keyward_client::{Client, Retry};
 use keyward_proto::v1;
 use keyward_terminal::Failure;
-use keyward_terminal::output::{Format, errln};
+use keyward_terminal::output::{Format, print_resolved_key};
 
 use super::import::ImportCommand;
 use super::{DeletionCommand, KeyCommand};
@@ -12,7 +12,7 @@ pub(crate) fn is_alias(key: &str) -> bool {
     key.starts_with("alias/") || key.contains(":alias/")
 }
 
-/// Replaces an alias with the ARN of its key, and tells people which key that is.
+/// Replaces an alias with the ARN of its key, and says which key that is.
 pub(crate) async fn resolve(
     client: &Client,
     format: Format,
@@ -21,9 +21,7 @@ pub(crate) async fn resolve(
     let Some(key) = key.filter(|key| is_alias(key)) else { return Ok(()) };
     let request = v1::DescribeKeyRequest { key_id: key.clone(), ..Default::default() };
     let arn = query!(client, describe_key, request).key_metadata.unwrap_or_default().arn;
-    if format == Format::Table {
-        errln!("{key} is {arn}");
-    }
+    print_resolved_key(format, key, &arn);
     *key = arn;
     Ok(())
 }
