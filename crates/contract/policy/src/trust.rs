@@ -42,6 +42,8 @@ pub struct TrustedSubject<'a> {
     pub subject: String,
     /// True if `subject` has wildcards or variables, or ignores case.
     pub is_pattern: bool,
+    /// The claims about the token's owner that the same statement tests.
+    pub owner_claims: BTreeSet<&'a str>,
 }
 
 impl Policy {
@@ -66,10 +68,14 @@ impl Policy {
                     Some(list) => list.iter().map(|one| (one.text(), !one.is_exact())).collect(),
                     None => vec![("*".to_owned(), true)],
                 };
+                let of_owner = statement.conditions.iter().filter(|one| names_owner(one, issuer));
+                let owner_claims: BTreeSet<_> =
+                    of_owner.filter_map(|one| one.key.further_claim_of(issuer)).collect();
                 found.extend(subjects.into_iter().map(|(subject, is_pattern)| TrustedSubject {
                     provider,
                     subject,
                     is_pattern,
+                    owner_claims: owner_claims.clone(),
                 }));
             }
         }

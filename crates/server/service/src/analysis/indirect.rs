@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyward_api::Operation;
-use keyward_policy::{GrantUse, Reach};
+use keyward_policy::{GrantUse, Reach, TrustedSubject};
 use keyward_state::{Entity, Key};
 use serde_json::{Value as Json, json};
 
@@ -22,6 +22,15 @@ const ASSUME_ROLE: &str = "sts:AssumeRole";
 pub(super) const NOT_INCLUDED: &str = "Operators, and whoever may change IAM or the key's grants, \
     tags or aliases, may be able to get further access. Disabled principals are not listed, nor later \
     ones that \"*\" will allow: `keyward policy lint` names the keys that are open to everybody.";
+
+/// Names the tokens that a statement of a trust policy admits.
+pub(super) fn token_name(trusted: TrustedSubject<'_>) -> String {
+    let name = format!("{:?} of {}", trusted.subject, trusted.provider);
+    match Vec::from_iter(trusted.owner_claims).join(" and ") {
+        claims if claims.is_empty() => name,
+        claims => format!("{name} with the trusted {claims}"),
+    }
+}
 
 /// Who can assume which role.
 pub(super) struct Roles<'a> {
@@ -84,7 +93,7 @@ impl<'a> Roles<'a> {
             .chain([check])
             .filter_map(|step| self.role_of(step.requester)?.trust.as_ref());
         let trusted = policies.flat_map(|trust| trust.document.policy().trusted_subjects());
-        trusted.map(|one| format!("{:?} of {}", one.subject, one.provider)).collect()
+        trusted.map(token_name).collect()
     }
 
     /// Returns the members of a response that say who can pass `check` by assuming its role.

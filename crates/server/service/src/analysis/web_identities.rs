@@ -169,7 +169,7 @@ pub(super) fn subjects_that_pass<'a>(
     let role = requester.identity.entity;
     let trusted = role.and_then(|role| role.trust.as_ref()).into_iter();
     let trusted = trusted.flat_map(|trust| trust.document.policy().trusted_subjects());
-    trusted.filter_map(move |TrustedSubject { provider, subject, is_pattern }| {
+    trusted.filter_map(move |TrustedSubject { provider, subject, is_pattern, .. }| {
         let mut audiences = provider_of(requester.state, role?, provider)?.client_ids.keys();
         let identity = WebIdentity {
             provider,
