@@ -500,8 +500,9 @@ def test_who_can_does_not_reveal_the_tags_of_another_account(dev, ada, key):
     def who_can(guess):
         condition = {"StringLike": {"aws:PrincipalTag/project": guess}}
         dev(f"key policy put {key} -", stdin=key_policy(statement("kms:Decrypt", Principal="*", Condition=condition)))
-        return "777788889999" in ada.run(f"key who-can {key} decrypt").stdout
-    assert who_can("mer*") and who_can("other*")
+        return [row["Arn"] for row in ada(f"key who-can {key} decrypt")["Principals"]]
+    found = who_can("mer*")
+    assert found == who_can("other*") and "*" in found and "777788889999" not in str(found)
 
 
 def test_a_linked_region_can_neither_ask_for_approval_nor_use_an_operators_name(binary):

@@ -31,11 +31,24 @@ def test_an_approver_sees_the_warnings_of_the_author_and_who_gains(people, binar
     request = people.author.asks(f"key policy put {key} -", stdin=SHARED)
     own, review = (person(f"approval show {request}")["Review"] for person in [people.author, approver])
     assert review["NotShown"] == [] and review["Warnings"] == own["Warnings"] != []
-    assert any(ACCOUNT in row["Arn"] and row["Gains"] for row in review["Preview"]["Changes"])
+    assert any(row["Arn"] == "*" and row["Gains"] for row in review["Preview"]["Changes"])
+    assert (ACCOUNT in str(review)) == (who == "operator")
     assert "you could not change" not in approver.run(f"approval show {request}").stderr
     with Console(binary, approver.env, cwd=approver.regions.data) as console:
         page = console.client.get(f"/approvals/{request}")
         assert "Decrypt" in page.one(".card", "Who gains").text and "are missing" not in page.text
+        assert "Everybody" in page.one(".card", "Who gains").text
+
+
+def test_every_answer_has_everybody_and_only_the_accounts_that_the_key_names(people):
+    key = people.author("key create --policy -", stdin=SHARED)["Arn"]
+
+    def answers():
+        return [str(people.author(words)) for words in [f"key who-can {key} decrypt", f"key access {key}"]]
+
+    assert all("'*'" in answer and ACCOUNT not in answer for answer in answers())
+    people.author(f"grant create {key} --grantee {root(ACCOUNT)} --operations Decrypt")
+    assert all("'*'" in answer and root(ACCOUNT) in answer for answer in answers())
 
 
 def test_an_approver_can_ask_only_about_the_text_and_the_key_of_an_open_request(people):

@@ -8,6 +8,7 @@ mod indirect;
 mod key_access;
 mod key_search;
 mod lint;
+mod outsiders;
 mod own_permissions;
 pub(crate) mod policies;
 mod policy_preview;

@@ -20,8 +20,8 @@ const ASSUME_ROLE: &str = "sts:AssumeRole";
 
 /// What no answer about access covers.
 pub(super) const NOT_INCLUDED: &str = "Operators, and whoever may change IAM or the key's grants, \
-    tags or aliases, may be able to get further access. Disabled principals are not listed, nor later \
-    ones that \"*\" will allow: `keyward policy lint` names the keys that are open to everybody.";
+    tags or aliases, may be able to get further access. Disabled principals are not listed. \"*\" stands \
+    for everybody in the accounts that a policy does not name, also in later ones.";
 
 /// Names the tokens that a statement of a trust policy admits.
 pub(super) fn token_name(trusted: TrustedSubject<'_>) -> String {
@@ -35,7 +35,7 @@ pub(super) fn token_name(trusted: TrustedSubject<'_>) -> String {
 /// Who can assume which role.
 pub(super) struct Roles<'a> {
     analysis: &'a Analysis,
-    /// All enabled principals.
+    /// All enabled principals, and the stranger.
     pub(super) all: Vec<Requester<'a>>,
     /// The places in `all` of those who can assume a role in one step.
     direct: RefCell<BTreeMap<*const Entity, Vec<usize>>>,
@@ -43,7 +43,7 @@ pub(super) struct Roles<'a> {
 
 impl<'a> Roles<'a> {
     pub(super) fn new(analysis: &'a Analysis) -> Self {
-        Self { analysis, all: analysis.requesters(String::new()), direct: RefCell::default() }
+        Self { analysis, all: analysis.everybody(), direct: RefCell::default() }
     }
 
     /// Returns the requester's role, if the caller may see who can assume it.
@@ -73,13 +73,9 @@ impl<'a> Roles<'a> {
         steps
     }
 
-    /// Returns the ARN of each step's principal, or that of its account if the caller may not see it.
+    /// Returns the ARN of each step's principal, or what stands for it if the caller may not see it.
     pub(super) fn names(&self, steps: &[Check<'_>]) -> BTreeSet<String> {
-        let name = |step: &Check<'_>| match self.analysis.is_hidden(step.requester) {
-            true => step.requester.account().root_arn(),
-            false => step.requester.identity.arn().to_owned(),
-        };
-        steps.iter().map(name).collect()
+        steps.iter().map(|step| self.analysis.name_in(step)).collect()
     }
 
     /// Returns the subjects that the trust policies of these roles name, whatever their other conditions.

@@ -121,10 +121,9 @@ impl Analysis {
         sees_access: bool,
         calls: Option<&KeyCalls>,
     ) -> Result<Json, KmsError> {
-        let named =
-            sees_access.then(|| self.named(&target.key, &[self.state.key_policy(&target.key)]));
+        let policy = sees_access.then(|| self.state.key_policy(&target.key));
         let (text, show) = (self.request.text("Text").to_lowercase(), self.request.text("Show"));
-        let mut subjects = self.subjects(named.as_ref(), calls);
+        let mut subjects = self.subjects(&target.key, policy.as_slice(), calls);
         subjects.retain(|one| {
             let is_shown = match show {
                 "unused" => one.calls.last_use().is_none(),

@@ -13,7 +13,7 @@ use keyward_api::{ActionRequest, KeyName, Operation};
 use keyward_env::Env;
 use keyward_model::{AccountId, KmsError, Region, Timestamp, key_arn};
 use keyward_policy::Explanation;
-use keyward_state::{Entity, Key, State};
+use keyward_state::{Entity, Key, Principal, State};
 use serde_json::Value as Json;
 
 use super::Analyses;
@@ -37,6 +37,7 @@ pub(crate) struct Analysis {
     pub(super) request: ActionRequest,
     pub(super) account: AccountId,
     pub(super) is_operator: bool,
+    pub(super) stranger: Option<Principal>,
     /// Returns the boot time.
     clock: Box<dyn Fn() -> Duration + Send>,
     page_end: Duration,
@@ -70,6 +71,7 @@ impl<E: Env> Analyses<E> {
             },
             account: ctx.account,
             is_operator: ctx.requester.identity.is_operator(),
+            stranger: super::outsiders::stranger(ctx.state),
             page_end: ctx.deadline,
             deadline: ctx.deadline,
             clock: Box::new(move || env.boot_now()),

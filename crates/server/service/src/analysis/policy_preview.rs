@@ -100,7 +100,7 @@ impl Analysis {
     ) -> Result<Json, KmsError> {
         let current = self.state.key_policy(&target.key);
         let versions = [Version::of(current)?, Version::of(policy)?];
-        let subjects = self.subjects(Some(&self.named(&target.key, &[current, policy])), calls);
+        let subjects = self.subjects(&target.key, &[current, policy], calls);
         let has_administrator =
             self.until_late(subjects.iter().flat_map(|subject| &subject.requesters)).any(|one| {
                 let check = with_policy(target.check(one, PUT_POLICY), policy);

@@ -199,7 +199,11 @@ impl<'a> Review<'a> {
                     assumable_by.insert(arn.to_owned(), tables.set_of(assumers));
                 }
                 let is_secret = analysis.is_hidden(requester) && !named.contains(arn);
-                tables.name(if is_secret { requester.account().root_arn() } else { arn.to_owned() })
+                tables.name(if is_secret {
+                    analysis.account_name(requester.account(), Some(key), policy.as_slice())
+                } else {
+                    arn.to_owned()
+                })
             });
             let known = access.entry(place).or_default();
             known.sometimes |= can.sometimes & applicable;
@@ -246,6 +250,7 @@ impl<'a> Review<'a> {
             let names = &self.tables.names;
             let own = [arn.as_str(), &arn.account().root_arn()]
                 .into_iter()
+                .chain((!self.analysis.sees(arn.account())).then_some(super::outsiders::EVERYBODY))
                 .find_map(|name| access.get(&names.find(name)?));
             for can in own
                 .into_iter()

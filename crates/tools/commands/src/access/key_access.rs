@@ -72,7 +72,7 @@ impl KeyAccessArgs {
         print_list(actions.format, "Principals", &columns, &rows);
         for role in items(&found["Principals"]) {
             for other in items(&role["AssumableBy"]).iter().chain(items(&role["TrustedTokens"])) {
-                outln!("{} can assume {}", text(other), text(&role["Arn"]));
+                outln!("{} can assume {}", shown_name(text(other)), text(&role["Arn"]));
             }
             if role["HasMoreAssumers"] == true {
                 outln!("and more: see `keyward key who-can`");
@@ -96,8 +96,16 @@ fn cell(principal: &Value, column: &str) -> Value {
         "Used" => some_of(uses.map(|one| text(&one["Operation"]).to_owned()).collect()),
         "LastUsedHour" => uses.map(|one| text(&one["LastHour"])).max().unwrap_or("-").into(),
         "Denied" => did.filter_map(|one| one["Denied"].as_u64()).sum::<u64>().into(),
-        _ => principal["Arn"].clone(),
+        _ => name_of(principal),
     }
+}
+
+fn name_of(row: &Value) -> Value {
+    shown_name(text(&row["Arn"])).into()
+}
+
+pub(super) fn shown_name(arn: &str) -> &str {
+    if arn == "*" { "everybody" } else { arn }
 }
 
 /// Returns the name of an action, with a mark if it is conditional.
@@ -192,7 +200,7 @@ fn change_rows(change: &Value) -> Vec<Vec<Value>> {
             let action = item.as_str().unwrap_or(text(&item["Action"]));
             let condition = if item["Conditional"] == true { " (conditional)" } else { "" };
             rows.push(vec![
-                change["Arn"].clone(),
+                name_of(change),
                 format!("{}{condition}", kind.to_lowercase()).into(),
                 action.into(),
                 change["LastHours"][action].as_str().unwrap_or("-").into(),

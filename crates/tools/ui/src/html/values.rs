@@ -88,6 +88,8 @@ pub(crate) fn principal(arn: &str, usual_account: Option<&str>) -> Markup {
     html! {
         @if arn.starts_with("arn:") && name != arn {
             a.name href=(Link::identity(arn)) title=(arn) { (verbatim(name)) }
+        } @else if arn == "*" {
+            strong { "Everybody" } " " span.muted.small { "in any other account" }
         } @else {
             span.name { (verbatim(arn)) }
         }

@@ -1,9 +1,10 @@
 //! The rows that a list about access to a key can have, their order, and their pages.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use keyward_model::{AccountId, EntityKind, KmsError};
+use keyward_state::{BoundPolicy, Key};
 use serde_json::{Value as Json, json};
 
 use super::calls::{Calls, KeyCalls};
@@ -37,20 +38,23 @@ impl Subject<'_> {
 }
 
 impl Analysis {
-    /// Returns the subjects in the order of their rows. `named` is `None` if the caller may see
+    /// Returns the subjects in the order of their rows. There are no `policies` if the caller may see
     /// only calls.
     pub(in crate::analysis) fn subjects<'a>(
         &'a self,
-        named: Option<&BTreeSet<&'a str>>,
+        key: &Key,
+        policies: &[&'a BoundPolicy],
         calls: Option<&KeyCalls>,
     ) -> Vec<Subject<'a>> {
         let calls = calls.and_then(|of_one_key| of_one_key.by_key.values().next());
+        let named = (!policies.is_empty()).then(|| self.named(key, policies));
+        let named = named.as_ref();
         let is_named = |arn: &str| named.is_some_and(|named| named.contains(arn));
         let mut subjects = BTreeMap::<&str, Subject<'a>>::new();
         let mut accounts = BTreeMap::<AccountId, Subject<'a>>::new();
-        let requesters = named.into_iter().flat_map(|named| {
-            self.requesters(String::new()).into_iter().chain(self.sessions(named))
-        });
+        let requesters = named
+            .into_iter()
+            .flat_map(|named| self.everybody().into_iter().chain(self.sessions(named)));
         for one in requesters {
             let is_secret = self.is_hidden(&one);
             if !is_secret || is_named(one.identity.arn()) {
@@ -84,8 +88,14 @@ impl Analysis {
                 session.calls = calls.clone();
             }
         }
-        let accounts = accounts.into_iter().map(|(account, subject)| Subject {
-            arn: account.root_arn(),
+        let mut outsiders = BTreeMap::<String, Subject<'a>>::new();
+        for (account, subject) in self.until_late(accounts) {
+            let row = outsiders.entry(self.account_name(account, Some(key), policies)).or_default();
+            row.requesters.extend(subject.requesters);
+            row.calls.add_all(&subject.calls);
+        }
+        let accounts = outsiders.into_iter().map(|(arn, subject)| Subject {
+            arn,
             calls_of: Some("account"),
             is_secret: true,
             ..subject

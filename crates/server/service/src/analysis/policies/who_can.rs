@@ -14,6 +14,7 @@ use crate::access::authorize::conditions::NO_CONTEXT;
 use crate::access::authorize::spellings::could;
 use crate::access::authorize::{AllowAll, Check, Requester, principals};
 use crate::analysis::indirect::{NOT_INCLUDED, Roles};
+use crate::analysis::outsiders::EVERYBODY;
 use crate::resolve;
 
 /// Hides the name and tags of another account's principal, which conditions could otherwise probe.
@@ -109,11 +110,6 @@ impl Analysis {
         })
     }
 
-    /// Returns whether the principal belongs to an account that the caller may not see.
-    pub(in crate::analysis) fn is_hidden(&self, principal: &Requester<'_>) -> bool {
-        !self.sees(principal.account()) && principal.identity.service().is_none()
-    }
-
     /// Decides without the name, the tags and the policies of the principal.
     pub(in crate::analysis) fn resource_side<T>(
         &self,
@@ -140,8 +136,8 @@ impl Analysis {
     }
 
     /// Returns the ARN of the principal, and the reasons, if some request passes the check. For an
-    /// account that the caller may not see, only the resource's side counts. The ARN is then that of
-    /// the account, unless the resource names the principal.
+    /// account that the caller may not see, only the resource's side counts. The name is then that of
+    /// [`Self::name_in`], unless the resource names the principal.
     pub(in crate::analysis) fn could(
         &self,
         check: &Check<'_>,
@@ -167,11 +163,14 @@ impl Analysis {
         let mut result = self.resource_side(check, could);
         result.conditional = true;
         result.findings.truncate(1);
-        result.findings.first_mut()?.text = format!(
-            "The key policy or a grant allows it. The IAM policies of account {account} decide too."
-        );
-        result.allowed.then(|| {
-            (if is_named { identity.arn().to_owned() } else { account.root_arn() }, result)
-        })
+        if !result.allowed {
+            return None;
+        }
+        let name = if is_named { identity.arn().to_owned() } else { self.name_in(check) };
+        result.findings.first_mut()?.text = match name.as_str() {
+            EVERYBODY => "The key policy allows accounts that it does not name. Their IAM policies decide too.".to_owned(),
+            _ => format!("The key policy or a grant allows it. The IAM policies of account {account} decide too."),
+        };
+        Some((name, result))
     }
 }
