@@ -28,7 +28,7 @@ RELEASES = {
     "d21a691": 14,
     "5ec03ad": 15,
 }
-OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 15
+OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 16
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
 LATER_SCHEMAS = "|".join(map(str, range(OLD_VERSION + 1, NEW_VERSION + 1)))
 SCHEMA_ERROR = re.compile(f"the record has schema ({LATER_SCHEMAS}), and this build knows schemas 1 to {OLD_VERSION}")

@@ -33,7 +33,7 @@ VERSIONS = {
     "d21a691": 14,
     "5ec03ad": 15,
 }
-NEWEST_VERSION = 15
+NEWEST_VERSION = 16
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)

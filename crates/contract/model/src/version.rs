@@ -38,8 +38,10 @@ impl RegionVersion {
     pub const CLAIMS: Self = Self(14);
     /// Auditors, further errors of fault rules, and a TPM's persistent storage key.
     pub const AUDITORS: Self = Self(15);
+    /// Added approvals that end with the policy of their user, group or role.
+    pub const IAM_REVIEWS: Self = Self(16);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::AUDITORS;
+    pub const NEWEST: Self = Self::IAM_REVIEWS;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.

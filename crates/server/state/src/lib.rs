@@ -81,7 +81,7 @@ pub use access::{
     HomeId, NewSession, PolicyVersion, PrincipalRef, Session, SessionKind, built_in_policies,
     closed_key_policy, default_key_policy, is_later_built_in,
 };
-pub use access::{OidcProvider, ProviderChange};
+pub use access::{OidcProvider, PolicyChange, ProviderChange};
 pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use apply::restore::*;
 pub use apply::{EndedAccess, EndedRow, TOMBSTONE_KEPT_DAYS, apply};

@@ -450,7 +450,7 @@ impl<'a> ActionContext<'a> {
         let approval =
             self.state.approvals.get(id).filter(|approval| self.requester.now < approval.expires);
         Ok(approval.ok_or_else(|| {
-            KmsError::not_found(format!("approval {id} does not exist, was used, has expired, or has ended with its approver or with the key's former policy: ask for a new one by repeating the call"))
+            KmsError::not_found(format!("approval {id} does not exist, was used, has expired, or has ended with its approver or with a policy that has changed: ask for a new one by repeating the call"))
         })?)
     }
 

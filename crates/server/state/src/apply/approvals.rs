@@ -69,6 +69,25 @@ impl Tx<'_> {
         });
     }
 
+    /// Makes a change in IAM, and ends the requests whose approvers have seen a policy that it changes.
+    pub(super) fn ending_outdated_approvals(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Outcome {
+        if self.state.approvals.is_empty() || self.state.version() < RegionVersion::IAM_REVIEWS {
+            return change(self);
+        }
+        let before = self.state.clone();
+        let reply = change(self)?;
+        let after = self.state.clone();
+        self.remove_approvals(|one| {
+            let [seen, now] = [&before, &after]
+                .map(|state| state.policy_change(one).map(|it| (it.present, it.new)));
+            one.used_by.is_none() && !matches!(one.status, ApprovalStatus::Denied(_)) && seen != now
+        });
+        Ok(reply)
+    }
+
     /// Returns the status of the approval for a call, and removes the approval if it is decided.
     /// A call that can be retried keeps it until its change is made. Stores `new` if the call has
     /// no approval yet.

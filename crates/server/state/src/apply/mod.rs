@@ -152,8 +152,12 @@ impl Tx<'_> {
             Command::PutKeyPolicy { key, policy } => self.put_key_policy(*key, policy),
             Command::CreateGrant(grant) => self.create_grant(grant),
             Command::DeleteGrant { key, id } => self.delete_grant(*key, *id),
-            Command::CreateEntity(entity) => self.create_entity(entity),
-            Command::ChangeEntity { arn, id, change } => self.change_entity(arn, id, change),
+            Command::CreateEntity(entity) => {
+                self.ending_outdated_approvals(|tx| tx.create_entity(entity))
+            }
+            Command::ChangeEntity { arn, id, change } => {
+                self.ending_outdated_approvals(|tx| tx.change_entity(arn, id, change))
+            }
             Command::CreateSession(session) => self.create_session(session),
             Command::SetApprovalRule(rule) => self.set_approval_rule(rule.as_ref()),
             Command::UseApproval(approval) => self.use_approval(approval),
