@@ -24,7 +24,9 @@ OPERATIONS = [method.name for method in stubs.messages.DESCRIPTOR.services_by_na
 DECLARATIONS = (ROOT / "crates/contract/api/src/actions.rs").read_text()
 ACTIONS = re.findall(r'action\("(\w+):(\w+)",.*?,\s+"([\w ]*)",\s+"([\w ]*)"\)', DECLARATIONS, re.DOTALL)
 # A token, a secret or an open request decides these, and not the kind of caller.
-WITH_OTHER_PROOF = {"AssumeRoleWithWebIdentity", "OpenBreakGlass", "ApproveRequest", "DenyRequest", "JustifyRequest"}
+WITH_OTHER_PROOF = {"AssumeRoleWithWebIdentity", "OpenBreakGlass"} | {
+    f"{verb}Request" for verb in ["Approve", "Deny", "Justify", "Review"]
+}
 MEMBERS = {
     **dict.fromkeys(["Plaintext", "Message", "Signature", "Mac", "PublicKey"], b"x"),
     **dict.fromkeys(["ImportToken", "EncryptedKeyMaterial", "SharedSecretCiphertextBlob"], b"x"),

@@ -47,7 +47,7 @@ def test_every_answer_has_everybody_and_only_the_accounts_that_the_key_names(peo
         return [str(people.author(words)) for words in [f"key who-can {key} decrypt", f"key access {key}"]]
 
     assert all("'*'" in answer and ACCOUNT not in answer for answer in answers())
-    people.author(f"grant create {key} --grantee {root(ACCOUNT)} --operations Decrypt")
+    people.author(f"grant create {key} {root(ACCOUNT)} Decrypt")
     assert all("'*'" in answer and root(ACCOUNT) in answer for answer in answers())
 
 

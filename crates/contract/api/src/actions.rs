@@ -49,6 +49,7 @@ pub enum Handler {
     ReviewAccess,
     SetApprovalRule,
     ListApprovals,
+    ReviewRequest,
     ApproveRequest,
     DenyRequest,
     JustifyRequest,
@@ -152,6 +153,7 @@ impl Action {
             | H::VerifyTrail
             | H::ReviewAccess
             | H::ListApprovals
+            | H::ReviewRequest
             | H::ListBreakGlass
             | H::ListServiceScopes => false,
             H::Write(..)
@@ -352,6 +354,7 @@ pub static ACTIONS: &[Action] = &[
     action("keyward:ReviewAccess", H::ReviewAccess, "", "Principal Since Until Marker MaxItems"),
     action("keyward:SetApprovalRule", H::SetApprovalRule, "", "Operations Approvers ValidSeconds"),
     action("keyward:ListApprovals", H::ListApprovals, "", "Marker"),
+    action("keyward:ReviewRequest", H::ReviewRequest, "ApprovalId", ""),
     action("keyward:ApproveRequest", H::ApproveRequest, "ApprovalId", "HolderKeySha256 Reason"),
     action("keyward:DenyRequest", H::DenyRequest, "ApprovalId", "Reason"),
     action("keyward:JustifyRequest", H::JustifyRequest, "ApprovalId Reason", ""),

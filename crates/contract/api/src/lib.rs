@@ -13,6 +13,7 @@
 //! * `actions.rs`: one table of the actions of IAM and STS. `action_request.rs` has their requests
 //!   and responses.
 //! * `guards.rs`: what an RPC declares about approvals, rehearsals and links.
+//! * `request_review.rs`: what an approver sees of a request.
 //! * `error_names.rs`: the names of errors in KMS, IAM and STS.
 //! * `error_detail.rs`: an error as Keyward's own clients get it.
 
@@ -24,6 +25,7 @@ pub mod guards;
 mod json;
 mod member;
 mod operation;
+pub mod request_review;
 
 pub use action_request::{ActionRequest, ActionResponse};
 pub use error_names::{

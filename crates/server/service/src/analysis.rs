@@ -12,6 +12,7 @@ mod outsiders;
 mod own_permissions;
 pub(crate) mod policies;
 mod policy_preview;
+mod request_review;
 mod review;
 pub(crate) mod usage;
 mod web_identities;

@@ -8,6 +8,7 @@ mod oidc_providers;
 mod policies;
 mod policy_review;
 mod request;
+mod request_review;
 mod search;
 mod services;
 

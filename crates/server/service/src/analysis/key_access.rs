@@ -108,21 +108,23 @@ impl<E: Env> Analyses<E> {
             let reason = format!("because Show={show} needs it: get the permission, or omit Show");
             return Err(ctx.requester.denied(action, "*", &reason));
         }
-        let list =
-            move |analysis: &Analysis| analysis.key_access(&target, sees_access, calls.as_ref());
+        let list = move |analysis: &Analysis| {
+            analysis.key_access(&target, analysis.request.text("Show"), sees_access, calls.as_ref())
+        };
         self.analyze_for(ctx, SEARCH_TIME, list).await
     }
 }
 
 impl Analysis {
-    fn key_access(
+    pub(super) fn key_access(
         &self,
         target: &Target,
+        show: &str,
         sees_access: bool,
         calls: Option<&KeyCalls>,
     ) -> Result<Json, KmsError> {
         let policy = sees_access.then(|| self.state.key_policy(&target.key));
-        let (text, show) = (self.request.text("Text").to_lowercase(), self.request.text("Show"));
+        let text = self.request.text("Text").to_lowercase();
         let mut subjects = self.subjects(&target.key, policy.as_slice(), calls);
         subjects.retain(|one| {
             let is_shown = match show {

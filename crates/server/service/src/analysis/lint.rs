@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use keyward_api::request_review::Warning;
 use keyward_model::AccountId;
 use keyward_policy::{PolicyKind, PrincipalName, issuer_of};
 use keyward_state::{
     BoundPolicy, Document, Entity, HomeId, RegionVersion, State, is_later_built_in,
 };
-use serde_json::{Value as Json, json};
 
 use super::policies::kms_actions;
 use crate::access::authorize::principals;
 
-pub(super) fn warning(rule: &str, resource: &str, message: &str) -> Json {
-    json!({"Rule": rule, "Resource": resource, "Message": message})
+pub(super) fn warning(rule: &str, resource: &str, message: &str) -> Warning {
+    Warning { rule: rule.to_owned(), resource: resource.to_owned(), message: message.to_owned() }
 }
 
 /// Checks the documents of one key, entity or file.
@@ -27,7 +27,7 @@ pub(super) struct Linter<'a> {
 
 impl Linter<'_> {
     /// Returns the mistakes that are visible in the document alone.
-    pub(super) fn document(&self, document: &Document, is_managed: bool) -> Vec<Json> {
+    pub(super) fn document(&self, document: &Document, is_managed: bool) -> Vec<Warning> {
         let actions: Vec<_> = kms_actions().map(|(_, action)| action).collect();
         let policy = document.policy();
         let forbidden = policy.forbidden(is_managed).map(|error| {
@@ -46,7 +46,7 @@ impl Linter<'_> {
     }
 
     /// Returns what operators must know about a trust policy, whichever account it belongs to.
-    pub(super) fn of_issuers(&self, document: &Document) -> Vec<Json> {
+    pub(super) fn of_issuers(&self, document: &Document) -> Vec<Warning> {
         let policy = document.policy();
         let open =
             (policy.kind() == PolicyKind::Trust).then(|| policy.open_shared_issuer()).flatten();
@@ -60,7 +60,7 @@ format!("{}: the condition on {:.300} is compared with the token only from Regio
     }
 
     /// Checks a key policy or a trust policy.
-    pub(super) fn bound(&self, policy: &BoundPolicy) -> Vec<Json> {
+    pub(super) fn bound(&self, policy: &BoundPolicy) -> Vec<Warning> {
         let homes: Vec<_> = self.state.homes().collect();
         let is_bound = |entity: &&Entity| {
             policy.principals.contains_key(&entity.id)
@@ -75,7 +75,7 @@ format!("{}: the condition on {:.300} is compared with the token only from Regio
     }
 
     /// Checks the policy of a service's resource, such as a bucket.
-    pub(super) fn of_resource(&self, document: &Document) -> Vec<Json> {
+    pub(super) fn of_resource(&self, document: &Document) -> Vec<Warning> {
         self.with_principals(document, |name| {
             matches!(name, PrincipalName::Arn(_))
                 && principals::find(self.state, name, &[]).is_some()
@@ -87,7 +87,7 @@ format!("{}: the condition on {:.300} is compared with the token only from Regio
         &self,
         document: &Document,
         stands_for_caller: impl Fn(&PrincipalName) -> bool,
-    ) -> Vec<Json> {
+    ) -> Vec<Warning> {
         let (mut warnings, mut seen) = (self.document(document, false), BTreeSet::new());
         for named in document.policy().principals() {
             let text = &document.text()[named.span.clone()];
@@ -142,7 +142,7 @@ format!("{}: the condition on {:.300} is compared with the token only from Regio
     }
 
     /// Checks the policies of a user, group, role or managed policy.
-    pub(super) fn entity(&self, entity: &Entity) -> Vec<Json> {
+    pub(super) fn entity(&self, entity: &Entity) -> Vec<Warning> {
         let inline = entity.inline.values().map(|document| (document, false));
         let documents = inline.chain(entity.document().map(|document| (document, true)));
         let mut warnings: Vec<_> = documents
@@ -154,7 +154,7 @@ format!("{}: the condition on {:.300} is compared with the token only from Regio
     }
 
     /// Reports an entity with a policy that this Region or a linked one does not understand.
-    fn older_region(&self, entity: &Entity) -> Option<Json> {
+    fn older_region(&self, entity: &Entity) -> Option<Warning> {
         let peers = self.state.peer_regions();
         let peer = peers
             .filter(|peer| [self.state.region_id(), peer.region_id].contains(&entity.home))

@@ -477,11 +477,13 @@ impl<'a> ActionContext<'a> {
         all.filter(|one| one.used_by.is_none() && self.requester.now < one.expires)
     }
 
-    /// Returns whether the caller may decide about another principal's new key policy.
-    fn reviews(&self, approval: &Approval) -> bool {
-        approval.operation == Operation::PutKeyPolicy.name()
-            && approval.requester != self.requester.identity.reference()
-            && self.may_decide(approval)
+    /// Returns whether the caller may decide about another principal's request.
+    pub(crate) fn reviews(&self, approval: &Approval) -> bool {
+        approval.requester != self.requester.identity.reference() && self.may_decide(approval)
+    }
+
+    fn reviews_key_policy(&self, approval: &Approval) -> bool {
+        approval.operation == Operation::PutKeyPolicy.name() && self.reviews(approval)
     }
 
     /// Returns whether the request asks about exactly a key policy that the caller reviews.
@@ -492,7 +494,7 @@ impl<'a> ActionContext<'a> {
         };
         self.is_approver()
             && self.open_approvals().any(|one| {
-                self.reviews(one)
+                self.reviews_key_policy(one)
                     && field(&one.parameters, "policy") == Some(policy)
                     && key.is_none_or(|key| field(&one.parameters, "keyArn") == Some(key))
             })
@@ -500,7 +502,7 @@ impl<'a> ActionContext<'a> {
 
     /// Returns the key policy that a request would replace. Its requester must call GetKeyPolicy.
     fn present_policy(&self, approval: &Approval) -> Option<String> {
-        if !self.reviews(approval) {
+        if !self.reviews_key_policy(approval) {
             return None;
         }
         let (_, arn) = approval.parameters.iter().find(|(name, _)| name == "keyArn")?;
@@ -538,6 +540,7 @@ impl<'a> ActionContext<'a> {
                     "Reason": Some(&one.reason).filter(|reason| !reason.is_empty()),
                     "DecidedBy": by,
                     "Expiration": date(one.expires),
+                    "CanReview": self.reviews(one),
                     "PresentPolicy": self.present_policy(one),
                 })
             },

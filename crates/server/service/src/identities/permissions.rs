@@ -96,6 +96,10 @@ impl ActionContext<'_> {
                 self.why_not_open_break_glass().map_or(Rule::Allowed, Rule::Denied)
             }
             (H::ApproveRequest | H::DenyRequest, _) => Rule::Approver,
+            (H::ReviewRequest, _) => require(
+                self.approval().is_ok_and(|one| one.used_by.is_none() && self.reviews(one)),
+                "it may decide no open request of another principal with this id",
+            ),
             (H::JustifyRequest, _) => require(
                 self.approval().is_ok_and(|one| {
                     one.requester == identity.reference() && one.source == identity.source().arn

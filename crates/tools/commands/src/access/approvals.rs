@@ -5,7 +5,7 @@ use keyward_terminal::output::{Format, outln, print_fields};
 use keyward_terminal::{ConnectArgs, Exit, Failure};
 use serde_json::{Value, json};
 
-use super::{Actions, Request, items, policy_review, text};
+use super::{Actions, Request, items, policy_review, request_review, text};
 
 /// The commands of `keyward approval`.
 #[derive(Subcommand)]
@@ -123,7 +123,7 @@ async fn list(actions: &Actions) -> Result<(), Failure> {
     }
     for approval in items(&approvals) {
         print(actions, approval.clone());
-        if new_key_policy(approval).is_some() {
+        if new_key_policy(approval).is_some() || approval["CanReview"] == true {
             outln!("See what it changes: keyward approval show {}", text(&approval["ApprovalId"]));
         }
     }
@@ -150,12 +150,19 @@ async fn show(connect: &ConnectArgs, actions: &Actions, id: &str) -> Result<(), 
     let approval = &find(actions, id).await?;
     let review = match new_key_policy(approval) {
         Some((key, policy)) => policy_review::fetch(connect, actions, approval, key, policy).await,
+        None if approval["CanReview"] == true => {
+            let found = actions.call(Request::new("ReviewRequest").with("ApprovalId", id)).await;
+            found.unwrap_or_else(|why| json!({"NotShown": [why.to_string()]}))
+        }
         None => Value::Null,
     };
     if actions.format == Format::Json {
         print_fields(Format::Json, &[("Approval", approval.clone()), ("Review", review)]);
     } else {
         policy_review::print(&review);
+        if !review.is_null() {
+            request_review::print(&review)?;
+        }
         print(actions, approval.clone());
     }
     Ok(())

@@ -82,7 +82,7 @@ impl KeyAccessArgs {
     }
 }
 
-fn cell(principal: &Value, column: &str) -> Value {
+pub(super) fn cell(principal: &Value, column: &str) -> Value {
     let can = |group| {
         let all = items(&principal["Can"]).iter().filter(|one| one["Group"] == group);
         some_of(all.map(marked).collect())

@@ -28,20 +28,20 @@ async fn present_policy(
 }
 
 /// Compares both policies in one layout, so that no change hides in a long line.
-fn changed_lines(present: &str, policy: &str) -> Result<Value, Failure> {
-    let laid_out = |text| {
-        serde_json::from_str::<Value>(text).map(|it| format!("{it:#}")).map_err(Failure::from_error)
+pub(super) fn changed_lines(present: &str, policy: &str) -> Value {
+    let laid_out = |text: &str| {
+        serde_json::from_str::<Value>(text).map_or_else(|_| text.to_owned(), |it| format!("{it:#}"))
     };
-    let (old, new) = (laid_out(present)?, laid_out(policy)?);
+    let (old, new) = (laid_out(present), laid_out(policy));
     let lines = compare(&Vec::from_iter(old.lines()), &Vec::from_iter(new.lines()));
-    Ok(lines
+    lines
         .iter()
         .map(|(kind, line)| match kind {
             Line::Kept => format!("  {line}"),
             Line::Removed => format!("- {line}"),
             Line::Added => format!("+ {line}"),
         })
-        .collect())
+        .collect()
 }
 
 /// Returns the review. `NotShown` says why a part is missing.
@@ -56,7 +56,7 @@ pub(super) async fn fetch(
     let (mut review, mut missing) = (json!({}), Vec::new());
     let present = present_policy(connect, approval, key).await;
     for (name, part) in [
-        ("Lines", present.and_then(|present| changed_lines(&present, policy))),
+        ("Lines", present.map(|present| changed_lines(&present, policy))),
         ("Warnings", actions.list(about("LintPolicies"), "Warnings").await),
         (
             "Preview",
@@ -86,7 +86,7 @@ pub(super) fn print(review: &Value) {
         print_list(Format::Table, "", &["Warning", "Message"], &Vec::from_iter(rows));
     }
     if !review["Preview"].is_null() {
-        outln!("\nWho gains and who loses, among today's principals:");
+        outln!("\nWho gains and who loses:");
         print_preview(Format::Table, review["Preview"].clone());
     }
 }

@@ -5,6 +5,7 @@
 mod deciders;
 mod parameters;
 mod request;
+mod review;
 
 use keyward_commands::Request;
 use maud::{Markup, html};

@@ -145,11 +145,21 @@ impl<E: Env> Analyses<E> {
         ctx: &ActionContext<'_>,
         keys: &[KeyId],
     ) -> Result<Option<KeyCalls>, KmsError> {
+        self.calls_if(ctx, keys, self.permits(ctx, "keyward:GetUsage").await?).await
+    }
+
+    /// The period must be valid, also for a caller who may not see the calls.
+    pub(in crate::analysis) async fn calls_if(
+        &self,
+        ctx: &ActionContext<'_>,
+        keys: &[KeyId],
+        is_allowed: bool,
+    ) -> Result<Option<KeyCalls>, KmsError> {
         let end = self.usage.usage_query(Grouping::Principal)?.hours.end;
         let until = ctx.time("Until")?.map_or(end, Hour::at_or_after).min(end);
         let (hours, removed) =
             ctx.period(&(Hour(until.0.saturating_sub(DEFAULT_HOURS + 1))..end))?;
-        if !self.permits(ctx, "keyward:GetUsage").await? {
+        if !is_allowed {
             return Ok(None);
         }
         let missing = self.flush_all_nodes(ctx, FLUSH_TIMEOUT).await?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use keyward_api::Operation;
+use keyward_api::request_review::Warning;
 use keyward_model::{EntityKind, KeyId, KmsError, Timestamp, key_arn};
 use keyward_policy::{GrantUse, PolicyKind, PrincipalName};
 use keyward_state::{BREAK_GLASS_ROLE, Document, Entity, Key};
@@ -103,7 +104,7 @@ impl Analysis {
         })))
     }
 
-    fn page_of_warnings(&self, all: impl Iterator<Item = (String, Vec<Json>)>) -> Json {
+    fn page_of_warnings(&self, all: impl Iterator<Item = (String, Vec<Warning>)>) -> Json {
         let mut warnings = Vec::new();
         for (name, found) in all {
             warnings.extend(found);
@@ -118,7 +119,7 @@ impl Analysis {
         Linter { state: &self.state, resource, home: self.state.region_id(), account: self.account }
     }
 
-    fn lint_key(&self, key: &Key, people: &[Requester<'_>]) -> Vec<Json> {
+    fn lint_key(&self, key: &Key, people: &[Requester<'_>]) -> Vec<Warning> {
         if self.state.is_aws_managed(key) {
             return Vec::new();
         }

@@ -7,12 +7,11 @@ use serde_json::Value;
 
 use super::deciders::{Decider, deciders};
 use super::parameters::parameters;
+use super::review::consequences;
 use super::{Approval, fetch, name_keys, people, person};
 use crate::actor::Actor;
-use crate::html::{AFTER, Link, Page, Section, Shell, Tone, card, facts, items, notice, or_why};
+use crate::html::{AFTER, Link, Page, Section, Shell, Tone, card, facts, items, notice};
 use crate::html::{select, short_name, text, times, verbatim};
-use crate::pages::key::deletion::recent_users;
-use crate::pages::key::policy::{changes, effects};
 use crate::problem::Problem;
 use crate::reply::{Outcome, Reply};
 use crate::visit::Visit;
@@ -21,8 +20,6 @@ use crate::visit::Visit;
 const CALLS_MAX: usize = 200;
 const PUBLIC_KEY: &str = "publicKeySha256";
 const HOLDER_KEY: &str = "holder-key";
-/// The operations after which a key's ciphertexts cannot be decrypted.
-const DELETIONS: [&str; 2] = ["ScheduleKeyDeletion", "DeleteImportedKeyMaterial"];
 
 /// Returns a request, if the actor may see it, and the rule.
 pub(super) async fn find(
@@ -63,7 +60,7 @@ async fn load<'a>(visit: &'a Visit, id: &str) -> Result<Case<'a>, Problem> {
         let unchanged = if visit.is_post() { " Your decision has changed nothing." } else { "" };
         let message = format!(
             "There is no open request {id}. The requester has repeated the call, or the request \
-             has expired, or has ended with a change of the rule or of its approver.{unseen}{unchanged}"
+             has expired, or has ended with a change of the rule, its approver or its policy.{unseen}{unchanged}"
         );
         return Err(Problem::new(StatusCode::NOT_FOUND, "This request is not open", message)
             .link("Show all requests", Link::to("/approvals")));
@@ -135,21 +132,7 @@ async fn send(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Result<S
 async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page {
     let approval = &case.approval;
     let (id, operation) = (approval.get("ApprovalId"), approval.get("Operation"));
-    let consequences = match (approval.parameter("keyArn"), approval.parameter("policy")) {
-        (Some(key), _) if DELETIONS.contains(&operation) => {
-            card("Who used the key lately", "", or_why(recent_users(visit, key).await))
-        }
-        (Some(key), Some(policy)) if operation == "PutKeyPolicy" => {
-            let present = approval.json["PresentPolicy"].as_str();
-            let (changes, effects) =
-                (changes(visit, key, present, policy).await, effects(visit, key, policy).await);
-            html! {
-                (card("What changes", "", or_why(changes)))
-                (card("Who gains and who loses access", "Compared with the present policy", or_why(effects)))
-            }
-        }
-        _ => Markup::default(),
-    };
+    let consequences = consequences(visit, approval).await;
     let body = html! {
         @if let Some(problem) = problem { (problem) }
         div.approval {

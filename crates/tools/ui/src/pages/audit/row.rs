@@ -21,7 +21,7 @@ pub(super) const COLUMNS: [&str; 6] =
 const TEXT_CHARS_MAX: usize = 160;
 
 /// Calls that read metadata, although their names do not begin like it.
-const OTHER_READS: [&str; 13] = [
+const OTHER_READS: [&str; 14] = [
     "CheckPermissions",
     "ClusterStatus",
     "ExplainRequest",
@@ -30,6 +30,7 @@ const OTHER_READS: [&str; 13] = [
     "PreviewKeyPolicy",
     "QueryAuditTrail",
     "ReviewAccess",
+    "ReviewRequest",
     "SimulateRequest",
     "VerifyAuditTrail",
     "VerifyTrail",

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use keyward_api::request_review::DeletionReview;
 use keyward_api::{Operation, Plane};
 use keyward_commands::Request;
 use keyward_model::limits::PENDING_WINDOW_DAYS_DEFAULT;
 use keyward_model::{KeySpec, KeyState};
 use keyward_proto::v1;
 use maud::{Markup, html};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::changes::{self, Change};
 use super::{Key, Tab, details, gaps, grants, is_hidden, last_use};
@@ -95,10 +96,35 @@ async fn page(visit: &Visit, key: &Key, problem: Option<&Problem>) -> Page {
         .command(schedule.option("--days", Some(days)))
 }
 
-/// Shows who has used a key lately, to a person who approves its deletion.
+/// Shows who has used a key lately, by the caller's own permissions.
 pub(crate) async fn recent_users(visit: &Visit, name: &str) -> Result<Markup, Problem> {
     let key = Key::load(visit, name).await?;
     Ok(recent_use(visit, &key, &callers(visit, &key, &recent(visit)).await))
+}
+
+/// Shows an approver what the page shows the requester, whatever the approver may read otherwise.
+pub(crate) async fn reviewed(
+    visit: &Visit,
+    name: &str,
+    review: DeletionReview,
+) -> Result<Markup, Problem> {
+    let row = json!({
+        "KeySpec": review.key_spec,
+        "KeyUsage": review.key_usage,
+        "LastUsed": review.last_used,
+        "Aliases": review.aliases,
+    });
+    let key = Key { row, ..Key::load(visit, name).await? };
+    let names = review.grantees.iter().map(String::as_str).collect();
+    let grantees = grants_of(&key, &names, &plural(review.grants as u64, "grant"));
+    let regions = key
+        .id
+        .starts_with("mrk-")
+        .then(|| Ok(other_regions(&review.other_regions, review.is_primary)));
+    Ok(html! {
+        (card("Who used the key lately", "", recent_use(visit, &key, &Ok(review.users))))
+        (card("What goes with it", "", consequences(&key, Ok(grantees), regions)))
+    })
 }
 
 fn recent(visit: &Visit) -> String {
@@ -184,20 +210,22 @@ fn caller(visit: &Visit, key: &Key, caller: &Value) -> Vec<Markup> {
 async fn grantees(visit: &Visit, key: &Key) -> Result<Markup, Problem> {
     let found = grants::list(visit, key, None).await?;
     let names: BTreeSet<_> = found.grants.iter().map(grants::grantee).collect();
-    Ok(html! {
+    let more = if found.truncated { "More than " } else { "" };
+    Ok(grants_of(key, &names, &format!("{more}{}", plural(found.grants.len() as u64, "grant"))))
+}
+
+fn grants_of(key: &Key, names: &BTreeSet<&str>, count: &str) -> Markup {
+    html! {
         @if names.is_empty() {
             span.muted { "None" }
         } @else {
-            a href=(key.tab(Tab::Grants)) {
-                @if found.truncated { "More than " }
-                (plural(found.grants.len() as u64, "grant"))
-            }
+            a href=(key.tab(Tab::Grants)) { (count) }
             @for (index, name) in names.iter().take(GRANTEES_SHOWN).enumerate() {
                 (if index == 0 { ", for " } else { ", " }) (principal(name, Some(&key.account)))
             }
             @if names.len() > GRANTEES_SHOWN { " and others" }
         }
-    })
+    }
 }
 
 /// Returns nothing for a key of one Region.
@@ -208,19 +236,23 @@ async fn regions(visit: &Visit, key: &Key) -> Option<Result<Markup, Problem>> {
     Some(details::replication(visit, key).await.map(|status| {
         let (own, others): (Vec<_>, Vec<_>) =
             status.regions.iter().partition(|it| it.arn == key.arn);
-        let others: Vec<_> = others.iter().map(|it| it.region.as_str()).collect();
-        html! {
-            @if others.is_empty() {
-                span.muted { "None" }
-            } @else {
-                "The key stays in " (others.join(", ")) ", and can still be used there."
-                @if own.iter().any(|it| it.primary) {
-                    " This is the primary: it stops working at once, but its waiting period begins "
-                    "only when the last replica is deleted."
-                }
+        let others: Vec<_> = others.iter().map(|it| it.region.clone()).collect();
+        other_regions(&others, own.iter().any(|it| it.primary))
+    }))
+}
+
+fn other_regions(others: &[String], is_primary: bool) -> Markup {
+    html! {
+        @if others.is_empty() {
+            span.muted { "None" }
+        } @else {
+            "The key stays in " (others.join(", ")) ", and can still be used there."
+            @if is_primary {
+                " This is the primary: it stops working at once, but its waiting period begins "
+                "only when the last replica is deleted."
             }
         }
-    }))
+    }
 }
 
 fn consequences(

@@ -6,6 +6,8 @@ mod findings;
 mod form;
 mod impact;
 
+pub(crate) use form::changed_lines;
+
 use http::StatusCode;
 use keyward_proto::v1;
 use maud::{Markup, Render, html};
@@ -111,7 +113,7 @@ pub(crate) async fn changes(
             (notice(Tone::Warning, html! { "Warnings about principals are missing. " (why) }))
         }
         @match stored {
-            Ok(stored) => (form::changed_lines(&stored, policy)),
+            Ok(stored) => (changed_lines(&stored, policy)),
             Err(why) => (notice(Tone::Neutral, html! { "The changed lines need the present policy. " (why.message()) })),
         }
     })

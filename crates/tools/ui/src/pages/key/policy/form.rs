@@ -223,7 +223,7 @@ fn next_principals(marker: &str) -> Markup {
     html! { button.small name=(AFTER) value=(marker) { "Compare the next principals" } }
 }
 
-pub(super) fn changed_lines(stored: &str, text: &str) -> Markup {
+pub(crate) fn changed_lines(stored: &str, text: &str) -> Markup {
     let [old, new] = [stored, text].map(indented);
     html! {
         h3 { "Changed lines" }

@@ -1,0 +1,100 @@
+//! The response of `keyward:ReviewRequest`: what a request that waits for approval would do.
+
+use serde::{Deserialize, Serialize};
+
+/// Each kind of request has its own member. Other requests have none.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct RequestReview {
+    /// For a change of a policy in IAM, and for the policy of a new key.
+    pub policy: Option<PolicyReview>,
+    /// For the deletion of a key, or of its material.
+    pub deletion: Option<DeletionReview>,
+}
+
+/// What a request does to one policy.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct PolicyReview {
+    /// `None` if the request adds a policy.
+    pub present: Option<String>,
+    /// `None` if the request removes one.
+    pub new: Option<String>,
+    /// What `policy lint` says about the new policy.
+    pub warnings: Vec<Warning>,
+    /// Those who gain come first.
+    pub affected: Vec<Affected>,
+    /// How many more are affected.
+    pub unlisted: usize,
+}
+
+/// A likely mistake in a policy.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Warning {
+    /// The name of the check.
+    pub rule: String,
+    /// The ARN of what has the policy, or `policy`.
+    pub resource: String,
+    /// The mistake, and its fix.
+    pub message: String,
+}
+
+/// Somebody whom a new policy concerns.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Affected {
+    /// What changes for them.
+    pub effect: Effect,
+    /// An ARN, `*` for everybody, or the subject and the provider of tokens.
+    pub name: String,
+}
+
+/// What a new policy means for somebody.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub enum Effect {
+    GainsRole,
+    LosesRole,
+    KeepsRole,
+    HasPolicy,
+    IsNamed,
+}
+
+impl Effect {
+    /// Returns the words that follow a name.
+    #[must_use]
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::GainsRole => "can newly assume the role",
+            Self::LosesRole => "can no longer assume the role",
+            Self::KeepsRole => "can still assume the role, under the new conditions",
+            Self::HasPolicy => "is subject to the changed lines",
+            Self::IsNamed => "is named in an Allow",
+        }
+    }
+}
+
+/// What depends on a key.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct DeletionReview {
+    /// Such as `SYMMETRIC_DEFAULT`.
+    pub key_spec: String,
+    /// Such as `ENCRYPT_DECRYPT`.
+    pub key_usage: String,
+    /// The last cryptographic call, in RFC 3339.
+    pub last_used: Option<String>,
+    /// The names of its aliases.
+    pub aliases: Vec<String>,
+    /// The number of its grants.
+    pub grants: usize,
+    /// The first of their grantees.
+    pub grantees: Vec<String>,
+    /// The other Regions that have the key.
+    pub other_regions: Vec<String>,
+    /// Whether it is the primary of a multi-Region key.
+    pub is_primary: bool,
+    /// Those who have used it in the last 90 days, as `keyward:ListKeyAccess` returns them.
+    pub users: serde_json::Value,
+}

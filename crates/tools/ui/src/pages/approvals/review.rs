@@ -1,0 +1,71 @@
+//! What a request would do. An approver sees that before the request itself.
+
+use keyward_api::request_review::{PolicyReview, RequestReview};
+use keyward_commands::Request;
+use maud::{Markup, html};
+
+use super::Approval;
+use crate::html::{Tone, card, notice, or_why, principal, prose, table};
+use crate::pages::key::deletion::{recent_users, reviewed};
+use crate::pages::key::policy::{changed_lines, changes, effects};
+use crate::problem::Problem;
+use crate::visit::Visit;
+
+/// The operations after which a key's ciphertexts cannot be decrypted.
+const DELETIONS: [&str; 2] = ["ScheduleKeyDeletion", "DeleteImportedKeyMaterial"];
+
+pub(super) async fn consequences(visit: &Visit, approval: &Approval) -> Markup {
+    let operation = approval.get("Operation");
+    match (approval.parameter("keyArn"), approval.parameter("policy")) {
+        (Some(key), Some(policy)) if operation == "PutKeyPolicy" => {
+            let present = approval.json["PresentPolicy"].as_str();
+            let (changes, effects) =
+                (changes(visit, key, present, policy).await, effects(visit, key, policy).await);
+            html! {
+                (card("What changes", "", or_why(changes)))
+                (card("Who gains and who loses access", "Compared with the present policy", or_why(effects)))
+            }
+        }
+        _ if approval.json["CanReview"] == true => or_why(review(visit, approval).await),
+        (Some(key), _) if DELETIONS.contains(&operation) => {
+            card("Who used the key lately", "", or_why(recent_users(visit, key).await))
+        }
+        _ => Markup::default(),
+    }
+}
+
+async fn review(visit: &Visit, approval: &Approval) -> Result<Markup, Problem> {
+    let request = Request::new("ReviewRequest").with("ApprovalId", approval.get("ApprovalId"));
+    let review: RequestReview = serde_json::from_value(visit.analyst()?.call(request).await?)
+        .map_err(|_| {
+            Problem::invalid("This console cannot read what the request does: upgrade it.")
+        })?;
+    match review.deletion.zip(approval.parameter("keyArn")) {
+        Some((deletion, key)) => reviewed(visit, key, deletion).await,
+        None => Ok(review.policy.as_ref().map(policy).unwrap_or_default()),
+    }
+}
+
+fn policy(review: &PolicyReview) -> Markup {
+    let [present, new] = [&review.present, &review.new].map(|it| it.as_deref().unwrap_or_default());
+    let changes = html! {
+        @for warning in &review.warnings {
+            (notice(Tone::Warning, html! { (prose(&warning.message)) " " span.muted.nowrap { "(" (warning.rule) ")" } }))
+        }
+        @if present.is_empty() && new.is_empty() {
+            (notice(Tone::Warning, "The request names a policy that does not exist."))
+        } @else {
+            (changed_lines(present, new))
+        }
+    };
+    let rows = review
+        .affected
+        .iter()
+        .map(|it| vec![principal(&it.name, None), html! { (it.effect.text()) }]);
+    let affected = html! {
+        @if review.affected.is_empty() { p.muted { "No existing principal is listed." } }
+        @else { (table(&["Principal", "Change"], rows)) }
+        @if review.unlisted > 0 { p { "And " (review.unlisted) " more." } }
+    };
+    html! { (card("What changes", "", changes)) (card("Whom it concerns", "", affected)) }
+}
