@@ -20,6 +20,9 @@ use crate::access::authorize::{Decisions, Requester};
 use crate::access::call::Caller;
 use crate::resolve;
 
+/// A page ends once it has this size. It is built on an async thread, and must fit a message of gRPC.
+const PAGE_BYTES: usize = 1 << 20;
+
 /// The context of a call of an action.
 pub(crate) struct ActionContext<'a> {
     pub(crate) state: &'a Arc<State>,
@@ -173,7 +176,7 @@ impl<'a> ActionContext<'a> {
         &self,
         name: &str,
         items: impl IntoIterator<Item = (String, T)>,
-        show: impl FnMut(T) -> Json,
+        mut show: impl FnMut(T) -> Json,
     ) -> Result<Json, KmsError> {
         let after = resolve::marker::<String>('e', self.request.get("Marker"))?.unwrap_or_default();
         let mut items: Vec<_> = items.into_iter().filter(|(text, _)| *text > after).collect();
@@ -182,9 +185,17 @@ impl<'a> ActionContext<'a> {
         // Approvals can be large.
         let default = if self.request.action.handler == Handler::ListApprovals { 5 } else { 100 };
         let limit = self.request.number("MaxItems").unwrap_or(default) as usize;
-        let marker = (items.len() > limit).then(|| resolve::marker_of('e', &items[limit - 1].0));
-        let items: Json = items.into_iter().take(limit).map(|(_, item)| item).map(show).collect();
-        Ok(json!({name: items, "IsTruncated": marker.is_some(), "Marker": marker}))
+        let (mut shown, mut bytes, mut last, count) = (Vec::new(), 0, String::new(), items.len());
+        for (key, item) in items.into_iter().take(limit) {
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+            let item = show(item);
+            (bytes, last) = (bytes + serde_json::to_vec(&item).map_or(0, |json| json.len()), key);
+            shown.push(item);
+        }
+        let marker = (count > shown.len()).then(|| resolve::marker_of('e', &last));
+        Ok(json!({name: shown, "IsTruncated": marker.is_some(), "Marker": marker}))
     }
 }
 
