@@ -206,6 +206,23 @@ def test_an_operator_prunes_only_full_disks_and_no_only_copy_by_default(binary, 
         region.operator("audit", "verify")
 
 
+def test_verifying_a_store_names_the_records_that_were_removed_without_a_copy(binary, tmp_path):
+    with Regions(binary, names=[REGION]) as regions:
+        site, job = Site(regions, REGION), Job(regions, tmp_path)
+        job("run")
+        assert "lacks" not in job.call("backup", "verify").stderr
+        site("key create")
+        config, setting = site.node / "keyward.toml", "[audit]\nkeep_bytes = 1\n"
+        text = config.read_text()
+        config.write_text(text.replace("[audit]\n", setting) if "[audit]" in text else text + setting)
+        site.freeze()
+        site.start_again()
+        wait_until(lambda: not any(site.node.glob("data/audit/audit-*00000001.jsonl*")))
+        assert "before they were copied" in job.fails("run")
+        old, new = job.trails().values()
+        assert f"records {old['Last'] + 1} to {new['First'] - 1} of node 1" in job.call("backup", "verify").stderr
+
+
 def test_segments_go_only_once_they_are_old_and_in_a_backup(binary, tmp_path):
     def restart(days):
         settings = f"[audit]\nkeep_backed_up_days = {days}\n"

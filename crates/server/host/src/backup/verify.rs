@@ -92,6 +92,7 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
             .filter(|node| newest_trail(&trails, *node).is_none())
             .map(|node| format!("the store has no audit trail of node {node}")),
     );
+    let mut next_records = BTreeMap::new();
     for (name, files) in &trails {
         let record = manifest.as_ref().and_then(|manifest| manifest.trails.get(&name.to_string()));
         let is_newest = newest_trail(&trails, name.node) == Some(*name);
@@ -103,9 +104,18 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
             heads: witnesses.heads(name.node, &record, is_newest),
             is_required: is_newest && witnesses.nodes().any(|node| node == name.node),
         };
-        trail_rows.push(
-            verify_trail(&store, (*name, files), (record, signed), live, &mut findings).await?,
-        );
+        let (row, records) =
+            verify_trail(&store, (*name, files), (record, signed), live, &mut findings).await?;
+        trail_rows.push(row);
+        let next = next_records.entry(name.node).or_insert(records.start);
+        if *next < records.start {
+            errln!(
+                "warning: the store lacks the audit records {next} to {} of node {}",
+                records.start - 1,
+                name.node
+            );
+        }
+        *next = records.end.max(*next);
     }
     print_lists(
         connect.output,
@@ -166,13 +176,14 @@ struct Signed {
     is_required: bool,
 }
 
+/// Returns the row of a trail, and the numbers of its records.
 async fn verify_trail(
     store: &Store,
     (name, files): (TrailName, &BTreeMap<u64, Object>),
     (record, signed): (TrailRecord, Signed),
     live: Option<(&CommittedHeads, bool)>,
     findings: &mut Findings,
-) -> Result<Vec<Value>, Failure> {
+) -> Result<(Vec<Value>, std::ops::Range<u64>), Failure> {
     let (directory, _temporary) = match store.local_path(&name.folder()) {
         Some(directory) if !files.is_empty() => (directory, None),
         _ => {
@@ -213,7 +224,7 @@ async fn verify_trail(
     findings.extend(is_unsigned.then(|| format!("{name} reaches no head that the Region has signed: the chain was rewritten or cut, or no run has completed it")));
     let is_intact = found.findings.is_empty() && !is_unsigned;
     let unprotected = last.saturating_sub(found.covered.max(start)).max(found.unchained);
-    Ok(vec![
+    let row = vec![
         json!(name.to_string()),
         json!(name.node),
         json!(status(is_intact)),
@@ -222,5 +233,6 @@ async fn verify_trail(
         json!(is_intact.then_some(unprotected)),
         json!(committed.saturating_sub(last)),
         json!(is_intact.then(|| last.saturating_sub(signed_until.unwrap_or(start)))),
-    ])
+    ];
+    Ok((row, start + 1..last + 1))
 }
