@@ -27,6 +27,7 @@ RELEASES = {
     "a73fa9f": 13,
     "d21a691": 14,
     "5ec03ad": 15,
+    "458b1db": 15,
 }
 OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 16
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.

@@ -32,6 +32,7 @@ VERSIONS = {
     "a73fa9f": 13,
     "d21a691": 14,
     "5ec03ad": 15,
+    "458b1db": 15,
 }
 NEWEST_VERSION = 16
 LATER_SCHEMA = 100
