@@ -3,6 +3,7 @@
 import datetime
 import json
 import re
+import subprocess
 import time
 
 import boto3
@@ -11,7 +12,7 @@ from backup_support import shifted_clock
 from botocore.exceptions import ClientError
 from follow_support import decrypts, protected
 from history_support import Site
-from support import OTHER_REGION, REGION, wait_until
+from support import OTHER_REGION, REGION, ROOT, Regions, wait_until
 from test_second_day import CHECK, succeeds, until_check_says
 
 
@@ -246,3 +247,28 @@ def test_a_store_stays_whole_if_a_restore_follows_a_jump(binary, tmp_path):
             assert decrypts(app, blob)
             site.job("run", **{name: str(app.env[name]) for name in ["KEYWARD_ENDPOINTS", "KEYWARD_CA"]})
             site.job("verify", KEYWARD_CA=str(app.env["KEYWARD_CA"]))
+
+
+@pytest.mark.integration
+def test_a_region_that_0_9_0_has_left_in_the_future_gets_out(binary):
+    old = subprocess.check_output([ROOT / "tests/upgrade/build-release.sh", "b3a7e88"], text=True).strip()
+    with Regions(f"{old}/keyward", names=[REGION]) as regions:
+        site = Site(regions, REGION)
+        start_with_clock(site, "2h")
+        wait_until(lambda: site.works("key list"))
+        key = site("key create")["KeyId"]
+        regions.fault("heal")
+        regions.restart()
+        names = {"AccessKeyId": "AWS_ACCESS_KEY_ID", "SecretAccessKey": "AWS_SECRET_ACCESS_KEY"}
+        kms = site.aws("kms", {name: site.env[variable] for name, variable in names.items()})
+        with pytest.raises(ClientError, match="Signature expired"):
+            kms.list_keys()
+
+        regions.binary = binary
+        regions.restart()
+        wait_until(lambda: succeeds(lambda: kms.encrypt(KeyId=key, Plaintext=b"served at once")))
+        assert "ahead of" in site.fails(CHECK, status=None)
+        site("cluster upgrade finalize --yes")
+        assert round(site("cluster reset-time")["SetBackSeconds"] / 3600) == 2
+        until_ahead(site, 0)
+        wait_until(lambda: site.works(CHECK))
