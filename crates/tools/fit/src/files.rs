@@ -173,6 +173,10 @@ fn read_text(log: &mut Log, input: &mut dyn BufRead) -> io::Result<()> {
             read_text(log, &mut text.map_err(io::Error::other)?.as_bytes())
         }
         [b'{' | b'[', ..] => json::read(log, input),
+        // The first line is damaged. In CSV, such a quote would be doubled.
+        text if text.windows(4).any(|it| matches!(it, [b'\n', b'{', b'"', b'A'..=b'z'])) => {
+            json::read(log, input)
+        }
         _ => table::read(log, input),
     }
 }
@@ -181,6 +185,13 @@ fn read_text(log: &mut Log, input: &mut dyn BufRead) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::{FitReport, Quotas, WhatIf};
+
+    #[test]
+    fn a_log_whose_beginning_is_cut_off_is_still_json() {
+        let (mut log, text) = (Log::default(), "com\"}\n{\"eventSource\":\"s3.amazonaws.com\"}");
+        read_text(&mut log, &mut text.as_bytes()).unwrap_err();
+        assert_eq!(log.skipped["events of other services"], 1);
+    }
 
     #[test]
     fn fuzz_logs_of_calls() {

@@ -92,7 +92,7 @@ pub(crate) fn read(log: &mut Log, input: &mut dyn Read) -> io::Result<()> {
             _ => {
                 if let Err(stop) = stream.try_take(|bytes| add_event(log, bytes))? {
                     result = result.and(Err(stream.error(stop.why())));
-                    log.skip("damaged events", 1);
+                    log.skip("damaged places", 1);
                     stream.skip_event()?;
                 }
             }
@@ -221,7 +221,7 @@ mod tests {
             let error = read(&mut log, &mut text.as_bytes()).unwrap_err().to_string();
             assert!(error.starts_with(&format!("after {} bytes", good.len() + 1)), "{error}");
             assert_eq!(
-                [log.skipped["events of other services"], log.skipped["damaged events"]],
+                [log.skipped["events of other services"], log.skipped["damaged places"]],
                 [3, 2]
             );
         }

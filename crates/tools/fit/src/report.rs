@@ -403,7 +403,7 @@ impl FitReport {
             &mut self.skipped.iter().map(|it| vec![it.reason.to_owned(), it.count.to_string()]),
         );
         add(
-            "Not read to the end",
+            "Not read completely",
             &["File"],
             &mut self.unreadable.iter().map(|it| vec![it.clone()]),
         );
