@@ -24,9 +24,10 @@ def people(binary):
         operator = Person(regions, regions.env[REGION])
         author, approver = (person_with(operator, allow(action)) for action in ["*", "kms:GenerateRandom"])
         iam = author.aws("iam", operator(f"access-key create {author.arn}"))
+        key = author("key create --alias alias/orders")["Arn"]
         operator(f"principal create {operator.person('second').arn} --kind operator --out second")
-        operator(f"approval require {GUARDED} --approver {approver.arn}")
-        yield SimpleNamespace(author=author, approver=approver, iam=iam)
+        operator(f"approval require {GUARDED} CreateUser RemoveUserFromGroup CreateKey --approver {approver.arn}")
+        yield SimpleNamespace(author=author, approver=approver, iam=iam, key=key)
 
 
 def asks(call, **parameters):
@@ -44,7 +45,7 @@ def views(people, request):
 
 
 def reviewed(people, request):
-    return people.approver(f"approval show {request}")["Review"]["Policy"]
+    return people.approver(f"approval show {request}")["Review"]["Policies"][0]
 
 
 def is_open(people, request):
@@ -106,8 +107,28 @@ def test_an_attached_policy_cannot_be_exchanged_after_its_approval(people):
     assert "kms:*" in back["Present"] and back["New"] == harmless
 
 
+def test_a_boundary_and_the_policies_of_a_group_are_shown_and_cannot_be_exchanged(people):
+    iam, narrow = people.iam, policy(allow("kms:ListAliases"))
+    arn = iam.create_policy(PolicyName="limit", PolicyDocument=narrow)["Policy"]["Arn"]
+    iam.create_group(GroupName="crew")
+    iam.put_group_policy(GroupName="crew", PolicyName="own", PolicyDocument=narrow)
+    bounded = asks(iam.create_user, UserName="new", PermissionsBoundary=arn)
+    leaving = asks(iam.remove_user_from_group, GroupName="crew", UserName=people.author.name)
+    assert reviewed(people, bounded)["New"] == reviewed(people, leaving)["Present"] == narrow
+    iam.create_policy_version(PolicyArn=arn, PolicyDocument=policy(allow("*")), SetAsDefault=True)
+    assert [is_open(people, request) for request in [bounded, leaving]] == [False, True]
+    iam.put_group_policy(GroupName="crew", PolicyName="more", PolicyDocument=narrow)
+    assert not is_open(people, leaving)
+
+
+def test_the_policy_of_a_new_key_names_everybody(people):
+    text = policy(allow("kms:*", to=people.author.arn), allow("kms:Decrypt", to="*"))
+    review = reviewed(people, people.author.asks("key create --policy -", stdin=text))
+    assert [it["Name"] for it in review["Affected"]] == ["*", people.author.arn] and review["Warnings"]
+
+
 def test_a_deletion_shows_users_aliases_and_grants(people):
-    key = people.author("key create --alias alias/orders")["Arn"]
+    key = people.key
     people.author(f"key encrypt {key}")
     people.author(f"grant create {key} {IAM}:user/dev Decrypt")
     for view in views(people, people.author.asks(f"key schedule-deletion {key}")):

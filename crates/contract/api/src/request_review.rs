@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RequestReview {
-    /// For a change of a policy in IAM, and for the policy of a new key.
-    pub policy: Option<PolicyReview>,
+    /// For a change in IAM, and for the policy of a new key.
+    pub policies: Vec<PolicyReview>,
     /// For the deletion of a key, or of its material.
     pub deletion: Option<DeletionReview>,
 }
@@ -16,6 +16,8 @@ pub struct RequestReview {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct PolicyReview {
+    /// What the policy is for.
+    pub place: Place,
     /// `None` if the request adds a policy.
     pub present: Option<String>,
     /// `None` if the request removes one.
@@ -26,6 +28,30 @@ pub struct PolicyReview {
     pub affected: Vec<Affected>,
     /// How many more are affected.
     pub unlisted: usize,
+}
+
+/// What a policy is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub enum Place {
+    #[default]
+    Identity,
+    Boundary,
+    Trust,
+    Key,
+}
+
+impl Place {
+    /// Returns its name in a heading.
+    #[must_use]
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::Identity => "Identity policy",
+            Self::Boundary => "Permissions boundary",
+            Self::Trust => "Trust policy",
+            Self::Key => "Key policy",
+        }
+    }
 }
 
 /// A likely mistake in a policy.
@@ -57,6 +83,7 @@ pub enum Effect {
     GainsRole,
     LosesRole,
     KeepsRole,
+    LosesBoundary,
     HasPolicy,
     IsNamed,
 }
@@ -69,8 +96,9 @@ impl Effect {
             Self::GainsRole => "can newly assume the role",
             Self::LosesRole => "can no longer assume the role",
             Self::KeepsRole => "can still assume the role, under the new conditions",
+            Self::LosesBoundary => "gains all that its policies allow beyond this boundary",
             Self::HasPolicy => "is subject to the changed lines",
-            Self::IsNamed => "is named in an Allow",
+            Self::IsNamed => "is named in an Allow, whose conditions apply",
         }
     }
 }

@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 
 use keyward_api::Operation;
-use keyward_api::request_review::{Affected, DeletionReview, Effect, PolicyReview, RequestReview};
+use keyward_api::request_review::{
+    Affected, DeletionReview, Effect, Place, PolicyReview, RequestReview, Warning,
+};
 use keyward_env::Env;
 use keyward_model::{EntityKind, KmsError};
 use keyward_policy::{PolicyKind, Reach};
@@ -42,8 +44,8 @@ impl<E: Env> Analyses<E> {
                 move |analysis: &Analysis| analysis.review_deletion(&target, calls.as_ref());
             review.deletion = Some(self.analyze_for(ctx, SEARCH_TIME, of_deletion).await?);
         } else {
-            let of_policy = move |analysis: &Analysis| Ok(analysis.review_policy(&request));
-            review.policy = self.analyze_for(ctx, SEARCH_TIME, of_policy).await?;
+            let of_policy = move |analysis: &Analysis| Ok(analysis.review_policies(&request));
+            review.policies = self.analyze_for(ctx, SEARCH_TIME, of_policy).await?;
         }
         Ok(json!(review))
     }
@@ -51,6 +53,24 @@ impl<E: Env> Analyses<E> {
 
 fn with_effect(effect: Effect, names: impl IntoIterator<Item = String>) -> BTreeSet<Affected> {
     names.into_iter().map(|name| Affected { effect, name }).collect()
+}
+
+/// Returns the principals in the Allows of a valid policy. Those with `NotPrincipal` name everybody.
+fn allowed_names(document: &Document) -> Vec<String> {
+    fn each(value: &Json) -> &[Json] {
+        value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+    }
+    let policy: Json = serde_json::from_str(document.text()).unwrap_or_default();
+    let allows = each(&policy["Statement"]).iter().filter(|one| one["Effect"] != "Deny");
+    let names = allows.flat_map(|one| match one["Principal"].as_object() {
+        Some(kinds) => kinds
+            .values()
+            .flat_map(each)
+            .map(|name| name.as_str().map_or_else(|| name.to_string(), str::to_owned))
+            .collect(),
+        None => vec![super::outsiders::EVERYBODY.to_owned()],
+    });
+    names.collect()
 }
 
 impl Analysis {
@@ -81,78 +101,72 @@ impl Analysis {
         })
     }
 
-    fn review_policy(&self, request: &Approval) -> Option<PolicyReview> {
-        let change = match Operation::named(&request.operation) {
-            Some(Operation::CreateKey | Operation::ReplicateKey) => PolicyChange {
-                kind: PolicyKind::Key,
-                target: None,
-                present: None,
-                new: Some(request.parameter("policy")?),
-            },
-            _ => self.state.policy_change(request)?,
+    fn review_policies(&self, request: &Approval) -> Vec<PolicyReview> {
+        let changes = match (Operation::named(&request.operation), request.parameter("policy")) {
+            (Some(Operation::CreateKey | Operation::ReplicateKey), text @ Some(_)) => {
+                vec![PolicyChange::adding(Place::Key, text)]
+            }
+            _ => self.state.policy_changes(request),
         };
-        let [present, new] = [change.present, change.new].map(|text| text.map(str::to_owned));
-        let mut review = PolicyReview { present, new, ..PolicyReview::default() };
-        if let Err(error) = self.judge(request, &change, &mut review) {
-            review.warnings.push(warning("invalid", "policy", &error.message));
-        }
-        Some(review)
+        let review = |change: &PolicyChange<'_>| {
+            let (warnings, affected) = self.judge(request, change).unwrap_or_else(|error| {
+                (vec![warning("invalid", "policy", &error.message)], BTreeSet::new())
+            });
+            PolicyReview {
+                place: change.place,
+                present: change.present.map(str::to_owned),
+                new: change.new.map(str::to_owned),
+                warnings,
+                unlisted: affected.len().saturating_sub(NAMES_MAX),
+                affected: affected.into_iter().take(NAMES_MAX).collect(),
+            }
+        };
+        self.until_late(&changes).map(review).collect()
     }
 
-    /// Adds the warnings, and those who are affected. Fails if the call would fail too.
+    /// Fails if the call would fail too.
     fn judge(
         &self,
         request: &Approval,
         change: &PolicyChange<'_>,
-        review: &mut PolicyReview,
-    ) -> Result<(), KmsError> {
+    ) -> Result<(Vec<Warning>, BTreeSet<Affected>), KmsError> {
         let (home, account) = (self.state.region_id(), request.account());
         let linter = Linter { state: &self.state, resource: "policy", home, account };
-        let document =
-            change.new.map(|text| Document::parse(change.kind, "policy", text)).transpose()?;
-        let affected = match document {
-            Some(document) if change.kind != PolicyKind::Identity => {
-                let policy = principals::bind(&self.state, document, &[])?;
-                review.warnings = linter.bound(&policy);
-                if change.kind == PolicyKind::Key {
-                    let named =
-                        policy.document.policy().principals().iter().filter(|it| it.is_allowed);
-                    let name = |span| {
-                        policy
-                            .document
-                            .text()
-                            .get(span)
-                            .map(|it: &str| it.trim_matches('"').to_owned())
-                    };
-                    with_effect(Effect::IsNamed, named.filter_map(|it| name(it.span.clone())))
-                } else {
-                    let path = [
-                        request.parameter("path").unwrap_or("/"),
-                        request.parameter("roleName").unwrap_or_default(),
-                    ];
-                    let new = || Entity {
-                        home,
-                        ..Entity::new(
-                            EntityKind::Role,
-                            account,
-                            EntityKind::Role.arn(account, &path.concat()),
-                        )
-                    };
-                    let role = change.target.cloned().unwrap_or_else(new);
-                    self.compare_trust(&role, &Entity { trust: Some(policy), ..role.clone() })
-                }
+        let parse = |kind| Document::parse(kind, "policy", change.new.unwrap_or_default());
+        let holders =
+            |effect| with_effect(effect, change.target.iter().flat_map(|it| self.subject_to(it)));
+        Ok(match change.place {
+            Place::Key => {
+                let policy = principals::bind(&self.state, parse(PolicyKind::Key)?, &[])?;
+                let mut warnings = linter.bound(&policy);
+                warnings.extend(request.parameter("bypassPolicyLockoutSafetyCheck").map(|_| {
+                    warning(
+                        "lockout-bypassed",
+                        "policy",
+                        "Nothing checks that anybody can change this policy again.",
+                    )
+                }));
+                (warnings, with_effect(Effect::IsNamed, allowed_names(&policy.document)))
             }
-            document => {
-                review.warnings.extend(document.iter().flat_map(|it| linter.document(it, true)));
-                with_effect(
-                    Effect::HasPolicy,
-                    change.target.iter().flat_map(|it| self.subject_to(it)),
+            Place::Trust => {
+                let policy = principals::bind(&self.state, parse(PolicyKind::Trust)?, &[])?;
+                let (path, name) =
+                    (request.parameter("path").unwrap_or("/"), request.parameter("roleName"));
+                let arn =
+                    EntityKind::Role.arn(account, &format!("{path}{}", name.unwrap_or_default()));
+                let new = || Entity { home, ..Entity::new(EntityKind::Role, account, arn) };
+                let role = change.target.cloned().unwrap_or_else(new);
+                (
+                    linter.bound(&policy),
+                    self.compare_trust(&role, &Entity { trust: Some(policy), ..role.clone() }),
                 )
             }
-        };
-        review.unlisted = affected.len().saturating_sub(NAMES_MAX);
-        review.affected = affected.into_iter().take(NAMES_MAX).collect();
-        Ok(())
+            Place::Boundary if change.new.is_none() => (Vec::new(), holders(Effect::LosesBoundary)),
+            Place::Identity if change.new.is_none() => (Vec::new(), holders(Effect::HasPolicy)),
+            Place::Identity | Place::Boundary => {
+                (linter.document(&parse(PolicyKind::Identity)?, true), holders(Effect::HasPolicy))
+            }
+        })
     }
 
     fn compare_trust(&self, before: &Entity, after: &Entity) -> BTreeSet<Affected> {

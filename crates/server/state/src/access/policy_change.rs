@@ -1,16 +1,16 @@
 //! The policies that an approver compares: the one that a request brings, and the one that it replaces.
 
 use keyward_api::actions::{Action, Handler, Write};
+use keyward_api::request_review::Place;
 use keyward_model::{AccountId, EntityKind};
-use keyward_policy::PolicyKind;
 
 use super::{Approval, BUILT_IN_PREFIX, Document, Entity};
 use crate::state::State;
 
 /// What a request does to one policy.
 pub struct PolicyChange<'a> {
-    /// The kind of both policies.
-    pub kind: PolicyKind,
+    /// What both policies are for.
+    pub place: Place,
     /// The entity that the request changes. `None` if it does not exist.
     pub target: Option<&'a Entity>,
     /// `None` if the request adds a policy.
@@ -34,52 +34,93 @@ impl Approval {
     }
 }
 
-impl State {
-    /// Returns `None` unless the request is an action of IAM that changes a policy, or which one applies.
+impl<'a> PolicyChange<'a> {
+    /// Returns the change of a policy that belongs to no existing entity.
     #[must_use]
-    pub fn policy_change<'a>(&'a self, request: &'a Approval) -> Option<PolicyChange<'a>> {
-        let Handler::Write(kind, write) = Action::named(&request.operation)?.handler else {
-            return None;
+    pub const fn adding(place: Place, new: Option<&'a str>) -> Self {
+        Self { place, target: None, present: None, new }
+    }
+}
+
+impl State {
+    /// Returns the policies that an action of IAM changes, or that begin or cease to apply to somebody.
+    #[must_use]
+    pub fn policy_changes<'a>(&'a self, request: &'a Approval) -> Vec<PolicyChange<'a>> {
+        let Some(Handler::Write(kind, write)) =
+            Action::named(&request.operation).map(|it| it.handler)
+        else {
+            return Vec::new();
         };
         let (account, given) = (request.account(), |name| request.parameter(name));
         let managed = |arn: Option<&str>| {
-            let found = self.entity(&self.region_id(), arn?);
+            let found = self.entity(&self.region_id(), arn?).map(|it| &**it);
             found.filter(|it| it.account == account || it.arn.starts_with(BUILT_IN_PREFIX))
         };
         let text_of = |arn: Option<&str>| Some(managed(arn)?.document()?.text());
+        let named = |kind, name| self.entity_named(kind, account, given(name)?).map(|it| &**it);
         let target = match kind {
-            _ if write == Write::Create => None,
             EntityKind::Policy => managed(given("policyArn")),
-            EntityKind::User => self.entity_named(kind, account, given("userName")?),
-            EntityKind::Group => self.entity_named(kind, account, given("groupName")?),
-            EntityKind::Role => self.entity_named(kind, account, given("roleName")?),
-            EntityKind::Service | EntityKind::OidcProvider => return None,
+            EntityKind::User => named(kind, "userName"),
+            EntityKind::Group => named(kind, "groupName"),
+            EntityKind::Role => named(kind, "roleName"),
+            EntityKind::Service | EntityKind::OidcProvider => None,
         };
-        let (target, document) = (target.map(|it| &**it), given("policyDocument"));
+        let (document, boundary) = (given("policyDocument"), given("permissionsBoundary"));
         let inline = || target?.inline.get(given("policyName")?).map(Document::text);
         let version = || {
             let number = given("versionId")?.strip_prefix('v')?.parse().ok()?;
             Some(target?.versions.get(&number)?.document.text())
         };
-        let (present, new) = match write {
-            Write::Create => (None, Some(document.or(given("assumeRolePolicyDocument"))?)),
-            Write::SetTrust => {
-                (target.and_then(|role| Some(role.trust.as_ref()?.document.text())), document)
-            }
-            Write::PutInline | Write::DeleteInline => (inline(), document),
-            Write::AddVersion | Write::Detach => (text_of(given("policyArn")), document),
-            Write::SetDefaultVersion => (text_of(given("policyArn")), version()),
-            Write::Attach => (None, text_of(given("policyArn"))),
-            Write::SetBoundary => (
-                text_of(target.and_then(|it| it.boundary.as_deref())),
-                text_of(given("permissionsBoundary")),
+        let one = |place, present, new| vec![PolicyChange { place, target, present, new }];
+        match write {
+            Write::Create => [
+                document.map(|text| PolicyChange::adding(Place::Identity, Some(text))),
+                given("assumeRolePolicyDocument")
+                    .map(|text| PolicyChange::adding(Place::Trust, Some(text))),
+                boundary.map(|_| PolicyChange::adding(Place::Boundary, text_of(boundary))),
+            ]
+            .into_iter()
+            .flatten()
+            .collect(),
+            Write::SetTrust => one(
+                Place::Trust,
+                target.and_then(|role| Some(role.trust.as_ref()?.document.text())),
+                document,
             ),
+            Write::PutInline | Write::DeleteInline => one(Place::Identity, inline(), document),
+            Write::AddVersion | Write::Detach => {
+                one(Place::Identity, text_of(given("policyArn")), document)
+            }
+            Write::SetDefaultVersion => {
+                one(Place::Identity, text_of(given("policyArn")), version())
+            }
+            Write::Attach => one(Place::Identity, None, text_of(given("policyArn"))),
+            Write::SetBoundary => one(
+                Place::Boundary,
+                text_of(target.and_then(|it| it.boundary.as_deref())),
+                text_of(boundary),
+            ),
+            Write::AddUser | Write::RemoveUser => {
+                let inline =
+                    target.iter().flat_map(|group| group.inline.values()).map(Document::text);
+                let attached = target
+                    .iter()
+                    .flat_map(|group| &group.attached)
+                    .filter_map(|arn| text_of(Some(arn)));
+                let (target, joins) =
+                    (named(EntityKind::User, "userName"), write == Write::AddUser);
+                let change = |text| PolicyChange {
+                    place: Place::Identity,
+                    target,
+                    present: (!joins).then_some(text),
+                    new: joins.then_some(text),
+                };
+                inline.chain(attached).map(change).collect()
+            }
             Write::Update
             | Write::Delete
             | Write::Tag
             | Write::Untag
-            | Write::AddUser
-            | Write::RemoveUser
             | Write::DeleteVersion
             | Write::CreateAccessKey
             | Write::UpdateAccessKey
@@ -87,12 +128,7 @@ impl State {
             | Write::AddClientId
             | Write::RemoveClientId
             | Write::SetThumbprints
-            | Write::SetProviderKeys => return None,
-        };
-        let kind = match (kind, write) {
-            (EntityKind::Role, Write::Create | Write::SetTrust) => PolicyKind::Trust,
-            _ => PolicyKind::Identity,
-        };
-        Some(PolicyChange { kind, target, present, new })
+            | Write::SetProviderKeys => Vec::new(),
+        }
     }
 }

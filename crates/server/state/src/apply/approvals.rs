@@ -81,8 +81,9 @@ impl Tx<'_> {
         let reply = change(self)?;
         let after = self.state.clone();
         self.remove_approvals(|one| {
-            let [seen, now] = [&before, &after]
-                .map(|state| state.policy_change(one).map(|it| (it.present, it.new)));
+            let [seen, now] = [&before, &after].map(|state| {
+                Vec::from_iter(state.policy_changes(one).iter().map(|it| (it.present, it.new)))
+            });
             one.used_by.is_none() && !matches!(one.status, ApprovalStatus::Denied(_)) && seen != now
         });
         Ok(reply)

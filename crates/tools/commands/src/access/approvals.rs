@@ -33,7 +33,7 @@ two operators. While it is on, changing it needs an approval too.")]
     Off,
     /// Show the rule, and the requests with their parameters
     List,
-    /// Show one request. For a key policy, first what changes, the warnings, and who gains access
+    /// Show one request. For a policy or a deletion, first what changes, the warnings, and whom it concerns
     Show {
         /// Approval id, from `keyward approval list`
         id: String,
@@ -141,7 +141,7 @@ async fn find(actions: &Actions, id: &str) -> Result<Value, Failure> {
     let approval = items(&all).iter().find(|one| one["ApprovalId"] == id).ok_or_else(|| {
         Failure::new(format!("you can see no request {id}"))
             .with_exit(Exit::Rejected)
-            .next("see `keyward approval list`")
+            .next("see `keyward approval list`. A request also ends when it expires, or a policy that it shows changes")
     })?;
     Ok(approval.clone())
 }

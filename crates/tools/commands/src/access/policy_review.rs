@@ -70,6 +70,9 @@ pub(super) async fn fetch(
     if let Some(locks_out) = review.pointer_mut("/Preview/LocksOutCaller") {
         locks_out.take();
     }
+    if let Some(Value::Array(changes)) = review.pointer_mut("/Preview/Changes") {
+        changes.sort_by_key(|change| items(&change["Gains"]).is_empty());
+    }
     review["NotShown"] = missing.into();
     review
 }

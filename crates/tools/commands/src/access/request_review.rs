@@ -12,13 +12,14 @@ use super::{items, text};
 
 pub(super) fn print(review: &Value) -> Result<(), Failure> {
     let review = RequestReview::deserialize(review).map_err(Failure::from_error)?;
-    review.policy.iter().for_each(print_policy);
+    review.policies.iter().for_each(print_policy);
     review.deletion.iter().for_each(print_deletion);
     Ok(())
 }
 
 fn print_policy(review: &PolicyReview) {
     let [present, new] = [&review.present, &review.new].map(|it| it.as_deref().unwrap_or_default());
+    outln!("\n{}", review.place.text());
     policy_review::print(
         &json!({"Lines": changed_lines(present, new), "Warnings": review.warnings}),
     );

@@ -42,7 +42,7 @@ async fn review(visit: &Visit, approval: &Approval) -> Result<Markup, Problem> {
         })?;
     match review.deletion.zip(approval.parameter("keyArn")) {
         Some((deletion, key)) => reviewed(visit, key, deletion).await,
-        None => Ok(review.policy.as_ref().map(policy).unwrap_or_default()),
+        None => Ok(html! { @for one in &review.policies { (policy(one)) } }),
     }
 }
 
@@ -67,5 +67,5 @@ fn policy(review: &PolicyReview) -> Markup {
         @else { (table(&["Principal", "Change"], rows)) }
         @if review.unlisted > 0 { p { "And " (review.unlisted) " more." } }
     };
-    html! { (card("What changes", "", changes)) (card("Whom it concerns", "", affected)) }
+    html! { (card("What changes", review.place.text(), changes)) (card("Whom it concerns", "", affected)) }
 }
