@@ -40,6 +40,12 @@ impl<'a> PolicyChange<'a> {
     pub const fn adding(place: Place, new: Option<&'a str>) -> Self {
         Self { place, target: None, present: None, new }
     }
+
+    /// Two states share most texts, and those are not read.
+    pub(crate) fn has_texts_of(&self, other: &Self) -> bool {
+        let pairs = [(self.present, other.present), (self.new, other.new)];
+        pairs.into_iter().all(|(a, b)| a.zip(b).is_some_and(|(a, b)| std::ptr::eq(a, b)) || a == b)
+    }
 }
 
 impl State {

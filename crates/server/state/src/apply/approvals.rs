@@ -81,10 +81,10 @@ impl Tx<'_> {
         let reply = change(self)?;
         let after = self.state.clone();
         self.remove_approvals(|one| {
-            let [seen, now] = [&before, &after].map(|state| {
-                Vec::from_iter(state.policy_changes(one).iter().map(|it| (it.present, it.new)))
-            });
-            one.used_by.is_none() && !matches!(one.status, ApprovalStatus::Denied(_)) && seen != now
+            let [seen, now] = [&before, &after].map(|state| state.policy_changes(one));
+            let is_same =
+                seen.len() == now.len() && seen.iter().zip(&now).all(|(a, b)| a.has_texts_of(b));
+            one.used_by.is_none() && !matches!(one.status, ApprovalStatus::Denied(_)) && !is_same
         });
         Ok(reply)
     }
