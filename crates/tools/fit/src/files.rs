@@ -167,6 +167,8 @@ fn read_text(log: &mut Log, input: &mut dyn BufRead) -> io::Result<()> {
     }
     match input.fill_buf()?.trim_ascii_start() {
         [] => Err(io::Error::other("it is empty")),
+        // A log that was truncated under its writer begins with zeros.
+        [0, 0, 0, 0, ..] => json::read(log, input),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {
             let text =
                 Input::read("as UTF-16".to_owned(), input, Kind::WIDE_LOG).and_then(|it| it.text());
@@ -190,7 +192,8 @@ mod tests {
     fn a_log_whose_beginning_is_cut_off_is_still_json() {
         let (mut log, text) = (Log::default(), "com\"}\n{\"eventSource\":\"s3.amazonaws.com\"}");
         read_text(&mut log, &mut text.as_bytes()).unwrap_err();
-        assert_eq!(log.skipped["events of other services"], 1);
+        read_text(&mut log, &mut format!("\0\0\0\0{text}").as_bytes()).unwrap_err();
+        assert_eq!(log.skipped["events of other services"], 2);
     }
 
     #[test]
