@@ -25,6 +25,7 @@ class Crowd:
         channels = [grpc.aio.secure_channel(env["KEYWARD_ENDPOINTS"], tls, apart) for _ in range(CHANNELS)]
         self.methods = itertools.cycle([stubs.services.KeyServiceStub(channel).Encrypt for channel in channels])
         self.counts: collections.Counter[str] = collections.Counter()
+        self.abandoned = 0
 
     async def call(self) -> None:
         try:
@@ -32,6 +33,7 @@ class Crowd:
             status = await asyncio.wait_for(next(self.methods)(self.request, timeout=TIMEOUT).code(), 5 * TIMEOUT)
         except TimeoutError:
             status = stubs.grpc.StatusCode.DEADLINE_EXCEEDED
+            self.abandoned += 1
         self.counts[status.name] += 1
 
     async def capacity(self) -> float:
@@ -66,4 +68,6 @@ async def measure(env: dict[str, str], key: str) -> list[bool]:
         share, late = counts["OK"] / SECONDS / capacity, counts["DEADLINE_EXCEEDED"] / counts.total()
         shown = f"{share:.0%} of {capacity:.0f}/s; {late:.0%} of calls time out"
         met.append(report(f"Encrypt from a Python client that {kind}", shown, "80%", share >= 0.8))
+    if crowd.abandoned:
+        print(f"warning: gRPC's library did not end {crowd.abandoned} calls at their deadline", file=sys.stderr)
     return met
