@@ -104,8 +104,8 @@ def assert_waits_for_finalizing(old, commit):
         assert (status["RegionVersion"], status["UpgradePending"]) == (VERSIONS[commit], is_pending)
     if not is_pending:
         return
-    if VERSIONS[commit] == 13:
-        # Version 14 has no command of its own: see test_claims_and_circles_wait_for_finalizing.
+    if VERSIONS[commit] in (13, 15):
+        # Versions 14 and 16 have no command of their own, so each has its own test below.
         return
     # Each of these needs the next version.
     command = {
@@ -327,3 +327,22 @@ def test_claims_and_circles_wait_for_finalizing(old, commit):
     assert f"{role} will decide differently" in old.eu.run("cluster", "upgrade", "finalize", "--yes").stderr
     assert old.eu(*simulate)["Allowed"]
     old.eu(*trust_itself)
+
+
+@pytest.mark.parametrize("commit", ["458b1db"])
+def test_a_request_ends_with_its_iam_policy_only_after_finalizing(old, commit):
+    def put(action):
+        statement = {"Effect": "Allow", "Action": f"kms:{action}", "Resource": "*"}
+        (old.directory / action).write_text(json.dumps({"Version": "2012-10-17", "Statement": statement}))
+        return ["policy", "put", "own", "user/reviewed", action, f"--account={ACCOUNT}"]
+
+    def outlives(action):
+        request = old.us.request_approval(*put("Decrypt"))
+        old.us.approved(*put(action))
+        return request in str(old.us("approval", "list"))
+
+    old.start()
+    old.us.approved("user", "create", "reviewed", f"--account={ACCOUNT}")
+    assert outlives("Sign")
+    old.us.approved("cluster", "upgrade", "finalize", "--yes")
+    assert not outlives("Verify")
