@@ -45,6 +45,16 @@ pub fn may_pass(error: &CallError) -> bool {
     error.retryable || error.outcome_unknown || has_code(error, ErrorCode::KMSInvalidStateException)
 }
 
+/// After the removal of a node, the members need a moment until they present and accept certificates
+/// of the new authority, which an invitation already has. So a failed handshake is not final at once.
+fn patience_for(error: &CallError, patience: Duration) -> Duration {
+    match error.code {
+        _ if may_pass(error) => patience,
+        None => patience.min(4 * RETRY_INTERVAL),
+        Some(_) => Duration::ZERO,
+    }
+}
+
 impl Entry {
     /// Returns the entry of an invitation. It lacks the node's certificate until [`Self::join`].
     pub fn of(invited: &v1::InviteResponse) -> Self {
@@ -86,7 +96,7 @@ impl Entry {
         request: v1::JoinRequest,
         patience: Duration,
     ) -> Result<(), CallError> {
-        let end = RealEnv.boot_now() + patience;
+        let began = RealEnv.boot_now();
         let (mut is_first_verdict, mut outcome_unknown) = (true, false);
         loop {
             let joined =
@@ -105,9 +115,7 @@ impl Entry {
             let tries_again = match has_code(&error, ErrorCode::KMSInvalidStateException) {
                 // The first call also waits for a connection and a lease, so its clock looks late.
                 true => std::mem::take(&mut is_first_verdict),
-                // After the removal of a node, the members need a moment until they present
-                // certificates of the new authority, which the invitation contains.
-                false => may_pass(&error) && RealEnv.boot_now() < end,
+                false => RealEnv.boot_now() < began + patience_for(&error, patience),
             };
             if !tries_again {
                 return Err(CallError { outcome_unknown, ..error });
@@ -175,5 +183,9 @@ mod tests {
         assert!(may_pass(&error(ErrorCode::KMSInvalidStateException)));
         assert!(may_pass(&error(ErrorCode::DependencyTimeoutException)));
         assert!(!may_pass(&error(ErrorCode::AccessDeniedException)));
+        let (denied, minute) = (error(ErrorCode::AccessDeniedException), Duration::from_secs(60));
+        assert_eq!(patience_for(&denied, minute), Duration::ZERO);
+        let for_handshake = patience_for(&CallError { code: None, ..denied }, minute);
+        assert!(RETRY_INTERVAL < for_handshake && for_handshake < minute);
     }
 }
