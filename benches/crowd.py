@@ -3,6 +3,8 @@
 import asyncio
 import collections
 import itertools
+import os
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -15,6 +17,7 @@ import stubs  # type: ignore[import-not-found]
 CHANNELS, TIMEOUT, SECONDS = 4, 2, 15
 # As in the adaptive mode of AWS's SDKs, throttling cuts the rate of the whole client, which then grows again.
 CUT, GROWTH_A_SECOND = 0.7, 1.1
+NOT_MET = 3
 
 
 class Crowd:
@@ -60,8 +63,8 @@ class Crowd:
         return seen[-1] - seen[SECONDS]
 
 
-async def measure(env: dict[str, str], key: str) -> list[bool]:
-    crowd, met = Crowd(env, key), []
+async def main(key: str) -> None:
+    crowd, met = Crowd(dict(os.environ), key), []
     capacity = await crowd.capacity()
     for slows_down, kind in [(True, "slows down when throttled"), (False, "never slows down")]:
         counts = await crowd.offer(3 * capacity, slows_down)
@@ -70,4 +73,17 @@ async def measure(env: dict[str, str], key: str) -> list[bool]:
         met.append(report(f"Encrypt from a Python client that {kind}", shown, "80%", share >= 0.8))
     if crowd.abandoned:
         print(f"warning: gRPC's library did not end {crowd.abandoned} calls at their deadline", file=sys.stderr)
-    return met
+    sys.stdout.flush()
+    # With such calls, the library's shutdown never ends. So the clients have a process of their own.
+    os._exit(0 if all(met) else NOT_MET)
+
+
+def measure(env: dict[str, str], key: str) -> bool:
+    process = subprocess.run([sys.executable, "-B", __file__, key], env=os.environ | env, check=False)
+    if process.returncode != NOT_MET:
+        process.check_returncode()
+    return process.returncode == 0
+
+
+if __name__ == "__main__":
+    asyncio.run(main(sys.argv[1]))

@@ -1,7 +1,6 @@
 """Measures a distant link and an overloaded node. Fails if a target is missed."""
 
 import argparse
-import asyncio
 import contextlib
 import os
 import subprocess
@@ -114,7 +113,7 @@ def measure_overloads(regions: Any) -> list[bool]:
         met += [measure_overload(site, name, f"--mix={mix}") for name, mix in CHEAP_CALLS.items()]
     key = site("key create")["KeyId"]
     with weak_node(regions, BUSY_LOOPS_FOR_PYTHON):
-        return met + asyncio.run(crowd.measure(regions.env[support.REGION], key))
+        return [*met, crowd.measure(regions.env[support.REGION], key)]
 
 
 def main() -> None:
