@@ -33,7 +33,7 @@ IMPOSSIBLE_ERRORS = [
 
 # Errors that take too long to cause through the API. Error, operation, file, test.
 UNIT_TESTED_ERRORS = [
-    ("LimitExceeded", "CreateGrant", "crates/server/state/src/apply/grants.rs", "a_key_cannot_exceed_its_limit_on_grants"),
+    ("LimitExceeded", "CreateGrant", "crates/server/state/src/keys/grants.rs", "a_key_cannot_exceed_its_limit_on_grants"),
 ]
 
 # Enum, values, reason.

@@ -30,7 +30,7 @@ impl TrustedAuthorities {
     /// Returns the authorities that the state trusts.
     pub fn of(state: &State) -> Self {
         let authorities = |region_id: &[u8; 16], latest: &Vec<u8>| {
-            let former = state.former_authorities.get(region_id).into_iter().flatten();
+            let former = state.former_authorities().get(region_id).into_iter().flatten();
             RegionAuthorities {
                 latest: latest.clone(),
                 former: former.map(|former| former.certificate.clone()).collect(),

@@ -79,7 +79,7 @@ impl HandshakeClock {
 /// Returns whether a certificate names an authority of the Region, and begins at a time that the Region has had.
 fn was_issued(node: &Node<RealEnv>, certificate: &X509Certificate<'_>) -> bool {
     let state = node.state();
-    let former = state.former_authorities.get(&state.region_id()).into_iter().flatten();
+    let former = state.former_authorities().get(&state.region_id()).into_iter().flatten();
     let own =
         state.region.iter().map(|it| &it.ca_certificate).chain(former.map(|it| &it.certificate));
     let mut authorities = own.filter_map(|der| X509Certificate::from_der(der).ok());

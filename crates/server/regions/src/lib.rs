@@ -19,7 +19,7 @@
 //! * `pull/comparison.rs` finds what a restored Region has lost, and `pull/serve.rs` serves pulls.
 //! * `forward.rs` forwards signed requests.
 //! * `messages.rs` has all messages between Regions, and `exchange.rs` finds the version of a link.
-//! * `crates/server/state` builds the feed (`state/feed.rs`) and merges pulled changes (`apply/merge.rs`).
+//! * `crates/server/state` builds the feed (`replication/feed.rs`) and merges pulled changes (`replication/merge.rs`).
 
 mod exchange;
 #[cfg(test)]

@@ -259,7 +259,7 @@ impl<L: LocalRegion> Puller<L> {
     /// the other Region knows, a removed node can pretend to be this Region.
     async fn announce_authority(&mut self, state: &State, peer: &Arc<PeerRegion>) {
         let Some(own) = &state.region else { return };
-        let was_replaced = state.former_authorities.contains_key(&own.region_id);
+        let was_replaced = state.former_authorities().contains_key(&own.region_id);
         if !was_replaced || self.announced == own.ca_certificate {
             return;
         }

@@ -63,7 +63,7 @@ impl<E: Env> Kms<E> {
                 overdue_count: state.destructions_due(now).count() as u64,
                 closed: closed.iter().copied().filter_map(arn).take(LISTED_MAX).collect(),
                 closed_count: closed.len() as u64,
-                conflicts: Arc::clone(&state.conflicts),
+                conflicts: Arc::clone(state.conflicts()),
                 unchecked,
             }
         };
@@ -108,7 +108,7 @@ impl<E: Env> Kms<E> {
     /// Dismisses the first `count` conflicts that the Region ever had.
     pub async fn dismiss_conflicts(&self, call: OperatorCall, count: u64) -> Result<(), KmsError> {
         call.state.version().require(RegionVersion::HISTORIES, "the list of conflicts")?;
-        let last = call.state.conflicts.count;
+        let last = call.state.conflicts().count;
         if count > last {
             return Err(KmsError::validation(format!(
                 "the last conflict has the number {last}, not {count}: see `keyward region history`"

@@ -120,7 +120,7 @@ impl<E: Env> Host<E> {
         let (state, id) = (self.node.state(), self.node.disk_counter_at_start().boot | 1);
         if state.version() < RegionVersion::HISTORIES
             || state.peer_regions().next().is_none()
-            || state.feed_runs.iter().any(|run| run.id == id)
+            || state.feed_runs().iter().any(|run| run.id == id)
         {
             return Ok(());
         }

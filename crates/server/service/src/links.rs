@@ -1,5 +1,5 @@
 //! Links with other Regions, multi-Region keys, and failover. `keyward_regions` defines what
-//! Regions exchange, and `state/src/apply/merge.rs` merges it into the state.
+//! Regions exchange, and `state/src/replication/merge.rs` merges it into the state.
 
 pub(crate) mod access_keys;
 mod ended_rows;
@@ -301,7 +301,7 @@ impl<E: Env> RegionLinks<E> {
     /// that was restored from a backup learns from other Regions which keys it had deleted since.
     /// With the secret, it recognizes that these deletions were its own.
     pub(crate) async fn create_deletion_secret(&self, state: &State) -> Result<(), KmsError> {
-        if state.region_key.is_none() || state.deletion_secret.is_some() {
+        if state.region_key().is_none() || state.deletion_secret().is_some() {
             return Ok(());
         }
         let mut secret = [0; 32];

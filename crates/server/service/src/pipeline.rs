@@ -259,7 +259,7 @@ async fn under_lease<E: Env, K: Kind<E>>(
             if attempt.receipt().is_some() {
                 Box::pin(host.fence_earlier_attempt(deadline)).await?;
             } else if let (Some(_), Some(identity), Some(caller)) =
-                (&state.approval_rule, &identity, caller)
+                (state.approval_rule(), &identity, caller)
                 && let Some(guarded) = call.guarded(attempt, &permit)?
             {
                 let mut used = Box::pin(

@@ -156,7 +156,7 @@ impl<E: Env> Secrets<E> {
     /// Asks the linked Regions whether they have the new peer bundle. That runs in a task, because
     /// housekeeping must not wait for a Region that is down.
     fn ask_linked_regions(self: &Arc<Self>, state: &Arc<State>, row: &Arc<SecretReplacement>) {
-        let Some(key) = state.region_key.clone() else { return };
+        let Some(key) = state.region_key().clone() else { return };
         if self.is_asking.swap(true, Ordering::AcqRel) {
             return;
         }

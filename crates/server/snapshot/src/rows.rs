@@ -31,7 +31,7 @@ pub type VisitRows<'a, E> = &'a mut dyn FnMut(Table, &[u8], &[u8]) -> Result<Row
 /// retries within minutes, and what the Region knows about changes that are in no backup.
 #[must_use]
 pub fn is_excluded(table: Table) -> bool {
-    matches!(table, Table::Outcomes | Table::Receipts | Table::Journal | Table::WaitingMaterials)
+    !table.is_in_snapshots()
 }
 
 /// Returns the tables in the order in which a snapshot contains them. The tables with the roots and

@@ -3,7 +3,8 @@
 use keyward_model::{KeyId, NodeId, Region};
 use keyward_sealed::{Admissions, AdmittedLink, RootId};
 
-use crate::{RegionSummary, State};
+use crate::region_summary::RegionSummary;
+use crate::state::State;
 
 impl Admissions for State {
     fn has_root(&self, node: NodeId, root: &RootId) -> bool {
@@ -11,7 +12,7 @@ impl Admissions for State {
     }
 
     fn link(&self, region: &Region) -> Option<AdmittedLink<'_>> {
-        let (peer, own_key) = (self.peer_region(region)?, &self.region_key.as_ref()?.private_key);
+        let (peer, own_key) = (self.peer_region(region)?, &self.region_key().as_ref()?.private_key);
         Some(AdmittedLink { own_key, public_key: &peer.public_key, is_wide: peer.trust.is_none() })
     }
 

@@ -4,12 +4,11 @@
 //! [`RegionVersion::OLDEST`]. So an earlier binary reads every record that uses nothing new, and
 //! rejects the others. [`Since`] declares a new field, and [`Requires`] a new variant.
 
+use keyward_model::RegionVersion;
 use keyward_model::schema::{Needs, in_record};
 pub use keyward_model::schema::{Requires, Since};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::version::RegionVersion;
 
 /// The newest schema that this build knows.
 pub const SCHEMA: u8 = RegionVersion::NEWEST.number();
@@ -34,6 +33,9 @@ pub enum CodecError {
 const SCHEMA_ERROR: &str = "the record has schema";
 
 /// Returns whether the error of another node says that its binary is too old for the request.
+///
+/// The sender is an earlier release that could not decode the request, and it sends only this text.
+/// Within a node, match on [`CodecError::Schema`] instead.
 #[must_use]
 pub fn is_schema_error(text: &str) -> bool {
     text.contains(SCHEMA_ERROR)

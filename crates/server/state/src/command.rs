@@ -1,60 +1,53 @@
-//! Commands and their outcomes: everything that can change the state of a Region. One control-plane
-//! call is one command.
+//! Commands: everything that can change the state of a Region. One control-plane call is one command.
+//! The order of variants and fields is the stored format.
+
+pub(crate) mod envelope;
+mod scrub;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keyward_model::{
-    AccountId, AliasName, DomainKeyId, KeyId, KeyMaterialId, KeyType, KmsError, NodeId,
-    PrincipalArn, Region, Timestamp,
+    AccountId, AliasName, DomainKeyId, KeyId, KeyMaterialId, KeyType, NodeId, PrincipalArn, Region,
+    RegionVersion, Timestamp,
 };
 use keyward_quota::{BucketId, Quota, QuotaName, WindowUse};
 use keyward_sealed::{RootCopy, RootId, SealedDomainKey, SealedToken};
 use serde::{Deserialize, Serialize};
 
-use crate::access::{
-    Approval, ApprovalRule, ApprovalStatus, ApproverProof, BoundPolicy, Entity, EntityChange,
-    Grant, GrantId, NewSession,
-};
-use crate::access_key::AccessKeyUpdate;
-use crate::apply::EndedRow;
-use crate::audit_chain::AuditCommit;
-use crate::budget::BudgetScope;
-use crate::holders::Holders;
-use crate::import::ImportOptions;
-use crate::multi_region::{
-    Cursor, Epoch, HistoryId, InitialProperties, KeyUpdate, OfferId, PeerRegion, RegionKey,
-};
-use crate::receipt::CallAttempt;
-use crate::replica_deletion::DeletionSecret;
-use crate::rows::{
-    DiskCounter, Fingerprint, ForeignPrincipal, InvitationId, KeyUse, NodeCertificate,
-    OutsideAuthority, PrincipalKinds, Purpose, Rotation, RotationKind, Timers,
-};
-use crate::state::State;
-use crate::usage::UsageBatch;
-use crate::version::RegionVersion;
-
-/// Identifies a command. A retry has the same id, and gets the outcome of the first attempt.
-pub type CommandId = [u8; 16];
-
-/// A command as it is stored in the log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Envelope {
-    /// Identifies the command.
-    pub id: CommandId,
-    /// When the leader proposed the command. Applying it advances Region time to this timestamp,
-    /// but never moves Region time backwards.
-    pub time: Timestamp,
-    /// The command.
-    pub command: Command,
-    /// The attempt that proposes the command, if its client may retry the call.
-    #[serde(with = "crate::codec::Since::<6>")]
-    pub call: Option<Box<CallAttempt>>,
-    /// The call whose change this is.
-    #[serde(with = "crate::codec::Since::<11>")]
-    pub author: Option<std::sync::Arc<crate::Author>>,
-}
+use crate::backups::journal::BackupCommand;
+use crate::backups::reports::BackupRecord;
+use crate::budgets::limits::BudgetScope;
+use crate::certificates::rows::OutsideAuthority;
+use crate::cluster::clock::TimeCommand;
+use crate::cluster::fault_rules::FaultRule;
+use crate::cluster::initialization::Initialization;
+use crate::cluster::rows::{DiskCounter, InvitationId, NodeCertificate};
+use crate::identities::access_key::AccessKeyUpdate;
+use crate::identities::apply::ended_rows::EndedRow;
+use crate::identities::approval::{Approval, ApprovalRule, ApproverProof};
+use crate::identities::break_glass::{BreakGlassChange, Consent, Openers};
+use crate::identities::document::BoundPolicy;
+use crate::identities::entity::{Entity, EntityChange};
+use crate::identities::holders::Holders;
+use crate::identities::issuer_keys::IssuerKeys;
+use crate::identities::rows::{ForeignPrincipal, PrincipalKinds};
+use crate::identities::session::NewSession;
+use crate::identities::signing_keys::SecretRenewal;
+use crate::ids::{Fingerprint, HistoryId};
+use crate::keys::grants::{Grant, GrantId};
+use crate::keys::import::ImportOptions;
+use crate::keys::multi_region::{Epoch, InitialProperties, KeyUpdate, OfferId};
+use crate::keys::replica_deletion::DeletionSecret;
+use crate::keys::rows::{KeyUse, Rotation, RotationKind};
+use crate::links::rows::{Cursor, PeerRegion, RegionKey};
+use crate::links::trust::LinkTrust;
+use crate::outcome::Reply;
+use crate::records::audit_chain::AuditCommit;
+use crate::records::usage::UsageBatch;
+use crate::replication::home_rows::HomeRow;
+use crate::secrets::replacement::SecretsCommand;
+use crate::stores::command::KeyStoreCommand;
 
 /// A change of the state. A command contains the randomness and sealed material that it needs, so
 /// that applying it is a pure function.
@@ -594,7 +587,7 @@ pub enum Command {
         seconds: u32,
         /// Who may open it.
         #[serde(with = "crate::codec::Since::<5>")]
-        openers: crate::Openers,
+        openers: Openers,
     },
     /// Opens a break-glass identity, once.
     OpenBreakGlass {
@@ -671,7 +664,7 @@ pub enum Command {
         /// The budget in bytes. `None` restores the default.
         bytes: Option<u64>,
     },
-    /// Removes expired sessions and tombstones ([`State::ended_rows`]).
+    /// Removes expired sessions and tombstones ([`crate::State::ended_rows`]).
     RemoveEndedRows {
         /// The rows.
         #[serde(with = "crate::codec::Requires::<5>")]
@@ -696,7 +689,7 @@ pub enum Command {
         #[serde(with = "crate::codec::Requires::<5>")]
         region: Region,
         /// What the link names. `None` makes it wide.
-        trust: Option<crate::LinkTrust>,
+        trust: Option<LinkTrust>,
     },
     /// Records that a keeper asks to open break-glass. Replaces the keeper's earlier consent.
     ConsentToBreakGlass {
@@ -706,7 +699,7 @@ pub enum Command {
         /// Identifies the seal.
         secret_hash: [u8; 32],
         /// The consent.
-        consent: Box<crate::Consent>,
+        consent: Box<Consent>,
     },
     /// Lists a change that break-glass is about to make. Rejected unless break-glass is open.
     RecordBreakGlassChange {
@@ -714,7 +707,7 @@ pub enum Command {
         #[serde(with = "crate::codec::Requires::<5>")]
         session: String,
         /// The change.
-        change: crate::BreakGlassChange,
+        change: BreakGlassChange,
     },
     /// Replaces the signing keys or secrets of another Region's access keys.
     RenewSecrets {
@@ -722,7 +715,7 @@ pub enum Command {
         #[serde(with = "crate::codec::Requires::<5>")]
         from: Region,
         /// What that Region has sent.
-        renewals: Vec<crate::SecretRenewal>,
+        renewals: Vec<SecretRenewal>,
     },
     /// Changes nothing. It is fenced, and leaves a receipt, like any other command.
     ChangeNothing {
@@ -731,7 +724,7 @@ pub enum Command {
         reply: Reply,
     },
     /// Records the last backup that a job has stored.
-    RecordBackup(Box<crate::BackupRecord>),
+    RecordBackup(Box<BackupRecord>),
     /// Sets or replaces the recovery key. Rejected unless `authority` is the Region's.
     SetRecoveryKey {
         /// The public part.
@@ -747,9 +740,9 @@ pub enum Command {
         public_key: Vec<u8>,
     },
     /// Stores the keys that a node has fetched from an issuer.
-    StoreIssuerKeys(Box<crate::IssuerKeys>),
+    StoreIssuerKeys(Box<IssuerKeys>),
     /// Changes a custom key store, a key in it, or a registered token.
-    KeyStore(#[serde(with = "crate::codec::Requires::<9>")] Box<crate::KeyStoreCommand>),
+    KeyStore(#[serde(with = "crate::codec::Requires::<9>")] Box<KeyStoreCommand>),
     /// Begins a run of the feed ([`crate::FeedRun`]), unless it has begun already.
     BeginFeedRun {
         /// The run's id.
@@ -762,7 +755,7 @@ pub enum Command {
         #[serde(with = "crate::codec::Requires::<10>")]
         from: Region,
         /// The rows as they are there.
-        rows: Vec<crate::HomeRow>,
+        rows: Vec<HomeRow>,
         /// That Region's history, once all its rows are compared.
         compared: Option<HistoryId>,
     },
@@ -773,11 +766,11 @@ pub enum Command {
         count: u64,
     },
     /// A step in the replacement of the Region's secrets.
-    Secrets(#[serde(with = "crate::codec::Requires::<10>")] Box<crate::SecretsCommand>),
+    Secrets(#[serde(with = "crate::codec::Requires::<10>")] Box<SecretsCommand>),
     /// Concerns the backup rule, or what a job has stored.
-    Backup(#[serde(with = "crate::codec::Requires::<11>")] crate::BackupCommand),
+    Backup(#[serde(with = "crate::codec::Requires::<11>")] BackupCommand),
     /// Records a jump of Region time.
-    Time(#[serde(with = "crate::codec::Requires::<11>")] crate::TimeCommand),
+    Time(#[serde(with = "crate::codec::Requires::<11>")] TimeCommand),
     /// Removes the roots of a node that has left and erased its data. The authority stays.
     RetireNode {
         /// The node.
@@ -785,7 +778,7 @@ pub enum Command {
         node: NodeId,
     },
     /// Adds a fault rule, and forgets those that have expired.
-    AddFaultRule(std::sync::Arc<crate::FaultRule>),
+    AddFaultRule(std::sync::Arc<FaultRule>),
     /// Removes the fault rule with this id, or all.
     ClearFaultRules(#[serde(with = "crate::codec::Requires::<13>")] Option<String>),
     /// Gives a waiting request its requester's reason.
@@ -805,7 +798,7 @@ impl Command {
         match self {
             Self::CreateKey { key, .. } | Self::CreateExternalKey { key, .. } => Some(*key),
             Self::KeyStore(command) => match &**command {
-                crate::KeyStoreCommand::CreateKey(new) => Some(new.key),
+                KeyStoreCommand::CreateKey(new) => Some(new.key),
                 _ => None,
             },
             _ => None,
@@ -823,122 +816,10 @@ impl Command {
             _ => false,
         }
     }
-
-    /// Removes imported material, or a store's credential, from the command unless `state` still has
-    /// it. `state` must include the command. Returns whether the command changed.
-    pub fn scrub_import(&mut self, state: &State) -> bool {
-        match self {
-            Self::ImportMaterial { key, material, token, .. }
-                if !token.as_bytes().is_empty() && !state.has_token(key, material) =>
-            {
-                *token = SealedToken::from_bytes(Vec::new());
-                true
-            }
-            Self::KeyStore(command) => command.scrub_credential(state),
-            _ => false,
-        }
-    }
-
-    /// Removes the sealed material of deleted keys from a command in the log. Applying the log
-    /// still leads to the same state, because the deletion of these keys follows in the same log.
-    ///
-    /// Returns whether there was material to remove.
-    pub fn scrub(&mut self, is_deleted: &dyn Fn(&KeyId) -> bool) -> bool {
-        match self {
-            Self::CreateKey { key, token, .. } | Self::IntroduceMaterial { key, token, .. }
-                if !token.as_bytes().is_empty() && is_deleted(key) =>
-            {
-                *token = SealedToken::from_bytes(Vec::new());
-                true
-            }
-            Self::MergeFeed { keys, .. } => {
-                let mut found = false;
-                for update in keys.iter_mut().filter(|update| is_deleted(&update.view.key)) {
-                    for (_, token) in &mut update.tokens {
-                        found |= !token.as_bytes().is_empty();
-                        *token = SealedToken::from_bytes(Vec::new());
-                    }
-                }
-                found
-            }
-            Self::KeyStore(command) => command.scrub_material(is_deleted),
-            _ => false,
-        }
-    }
 }
 
-/// The basic facts and the first rows of a new Region.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Initialization {
-    /// The Region's name.
-    pub region: Region,
-    /// Distinguishes Regions of the same name.
-    pub region_id: [u8; 16],
-    /// The timers of every node.
-    pub timers: Timers,
-    /// The purpose of the Region.
-    pub purpose: Purpose,
-    /// The certificate of the Region's certificate authority, DER.
-    pub ca_certificate: Vec<u8>,
-    /// The private key of the certificate authority, sealed.
-    pub ca_private_key: SealedToken,
-    /// The first domain key.
-    pub domain_key: SealedDomainKey,
-    /// The first node.
-    pub node: NodeId,
-    /// The first node's root.
-    pub root: RootId,
-    /// The first operator.
-    pub operator: PrincipalArn,
-    /// Serial number and expiry of the first operator's certificate.
-    pub operator_certificate: (Vec<u8>, Timestamp),
-    /// Outside authorities that are trusted from the start: SHA-256 of the certificate, and the
-    /// certificate, DER.
-    pub authorities: Vec<(Fingerprint, Vec<u8>)>,
-    /// The Region's version.
-    #[serde(with = "crate::codec::Since::<4>")]
-    pub version: RegionVersion,
-    /// The public part of the recovery key.
-    #[serde(with = "crate::codec::Since::<7>")]
-    pub recovery_key: Option<Vec<u8>>,
-}
-
-/// The result of a command. The state stores recent outcomes by command id, so that a retry gets
-/// the first outcome.
-pub type Outcome = Result<Reply, KmsError>;
-
-/// The result of a successful command.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
-    /// Success, without further data.
-    Done,
-    /// Of AdvanceClock: the new offset of the clock, in milliseconds.
-    ClockOffset(i64),
-    /// Of Invite.
-    Invited {
-        /// The id that the node gets.
-        node: NodeId,
-        /// When the invitation expires.
-        expires: Timestamp,
-    },
-    /// Of UseInvitation: the id that the node gets.
-    Node(NodeId),
-    /// Of ScheduleDeletion: the deletion date.
-    DeletionDate(Timestamp),
-    /// Of IntroduceMaterial: the pending material. Not the command's material if a rotation was
-    /// already under way.
-    Introduced(KeyMaterialId),
-    /// Of ScheduleDeletion, for a primary key with replicas: the waiting period begins when the
-    /// last replica is deleted.
-    WaitsForReplicas,
-    /// Of ChangeEntity, for a policy: the number of its last version, and the time of the change.
-    PolicyVersion(u32, Timestamp),
-    /// Of UseApproval: the approval's id and status.
-    Approval(String, ApprovalStatus),
-    /// Of any command of a call: another attempt has made the change, so this one did nothing.
-    Overtaken(#[serde(with = "crate::codec::Requires::<6>")] ()),
-    /// Of the creation of a custom key store: its id.
-    KeyStore(#[serde(with = "crate::codec::Requires::<9>")] keyward_model::CustomKeyStoreId),
-    /// Of ClaimLogin.
-    Login(#[serde(with = "crate::codec::Requires::<9>")] crate::ClaimResult),
+impl From<KeyStoreCommand> for Command {
+    fn from(command: KeyStoreCommand) -> Self {
+        Self::KeyStore(Box::new(command))
+    }
 }

@@ -10,8 +10,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::golden::Formats;
-use crate::apply::Tx;
-use crate::usage::UsageProgress;
+use crate::records::usage::UsageProgress;
+use crate::tables::{Budget, DECLARATIONS, Link};
+use crate::tx::Tx;
 use crate::*;
 
 /// Adds the rows that `put` writes. `name` is the table, and for `meta` also the row. The key of a
@@ -68,8 +69,8 @@ fn formats() -> Formats {
     written(f, "reconciliations", |tx, row| tx.put_reconciliation(row));
 
     // Commands write these rows directly. `/key` is the type that goes to `codec::row_key`.
-    f.row::<Option<ApprovalRule>>("meta/approval_rule", |_| state::META_APPROVAL_RULE.into());
-    f.row::<UsageProgress>("meta/usage", |_| usage::META_USAGE.into());
+    f.row::<Option<ApprovalRule>>("meta/approval_rule", |_| identities::META_APPROVAL_RULE.into());
+    f.row::<UsageProgress>("meta/usage", |_| records::META_USAGE.into());
     f.row::<(Timestamp, Outcome)>("outcomes", |_| CommandId::default().into());
     f.record::<Counts>("recent_usage");
     f.record::<(Hour, Series)>("recent_usage/key");
@@ -128,7 +129,7 @@ fn formats() -> Formats {
     written(f, "waiting_materials", |tx, row| tx.put_waiting(row));
     written(f, "authors", |tx, row| tx.put_authored(row));
     written(f, "meta/clock", |tx, row| tx.put_clock(row));
-    f.row::<journal::JournalEntry>("journal", |_| 1u64.to_be_bytes().into());
+    f.row::<backups::journal::JournalEntry>("journal", |_| 1u64.to_be_bytes().into());
     f.since(13);
     written(f, "meta/fault_rules", |tx, row| tx.put_fault_rules(row));
     formats
@@ -138,6 +139,7 @@ fn formats() -> Formats {
 fn rows_and_commands_keep_their_bytes_and_each_row_loads() {
     let samples = formats().check();
     let rows = samples.iter().filter(|sample| !sample.root.ends_with("/key"));
+    let (mut counted, mut sent) = (Vec::new(), Vec::new());
     for (table, row) in rows.filter_map(|row| Some((table(&row.root)?, row))) {
         // The key of a row of recent usage is decoded too.
         let key = match table {
@@ -149,9 +151,24 @@ fn rows_and_commands_keep_their_bytes_and_each_row_loads() {
         let (store, mut batch) = (MemStore::default(), Batch::default());
         batch.put(table, key.clone(), row.bytes.clone());
         store.write(batch, false).unwrap();
-        let state = State::load(&store).unwrap_or_else(|error| panic!("{}: {error}", row.root));
-        let is_in_memory = !matches!(table, Table::UsageHistory | Table::Journal);
-        assert_eq!(state != State::default(), is_in_memory, "{} is not loaded", row.root);
+        let mut state = State::load(&store).unwrap_or_else(|error| panic!("{}: {error}", row.root));
+        assert_eq!(state != State::default(), table.is_in_memory(), "{} is not loaded", row.root);
+        if table == Table::Entities {
+            // Only this Region's own entities are in its feed.
+            let entity = Entity { home: state.region_id(), ..codec::decode(&row.bytes).unwrap() };
+            state.index_entity(entity.into());
+        }
+        counted.extend((state.budget(BudgetScope::Region).used > 0).then_some(table));
+        sent.extend(state.feed_after(0).next().map(|_| table));
+    }
+    for declared in DECLARATIONS {
+        let table = declared.table;
+        assert_eq!(
+            counted.contains(&table),
+            declared.budget == Budget::Counts,
+            "the budget of {table:?}"
+        );
+        assert_eq!(sent.contains(&table), declared.link == Link::Sends, "the link of {table:?}");
     }
 }
 
@@ -161,8 +178,8 @@ fn every_table_and_every_row_of_meta_has_golden_bytes() {
     for table in Table::STATE {
         assert_eq!(formats.assert_has(table.name()), table.since().number(), "{table:?}");
     }
-    formats.assert_has_rows("meta", include_str!("state.rs"));
-    formats.assert_has_rows("meta", include_str!("usage.rs"));
+    let source: String = structure_tests::files().into_iter().map(|file| file.text).collect();
+    formats.assert_has_rows("meta", &source);
 }
 
 /// serde sees only a number. A further operation needs a Region version too.

@@ -5,134 +5,165 @@
 //! (state, command) alone: time and randomness are part of the command. A row in the store and its
 //! value in memory change through one call.
 //!
-//! # Files
-//! * `command.rs` lists everything that can change. `apply/` applies it, through the `Tx` of
-//!   `apply/mod.rs`.
-//! * `state.rs` and `state/` have the state in memory, its queries, and the feed for other Regions.
-//! * `rows.rs` has the main rows. `access/` has those of IAM, grants, sessions and approvals, and
-//!   `multi_region.rs` those about other Regions.
-//! * `key_store.rs` and `key_store/` have the rows and commands of custom key stores.
-//! * `budget.rs` and `budget/` estimate and limit the memory of each account's rows.
-//! * `history.rs` has what a Region remembers about its returns to older state. `closed_keys.rs`
-//!   and `home_rows.rs` deal with what linked Regions still have afterwards.
-//! * `journal.rs` numbers the changes for continuous backups, and `backup.rs` has the jobs' reports.
-//! * `clock.rs` has the gaps of Region time, and tells dates from stamps.
-//! * `authors.rs` says who has made a change, until the audit trails do.
-//! * `secrets.rs` has the replacement of the Region's secrets.
-//! * `receipt.rs` has what the state remembers of a call for its retries.
-//! * `codec.rs` encodes rows and commands, with the schemas that `version.rs` names. `frozen.rs`
-//!   encodes what is hashed, signed or sealed.
-//! * `tables.rs` declares the tables, and `invariants.rs` checks their rows against each other.
+//! # Parts
+//! Each part is a directory. Its `mod.rs` has its rows and indexes in memory, its keys in the table
+//! `meta`, its loading, and the check of its invariants. Only the part writes these rows. It adds its
+//! queries to [`State`] and its changes to `Tx`, and uses only the parts before it:
+//!
+//! 1. `cluster`: the Region's facts, version, time and history; nodes, roots, domain keys, fault rules.
+//! 2. `budgets`: the memory of each account's rows, and its limits.
+//! 3. `links`: linked Regions, the order of the feed, conflicts between histories.
+//! 4. `records`: audit chains, the authors of changes, totals of usage.
+//! 5. `backups`: the journal, the backup rule, the jobs' reports.
+//! 6. `identities`: principals, IAM entities, access keys, sessions, approvals, break-glass.
+//! 7. `certificates`: issuing and renewing, families, outside and former authorities.
+//! 8. `stores`: custom key stores and their tokens.
+//! 9. `keys`: keys, materials, aliases, grants, multi-Region keys.
+//! 10. `quotas`: quotas and their use.
+//! 11. `retries`: the outcomes of commands, and the receipts of calls.
+//! 12. `secrets`: the replacement of the Region's secrets.
+//! 13. `replication`: what the feed sends, merging other feeds, lost changes.
+//!
+//! # Above the parts
+//! * `state.rs` joins the parts, in that order. The tests in `structure_tests.rs` enforce it.
+//! * `command.rs` lists everything that can change. `apply/` passes each command to its part, and has
+//!   those that span parts.
+//! * `restore/` changes a backup into the state of a restored Region.
+//! * `region_summary.rs` reads a Region's facts without loading it, and `admissions.rs` tells the HSM
+//!   for whom it may seal keys.
+//!
+//! # Below the parts
+//! * `tables.rs` declares the tables.
+//! * `codec.rs` encodes rows and commands. `frozen.rs` encodes what is hashed, signed or sealed.
 //! * `store.rs` is the store's trait, and `mem_store.rs` a store for tests and the simulator.
+//! * `tx.rs`, `outcome.rs`, `load.rs`, `invariants.rs`, `ids.rs`, `named_rows.rs` and `page.rs` have
+//!   what the parts share.
 
-mod access;
-mod access_key;
 mod admissions;
 mod apply;
-mod audit_chain;
-mod authors;
-mod backup;
-mod budget;
-mod certificate_family;
-mod clock;
-mod closed_keys;
+mod backups;
+mod budgets;
+mod certificates;
+mod cluster;
 pub mod codec;
 mod command;
-mod fault_rules;
 #[cfg(test)]
 mod formats;
 mod frozen;
-mod history;
-mod holders;
-mod home_rows;
-mod import;
+mod identities;
+mod ids;
 mod invariants;
-mod issuer_keys;
-mod journal;
-mod key_map;
-mod key_store;
-mod link_trust;
-mod losses;
+mod keys;
+mod links;
+mod load;
 mod mem_store;
-mod multi_region;
 mod named_rows;
-mod node_keys;
-mod receipt;
-mod recovery_key;
+mod outcome;
+mod page;
+mod quotas;
+mod records;
 mod region_summary;
-mod replica_deletion;
-mod rows;
+mod replication;
+mod restore;
+mod retries;
 mod secrets;
-mod signing_keys;
 mod state;
 mod store;
+mod stores;
+#[cfg(test)]
+mod structure_tests;
 mod tables;
-mod usage;
-mod version;
+mod tx;
 
-pub use access::WebIdentity;
-pub use access::{
-    Ancestor, BreakGlassChange, Consent, Credential, EXPIRED_SESSION_KEPT_MS, Keepers, Openers,
-    ServiceScope,
-};
-pub use access::{
-    Approval, ApprovalRule, ApprovalStatus, ApproverProof, BREAK_GLASS_ROLE, BUILT_IN_PREFIX,
-    BoundPolicy, BreakGlass, BreakGlassOpening, Document, Entity, EntityChange, Grant, GrantId,
-    HomeId, NewSession, PolicyVersion, PrincipalRef, Session, SessionKind, built_in_policies,
-    closed_key_policy, default_key_policy, is_later_built_in,
-};
-pub use access::{OidcProvider, PolicyChange, ProviderChange};
-pub use access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
-pub use apply::restore::*;
-pub use apply::{EndedAccess, EndedRow, TOMBSTONE_KEPT_DAYS, apply};
-pub use audit_chain::{AuditChain, AuditCommit, AuditHead};
-pub use authors::{Author, AuthoredChange};
-pub use backup::{BackupRecord, InBackups, Retention};
-pub use budget::{BudgetScope, BudgetUse};
-pub use certificate_family::CertificateFamily;
-pub use clock::{Clock, TimeCommand};
-pub use command::{Command, CommandId, Envelope, Initialization, Outcome, Reply};
-pub use fault_rules::{FaultEffect, FaultRule, FaultRules};
-pub use frozen::Frozen;
-pub use history::{
-    Conflict, ConflictKind, Conflicts, Destruction, FeedRun, HistoryCause, HistoryStart,
-};
-pub use holders::{AuthorityHolders, Holders};
-pub use home_rows::{Comparison, HomeRow};
-pub use import::{Import, ImportOptions, ImportType, MaterialDeletion};
-pub use issuer_keys::{ISSUER_KEYS_BYTES_MAX, IssuerKeys, KeySource};
-pub use journal::{
+pub use apply::apply;
+pub use backups::journal::{
     Backlog, BackupCommand, ChangedRows, Confirmation, Journal, JournalPosition, Lookup,
 };
-pub use key_store::{
-    ClaimResult, HsmChange, HsmRegistration, KeyStore, KeyStoreCommand, LoginClaim, LoginOutcome,
-    NewStoredKey, PendingKey, PinStatus, StoreBackend, StoreChange, StoredKey, TokenTask,
+pub use backups::reports::{BackupRecord, InBackups, Retention};
+pub use budgets::limits::{BudgetScope, BudgetUse};
+pub use certificates::families::CertificateFamily;
+pub use certificates::rows::{AuthorityHolders, FormerAuthority, OutsideAuthority};
+pub use cluster::Cluster;
+pub use cluster::clock::{Clock, TimeCommand};
+pub use cluster::fault_rules::{FaultEffect, FaultRule, FaultRules};
+pub use cluster::history::{HistoryCause, HistoryStart};
+pub use cluster::initialization::Initialization;
+pub use cluster::node_keys::NodeKey;
+pub use cluster::recovery_key::RecoveryKey;
+pub use cluster::rows::{
+    DiskCounter, DomainKey, Invitation, InvitationId, NodeCertificate, Purpose, RegionFacts, Root,
+    Timers,
 };
+pub use command::Command;
+pub use command::envelope::Envelope;
+pub use frozen::Frozen;
+pub use identities::access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
+pub use identities::ancestor::{Ancestor, Credential};
+pub use identities::apply::ended_rows::{EndedRow, TOMBSTONE_KEPT_DAYS};
+pub use identities::approval::{Approval, ApprovalRule, ApproverProof};
+pub use identities::break_glass::{
+    BREAK_GLASS_ROLE, BreakGlass, BreakGlassChange, BreakGlassOpening, Consent, Keepers, Openers,
+};
+pub use identities::built_in::{BUILT_IN_PREFIX, built_in_policies, is_later_built_in};
+pub use identities::document::{BoundPolicy, Document, closed_key_policy, default_key_policy};
+pub use identities::entity::{Entity, EntityChange, PolicyVersion};
+pub use identities::holders::Holders;
+pub use identities::issuer_keys::{ISSUER_KEYS_BYTES_MAX, IssuerKeys, KeySource};
+pub use identities::oidc_provider::{OidcProvider, ProviderChange};
+pub use identities::policy_change::PolicyChange;
+pub use identities::queries::ListedPrincipal;
+pub use identities::rows::{
+    AccessKey, CertificateRecord, DisableCount, ForeignPrincipal, Principal, PrincipalKinds,
+};
+pub use identities::service_scope::ServiceScope;
+pub use identities::session::{
+    EXPIRED_SESSION_KEPT_MS, NewSession, PrincipalRef, Session, SessionKind,
+};
+pub use identities::signing_keys::{SIGNING_SERVICES_MAX, SecretRenewal, SigningScopes, day_of};
+pub use identities::web_identity::WebIdentity;
+pub use ids::{CallId, CommandId, Fingerprint, HistoryId, HomeId};
+pub use keys::destructions::Destruction;
+pub use keys::grants::{Grant, GrantId};
+pub use keys::import::{Import, ImportOptions, ImportType, MaterialDeletion};
+pub use keys::multi_region::{
+    Epoch, InitialProperties, KeyUpdate, KeyView, Lineage, MultiRegionKey, OfferId, PrimaryOffer,
+    RelatedKey, ReplicationState, SharedProperties, Version,
+};
+pub use keys::replica_deletion::{DeletionSecret, ReplicaDeletion};
+pub use keys::rows::{Alias, Key, KeyUse, Material, Rotation, RotationKind, Tombstone};
+pub use keyward_model::RegionVersion;
+pub use keyward_model::well_known::{RESTORED_NODE_DISTANCE, is_operator_of_restore};
 pub use keyward_sealed::SealedToken;
-pub use link_trust::{LinkTrust, TrustedKeys};
-pub use losses::Loss;
+pub use links::conflicts::{Conflict, ConflictKind, Conflicts};
+pub use links::feed::FeedRun;
+pub use links::rows::{ChangeToken, Cursor, PeerRegion, RegionKey};
+pub use links::trust::{LinkTrust, TrustedKeys};
 pub use mem_store::{MemStore, StoreFaults};
-pub use multi_region::{
-    ChangeToken, Cursor, Epoch, HistoryId, InitialProperties, KeyUpdate, KeyView, Lineage,
-    MultiRegionKey, OfferId, PeerRegion, PrimaryOffer, Reconciliation, RegionKey, RelatedKey,
-    ReplicationState, SharedProperties, Version,
-};
-pub use node_keys::NodeKey;
-pub use receipt::{CallAttempt, CallId, Receipt, Subject};
-pub use recovery_key::RecoveryKey;
+pub use outcome::{ApprovalStatus, ClaimResult, Outcome, Reply};
+pub use page::Page;
+pub use records::audit_chain::{AuditChain, AuditCommit, AuditHead};
+pub use records::authors::{Author, AuthoredChange};
+pub use records::losses::Loss;
+pub use records::usage::UsageBatch;
 pub use region_summary::RegionSummary;
-pub use replica_deletion::{DeletionSecret, ReplicaDeletion};
-pub use rows::{
-    AccessKey, Alias, CertificateRecord, DisableCount, DiskCounter, DomainKey, Fingerprint,
-    ForeignPrincipal, FormerAuthority, Invitation, InvitationId, Key, KeyUse, Material,
-    NodeCertificate, OutsideAuthority, Principal, PrincipalKinds, Purpose, RegionFacts, Root,
-    Rotation, RotationKind, Timers, Tombstone,
+pub use replication::feed::FeedEntry;
+pub use replication::home_rows::{Comparison, HomeRow};
+pub use replication::reconciliation::Reconciliation;
+pub use restore::keys::{LossCause, MergedKeys};
+pub use restore::rehearsal::RehearsalAuthority;
+pub use restore::revocations::EndedAccess;
+pub use restore::sources::{RestoreSource, SourceRows, SourceSecret, is_deleted_later};
+pub use restore::{RestorePlan, preview_restore, restore};
+pub use retries::receipts::{CallAttempt, Receipt, Subject};
+pub use secrets::replacement::{
+    NewSecrets, ReplacementProgress, ReplacementStep, SecretReplacement, SecretsCommand,
 };
-pub use secrets::*;
-pub use signing_keys::{SIGNING_SERVICES_MAX, SecretRenewal, SigningScopes, day_of};
-pub use state::{FeedEntry, ListedPrincipal, Page, State};
+pub use state::State;
 pub use store::{
     Batch, Change, Checkpoint, Install, RowVisitor, SnapshotReader, Store, StoreSnapshot, Table,
 };
-pub use usage::UsageBatch;
-pub use version::RegionVersion;
+pub use stores::command::{HsmChange, KeyStoreCommand, LoginOutcome, NewStoredKey, StoreChange};
+pub use stores::rows::{
+    HsmRegistration, KeyStore, LoginClaim, PendingKey, PinStatus, StoreBackend, StoredKey,
+    TokenTask,
+};

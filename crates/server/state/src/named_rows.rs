@@ -61,6 +61,12 @@ impl<V> NamedRows<V> {
     }
 }
 
+impl<V> Default for NamedRows<V> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<V: PartialEq> PartialEq for NamedRows<V> {
     fn eq(&self, other: &Self) -> bool {
         self.ordered == other.ordered

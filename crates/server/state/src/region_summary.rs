@@ -2,17 +2,17 @@
 
 use std::io;
 
-use keyward_model::Timestamp;
+use keyward_model::{RegionVersion, Timestamp};
 use keyward_sealed::SealedDomainKey;
 
+use crate::backups::journal::Journal;
+use crate::cluster::recovery_key::RecoveryKey;
+use crate::cluster::rows::{DomainKey, RegionFacts, Root};
+use crate::cluster::{META_HISTORY, META_RECOVERY_KEY, META_REGION, META_TIME};
 use crate::codec;
-use crate::journal::Journal;
-use crate::multi_region::HistoryId;
-use crate::recovery_key::RecoveryKey;
-use crate::rows::{DomainKey, RegionFacts, Root};
-use crate::state::{META_HISTORY, META_RECOVERY_KEY, META_REGION, META_TIME};
+use crate::ids::HistoryId;
+use crate::load::row;
 use crate::store::{StoreSnapshot, Table};
-use crate::version::RegionVersion;
 
 /// What identifies a Region, how many keys it has, and which roots can open them.
 #[derive(Clone, Debug)]
@@ -37,10 +37,6 @@ pub struct RegionSummary {
     pub recovery_key: Option<RecoveryKey>,
     /// The end of the journal.
     pub journal: Journal,
-}
-
-fn row<T: serde::de::DeserializeOwned>(table: Table, bytes: &[u8]) -> io::Result<T> {
-    codec::decode(bytes).map_err(|e| io::Error::other(format!("table {}: {e}", table.name())))
 }
 
 fn count(rows: &dyn StoreSnapshot, table: Table) -> io::Result<u64> {

@@ -19,7 +19,7 @@ impl AuditHeads {
         for index in cluster.machines() {
             let Some(running) = cluster.running(index) else { continue };
             let (node, state) = (running.kms.node().id(), running.kms.node().state());
-            let last = state.audit_chains.get(&node).and_then(|chain| chain.heads.last());
+            let last = state.audit_chains().get(&node).and_then(|chain| chain.heads.last());
             let Some(last) = last else { continue };
             let head = ChainHead { sequence: last.sequence, hash: ChainHash(last.hash) };
             let seen = self.0.entry(node).or_default();

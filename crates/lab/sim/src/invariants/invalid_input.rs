@@ -160,7 +160,7 @@ impl RequestedQuotas {
         for index in cluster.machines() {
             let Some(running) = cluster.running(index) else { continue };
             let state = running.kms.node().state();
-            let revision = state.quotas_revision;
+            let revision = state.quotas_revision();
             if self.checked.insert(index, revision) == Some(revision) {
                 continue;
             }

@@ -32,7 +32,7 @@ pub fn succession(hsm: &Hsm, state: &State) -> Result<Succession, Failure> {
     let Some(facts) = &state.region else { return Ok(Succession::default()) };
     let current = open_authority(hsm, facts).map_err(Failure::from_error)?;
     let mut opened = Vec::new();
-    for former in state.former_authorities.get(&facts.region_id).into_iter().flatten() {
+    for former in state.former_authorities().get(&facts.region_id).into_iter().flatten() {
         let Some(private_key) = &former.private_key else { continue };
         let former = RegionFacts {
             ca_certificate: former.certificate.clone(),

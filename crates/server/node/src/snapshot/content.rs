@@ -213,7 +213,7 @@ impl SnapshotContent {
         if let Some(key) = state.resurrected_key() {
             return invalid(format!("key {key} exists although it has a tombstone"));
         }
-        if let Some(key) = &state.region_key {
+        if let Some(key) = state.region_key() {
             hsm.check(Sealed::TransferKey, &key.private_key)?;
         }
         keyward_service::open_authority(hsm, facts)

@@ -16,13 +16,13 @@ pub fn update(kms: &Kms<RealEnv>) {
     metrics::gauge!("keyward_keys_pending_deletion").set(state.pending_deletion_count() as f64);
     let overdue = state.destructions_due(kms.node().region_now()).count();
     metrics::gauge!("keyward_deletions_overdue").set(overdue as f64);
-    metrics::gauge!("keyward_history_conflicts").set(state.conflicts.open() as f64);
+    metrics::gauge!("keyward_history_conflicts").set(state.conflicts().open() as f64);
     // So that the first such call is an increase.
     metrics::counter!("keyward_lost_material_calls_total").increment(0);
     let expiry = state.expiries().next().map(|(date, ..)| date.0 - kms.node().region_now().0);
     metrics::gauge!("keyward_key_material_expiry_seconds")
         .set(expiry.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0));
-    let waiting = state.approvals.values().filter(|one| {
+    let waiting = state.approvals().values().filter(|one| {
         one.status == keyward_state::ApprovalStatus::Pending
             && kms.node().region_now() < one.expires
     });
@@ -75,13 +75,13 @@ pub fn update(kms: &Kms<RealEnv>) {
 fn update_backup_gauges(state: &State, now: Timestamp) {
     let seconds = |at: Option<Timestamp>| at.map_or(0.0, |at| at.0 as f64 / 1000.0);
     metrics::gauge!("keyward_recovery_key_set").set(u8::from(state.recovery_key.is_some()));
-    let last = state.last_backup.as_deref();
+    let last = state.last_backup().as_deref();
     metrics::gauge!("keyward_backup_stored_timestamp_seconds")
         .set(seconds(last.map(|it| it.taken)));
     metrics::gauge!("keyward_backup_audit_timestamp_seconds")
         .set(seconds(last.and_then(|it| it.audit_copied)));
     if state.version() >= keyward_state::RegionVersion::JOURNAL {
-        let keyward_state::Journal { is_required, changes, materials, .. } = *state.journal;
+        let keyward_state::Journal { is_required, changes, materials, .. } = **state.journal();
         metrics::gauge!("keyward_backup_rule_enabled").set(u8::from(is_required));
         metrics::gauge!("keyward_backup_unstored_materials").set(materials.unstored() as f64);
         metrics::gauge!("keyward_backup_unstored_material_age_seconds")

@@ -40,7 +40,7 @@ fn feed_page(state: &State, reader: &Region, request: &PullRequest, now_ms: i64)
         entities: Vec::new(),
         is_narrow: state.peer_region(reader).is_some_and(|peer| peer.trust.is_some()),
         former_authorities: own
-            .and_then(|facts| state.former_authorities.get(&facts.region_id))
+            .and_then(|facts| state.former_authorities().get(&facts.region_id))
             .into_iter()
             .flatten()
             .map(|former| former.certificate.clone())

@@ -151,7 +151,7 @@ async fn a_malicious_region_gets_no_local_secret_and_must_forward_valid_signatur
         region: "us-east-1".parse().unwrap(),
         region_id: [2; 16],
         ca_certificate: vec![2],
-        public_key: server.kms.node().state().region_key.as_ref().unwrap().public_key.clone(),
+        public_key: server.kms.node().state().region_key().as_ref().unwrap().public_key.clone(),
         endpoints: Vec::new(),
         approved: keyward_model::Timestamp(0),
         is_lost: false,

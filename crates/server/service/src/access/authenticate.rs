@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn an_access_key_identifies_its_own_principal_until_it_is_disabled() {
         let mut state = State::default();
-        state.region = Some(Arc::new(RegionFacts {
+        state.cluster_for_tests().region = Some(Arc::new(RegionFacts {
             has_retired: false,
             version: keyward_state::RegionVersion::NEWEST,
             region: "eu-west-1".parse().unwrap(),

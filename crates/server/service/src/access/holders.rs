@@ -18,7 +18,7 @@ pub(crate) fn holders_of(state: &State, caller: &Caller) -> Holders {
     let own = Holders::default().with([arn]);
     // Operators count as separate people when the rule is switched on, and so does what they obtain.
     let is_separate =
-        state.approval_rule.is_none() && principal.is_some_and(|one| one.kinds.operator);
+        state.approval_rule().is_none() && principal.is_some_and(|one| one.kinds.operator);
     if is_separate || on(Bug::ObtainedCredentialIsAnotherPerson) {
         return own;
     }
@@ -59,7 +59,7 @@ pub(crate) fn holders_of_family(state: &State, family: &CertificateFamily) -> Ho
     }
     // The family began before finalizing, when operators and approvers count as separate people.
     let arn = &family.principal;
-    let mut approvers = state.approval_rule.iter().flat_map(|rule| &rule.approvers);
+    let mut approvers = state.approval_rule().iter().flat_map(|rule| &rule.approvers);
     let is_separate = state.principal(arn).is_some_and(|one| one.kinds.operator)
         || approvers.any(|approver| approver.arn == *arn);
     Holders::default().with([arn]).with((!is_separate).then_some(&family.issued_by))

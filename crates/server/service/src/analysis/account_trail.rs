@@ -102,7 +102,7 @@ impl<E: Env> Analyses<E> {
                 format!("node {node} does not respond, or its trail is damaged: tell an operator");
             gaps.push(Gap::new(GapKind::Unavailable, node, why));
         }
-        if let Some(chain) = state.audit_chains.get(&node).filter(|chain| chain.first > 1) {
+        if let Some(chain) = state.audit_chains().get(&node).filter(|chain| chain.first > 1) {
             // The removed records are older than any head that follows them.
             let next = chain.heads.iter().find(|head| head.sequence >= chain.first);
             let until = next.map(|head| head.committed);
@@ -121,7 +121,7 @@ impl<E: Env> Analyses<E> {
             );
         }
         let known: std::collections::BTreeSet<_> =
-            state.audit_chains.keys().chain(state.lost.keys()).copied().collect();
+            state.audit_chains().keys().chain(state.lost.keys()).copied().collect();
         for former in known.into_iter().filter(|other| !self.host.node.has_member(*other)) {
             let why = format!("only operators can read the records of the former node {former}");
             let removed = state.removed_by(former).filter(|_| !state.lost.contains_key(&former));

@@ -74,7 +74,7 @@ impl<E: Env> Analyses<E> {
                 }
             }
         }
-        for (node, chain) in ctx.state.audit_chains.iter() {
+        for (node, chain) in ctx.state.audit_chains().iter() {
             if !self.host.node.has_member(*node) {
                 message += &format!("; former member {node} was not searched");
             } else if chain.first > 1 {

@@ -249,7 +249,7 @@ impl Page {
             let keys = if *count == 1 { "key" } else { "keys" };
             format!("the search could not test {count} {keys} on which you lack {permission}")
         }));
-        if let (Some(start), Some(needed)) = (state.key_uses_since, self.uses_since)
+        if let (Some(start), Some(needed)) = (state.key_uses_since(), self.uses_since)
             && needed < start
         {
             gaps.push(format!("uses before {} were not tracked", day(start)));

@@ -122,7 +122,7 @@ impl<'a> Questions<'a> {
     /// that another account does not have.
     fn ask(&self, name: &str, key: Option<Option<&Key>>) -> Result<(Answer, bool), KmsError> {
         let (state, identity) = (self.ctx.state, &self.ctx.requester.identity);
-        let has_rule = state.approval_rule.is_some();
+        let has_rule = state.approval_rule().is_some();
         if let Some(action) = action_with(name) {
             let guarded = self.ctx.as_call_of(action, None, GuardedCall::of_action);
             // Only a guarded call has its parameters checked there.

@@ -80,7 +80,7 @@ impl StorePlans {
         store: CustomKeyStoreId,
         look_up: impl Fn(BucketId) -> Option<Arc<Bucket>>,
     ) -> Arc<StorePlan> {
-        let (plans, revision) = (self.0.load(), state.quotas_revision);
+        let (plans, revision) = (self.0.load(), state.quotas_revision());
         if let Some(plan) = plans.get(&store).filter(|plan| plan.revision == revision) {
             return Arc::clone(plan);
         }
@@ -104,11 +104,11 @@ impl PlanSlot {
     /// Returns the plan, rebuilt if the quotas have changed.
     pub(crate) fn get(&self, state: &State, principal: &PrincipalArn) -> Arc<QuotaPlan> {
         if let Some(plan) = &*self.0.load()
-            && plan.revision == state.quotas_revision
+            && plan.revision == state.quotas_revision()
         {
             return Arc::clone(plan);
         }
-        let plan = Arc::new(QuotaPlan::new(state.quotas_revision, principal.clone()));
+        let plan = Arc::new(QuotaPlan::new(state.quotas_revision(), principal.clone()));
         self.0.store(Some(Arc::clone(&plan)));
         plan
     }

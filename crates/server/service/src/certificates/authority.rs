@@ -49,7 +49,7 @@ impl<E: Env> Certificates<E> {
     ) -> Result<Vec<Vec<u8>>, KmsError> {
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let mut opened = Vec::new();
-        for former in state.former_authorities.get(&facts.region_id).into_iter().flatten() {
+        for former in state.former_authorities().get(&facts.region_id).into_iter().flatten() {
             opened.push(self.open_former(state, former).await?);
         }
         let (entropy, now) = (&*self.host.entropy, self.time_of_issue(state));
@@ -122,7 +122,7 @@ impl<E: Env> Certificates<E> {
     ) -> Result<(Vec<u8>, SealedToken), KmsError> {
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let (entropy, now) = (&*self.host.entropy, self.host.now());
-        let is_first = !state.former_authorities.contains_key(&facts.region_id);
+        let is_first = !state.former_authorities().contains_key(&facts.region_id);
         let (region, former) = (facts.region.as_str(), &facts.ca_certificate);
         let domain_key = self.host.active_domain_key(state).await?;
         let (key, private_key) = new_authority_key(&self.host.hsm, domain_key)?;

@@ -32,7 +32,8 @@ impl<E: Env> Certificates<E> {
         let is_current = self.host.node.admit_now().is_ok_and(|served| {
             served.region.as_ref().is_some_and(|own| own.ca_certificate == facts.ca_certificate)
         });
-        let last = state.former_authorities.get(&facts.region_id).and_then(|former| former.last());
+        let last =
+            state.former_authorities().get(&facts.region_id).and_then(|former| former.last());
         let is_new =
             last.is_some_and(|last| self.host.stamp().0 < last.replaced.0 + RENEWAL_TIME_MS);
         if !is_current || is_new {

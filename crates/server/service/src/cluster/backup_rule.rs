@@ -26,7 +26,7 @@ impl<E: Env> Cluster<E> {
         if !is_required || !reason.is_empty() {
             check_text("Reason", reason.trim())?;
         }
-        if is_required && !call.state.journal.is_required && call.state.recovery_key.is_some() {
+        if is_required && !call.state.journal().is_required && call.state.recovery_key.is_some() {
             self.host.probe_backup(call.deadline).await.map_err(|_| {
                 invalid_state(
                     "no backup job has confirmed a change in time, so the rule stays off: start \
@@ -40,8 +40,9 @@ impl<E: Env> Cluster<E> {
         if !is_required {
             return Ok(());
         }
-        let last = self.host.state_after_change(call.deadline).await?.journal.changes.total;
-        let stored = self.host.await_backup(call.deadline, |it| it.journal.changes.stored >= last);
+        let last = self.host.state_after_change(call.deadline).await?.journal().changes.total;
+        let stored =
+            self.host.await_backup(call.deadline, |it| it.journal().changes.stored >= last);
         stored.await.map_err(|_| {
             let why = "the rule is on, but no job has confirmed that. Keys of the last seconds may \
                        be in use without a backup: see `keyward backup status`";
@@ -55,13 +56,13 @@ impl<E: Env> Cluster<E> {
         call: OperatorCall,
     ) -> Result<(Arc<Journal>, Option<&'static str>), KmsError> {
         call.state.version().require(RegionVersion::JOURNAL, "the status of backups")?;
-        let blocked = match (call.state.journal.is_required, &call.state.recovery_key) {
+        let blocked = match (call.state.journal().is_required, &call.state.recovery_key) {
             (false, _) => None,
             (true, None) => Some("the Region has no recovery key"),
             (true, Some(_)) => (self.host.probe_backup(call.deadline).await.is_err())
                 .then_some("no job confirms changes, so the job or its store is down or slow"),
         };
-        Ok((Arc::clone(&self.host.node.state().journal), blocked))
+        Ok((Arc::clone(self.host.node.state().journal()), blocked))
     }
 
     /// Records that a store can restore the state at a position.
@@ -82,7 +83,7 @@ impl<E: Env> Cluster<E> {
                 )));
             }
         };
-        if position.number <= call.state.journal.changes.stored {
+        if position.number <= call.state.journal().changes.stored {
             return Ok(());
         }
         self.host.change_backup(call.deadline, BackupCommand::Confirm(confirmation)).await
@@ -101,7 +102,7 @@ impl<E: Env> Cluster<E> {
 
     /// As the leader, makes a change for the jobs if they have had none for a while.
     pub(crate) async fn probe_idle_backup(&self, state: &State) -> Result<(), KmsError> {
-        let Journal { is_required, changes, confirmed, .. } = *state.journal;
+        let Journal { is_required, changes, confirmed, .. } = **state.journal();
         let is_old =
             || confirmed.is_some_and(|at| self.host.node.region_now().0 - at.0 > IDLE_PROBE_MS);
         if is_required && changes.unstored() == 0 && is_old() {

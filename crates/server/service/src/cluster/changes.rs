@@ -48,12 +48,12 @@ impl<E: Env> Cluster<E> {
         // A node that drains must not make the job call in a tight loop.
         let soon = self.host.boot_now() + COLLECT;
         let must_end = || is_stopping() && self.host.boot_now() >= soon || !node.still_serving();
-        node.wait_for(wait, |state| state.journal.head() != after || must_end()).await;
-        if node.state().journal.head() == after {
+        node.wait_for(wait, |state| state.journal().head() != after || must_end()).await;
+        if node.state().journal().head() == after {
             return Ok(Changes::Nothing);
         }
         let is_urgent =
-            |state: &State| state.journal.awaited.max(state.journal.base) > after.number;
+            |state: &State| state.journal().awaited.max(state.journal().base) > after.number;
         node.wait_for(COLLECT.min(wait / 2), is_urgent).await;
         let sealing = self.prepare_sealing(&node.state()).await?;
         let written =
@@ -67,7 +67,7 @@ impl<E: Env> Cluster<E> {
         call: &OperatorCall,
         position: JournalPosition,
     ) -> Result<(), KmsError> {
-        if self.host.node.state().journal.changes.total < position.number {
+        if self.host.node.state().journal().changes.total < position.number {
             self.host.change(call.deadline, Command::ChangeNothing { reply: Reply::Done }).await?;
             self.host.admit(call.deadline).await?;
         }

@@ -144,9 +144,9 @@ impl<E: Env> Cluster<E> {
         }
         let is_blocked =
             serves && !self.links.is_admitted() && state.multi_region_keys().next().is_some();
-        let lag_ms = state.journal.changes.age_ms(node.region_now());
+        let lag_ms = state.journal().changes.age_ms(node.region_now());
         let has_no_job = serves
-            && state.journal.is_required
+            && state.journal().is_required
             && u128::from(lag_ms.unsigned_abs()) > GRACE.as_millis();
         let if_so = |holds: bool, text: &str| holds.then(|| text.to_owned());
         [

@@ -54,7 +54,7 @@ impl<E: Env> Cluster<E> {
     /// Returns the last backup that a job has stored.
     #[must_use]
     pub fn last_backup(&self, call: &OperatorCall) -> Option<Arc<BackupRecord>> {
-        call.state.last_backup.clone()
+        call.state.last_backup().clone()
     }
 
     /// Records the last backup, for metrics and diagnosis. Returns the time of the record.
@@ -74,7 +74,7 @@ impl<E: Env> Cluster<E> {
         let taken = taken.min(now);
         // Jobs tell old disks by this time, so it must not go back.
         let stamp = Timestamp(self.host.stamp().0 - call.state.clock_offset_ms);
-        let stored = call.state.last_backup.as_ref().map_or(stamp, |last| last.stored.max(stamp));
+        let stored = call.state.last_backup().as_ref().map_or(stamp, |last| last.stored.max(stamp));
         let record = BackupRecord {
             taken,
             stored,
@@ -128,7 +128,7 @@ impl<E: Env> Cluster<E> {
         }
         let is_known = match position {
             Some(position) => self.look_up(&call, position).await? != Lookup::Unknown,
-            None => state.last_backup.as_ref().is_some_and(|last| last.stored >= stored),
+            None => state.last_backup().as_ref().is_some_and(|last| last.stored >= stored),
         };
         if is_known {
             return Ok(SinceBackup::Continued);

@@ -147,7 +147,7 @@ impl Sealing {
 /// Returns the last committed head of each member's audit chain.
 pub(super) fn audit_heads(state: &State) -> Vec<SignedHead> {
     let members =
-        state.audit_chains.iter().filter(|(node, _)| state.roots_of(**node).next().is_some());
+        state.audit_chains().iter().filter(|(node, _)| state.roots_of(**node).next().is_some());
     let heads = members.filter_map(|(&node, chain)| {
         let head = chain.heads.last()?;
         Some(SignedHead { node, sequence: head.sequence, hash: hex::encode(head.hash) })

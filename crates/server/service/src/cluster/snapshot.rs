@@ -123,7 +123,7 @@ fn write_snapshot(
     if summary.region.version >= RegionVersion::JOURNAL {
         let (head, facts) = (summary.journal.head(), &summary.region);
         header.journal = Some(JournalRange { after: head.number, marks: vec![head.mark] });
-        let former = state.former_authorities.get(&facts.region_id).into_iter().flatten();
+        let former = state.former_authorities().get(&facts.region_id).into_iter().flatten();
         let authorities =
             [&facts.ca_certificate].into_iter().chain(former.map(|it| &it.certificate));
         header.authorities = authorities.map(hex::encode).collect();

@@ -132,7 +132,10 @@ impl<E: Env> Cluster<E> {
             operators_expire: operators_expire(&state),
             version: state.version(),
             is_rehearsal: state.is_rehearsal(),
-            former_authorities: state.former_authorities.get(&facts.region_id).map_or(0, Vec::len),
+            former_authorities: state
+                .former_authorities()
+                .get(&facts.region_id)
+                .map_or(0, Vec::len),
             signing_keys_end: state.signing_keys_end(),
         })
     }

@@ -47,9 +47,9 @@ impl<E: Env> Host<E> {
         deadline: Duration,
         is_stored: impl Fn(&State) -> bool,
     ) -> Result<(), KmsError> {
-        let is_overdue = self.node.state().journal.changes.age_ms(self.node.region_now())
+        let is_overdue = self.node.state().journal().changes.age_ms(self.node.region_now())
             > OVERDUE_MS
-            && self.node.state().journal.is_required;
+            && self.node.state().journal().is_required;
         let wait = if is_overdue { WAIT_IF_OVERDUE } else { WAIT_MAX };
         match self.node.wait_for(wait.min(self.remaining(deadline) / 2), is_stored).await {
             true => Ok(()),
@@ -71,13 +71,13 @@ impl<E: Env> Host<E> {
 
     /// Waits until a job confirms a change. Makes an empty one unless a call waits already.
     pub(crate) async fn probe_backup(&self, deadline: Duration) -> Result<(), KmsError> {
-        let journal = std::sync::Arc::clone(&self.node.state().journal);
+        let journal = std::sync::Arc::clone(self.node.state().journal());
         if journal.awaited <= journal.changes.stored {
             let probed = self.change_backup(deadline, BackupCommand::Probe).await;
             probed.map_err(|_| super::no_change())?;
         }
         let wanted = journal.awaited.max(journal.changes.stored + 1);
-        self.await_backup(deadline, |state| state.journal.changes.stored >= wanted).await
+        self.await_backup(deadline, |state| state.journal().changes.stored >= wanted).await
     }
 
     /// Fails if the backup rule is on, and no job is running.
@@ -86,7 +86,7 @@ impl<E: Env> Host<E> {
         state: &State,
         deadline: Duration,
     ) -> Result<(), KmsError> {
-        let journal = &state.journal;
+        let journal = state.journal();
         let is_recent = |at: keyward_model::Timestamp| self.node.region_now().0 - at.0 < RECENT_MS;
         let is_running =
             || journal.confirmed.is_some_and(is_recent) && journal.base <= journal.changes.stored;

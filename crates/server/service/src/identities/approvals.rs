@@ -144,7 +144,7 @@ fn names(state: &State, name: &str, declared: &[Needs]) -> bool {
     let group =
         Needs::GROUPS.iter().filter(|(group, _)| declared.contains(group)).map(|(_, name)| *name);
     state
-        .approval_rule
+        .approval_rule()
         .as_ref()
         .is_some_and(|rule| group.chain([name]).any(|name| rule.operations.contains(name)))
 }
@@ -220,7 +220,7 @@ impl GuardedCall {
         }
         // An invalid URL can contain a password. Approvers would not see it, and its hash would let
         // its readers test guesses.
-        if ctx.state.approval_rule.is_some() && ctx.request.get("Url").is_some() {
+        if ctx.state.approval_rule().is_some() && ctx.request.get("Url").is_some() {
             ctx.new_provider()?;
         }
         let parameters = ctx.request.public_parameters();
@@ -275,7 +275,7 @@ impl<E: Env> Identities<E> {
         GuardedCall { operation, parameters, digest }: GuardedCall,
         deadline: Duration,
     ) -> Result<bool, KmsError> {
-        let Some(rule) = &state.approval_rule else { return Ok(false) };
+        let Some(rule) = state.approval_rule() else { return Ok(false) };
         let key = parameters.iter().find(|(name, _)| name == "keyArn");
         let call = key
             .map_or(operation.to_owned(), |(_, arn)| format!("kms:{operation} on resource: {arn}"));
@@ -448,7 +448,7 @@ impl<'a> ActionContext<'a> {
     pub(crate) fn approval(&self) -> Result<&'a Approval, KmsError> {
         let id = self.request.text("ApprovalId");
         let approval =
-            self.state.approvals.get(id).filter(|approval| self.requester.now < approval.expires);
+            self.state.approvals().get(id).filter(|approval| self.requester.now < approval.expires);
         Ok(approval.ok_or_else(|| {
             KmsError::not_found(format!("approval {id} does not exist, was used, has expired, or has ended with its approver or with a policy that has changed: ask for a new one by repeating the call"))
         })?)
@@ -460,7 +460,7 @@ impl<'a> ActionContext<'a> {
         let identity = &self.requester.identity;
         let is_named = self
             .state
-            .approval_rule
+            .approval_rule()
             .iter()
             .any(|rule| rule.approvers.contains(&identity.reference()));
         identity.is_operator() || (is_named && identity.access_key.is_none())
@@ -473,7 +473,7 @@ impl<'a> ActionContext<'a> {
     }
 
     fn open_approvals(&self) -> impl Iterator<Item = &Approval> {
-        let all = self.state.approvals.values().map(|one| &**one);
+        let all = self.state.approvals().values().map(|one| &**one);
         all.filter(|one| one.used_by.is_none() && self.requester.now < one.expires)
     }
 
@@ -545,7 +545,7 @@ impl<'a> ActionContext<'a> {
                 })
             },
         )?;
-        response["Rule"] = self.state.approval_rule.as_ref().map_or(Json::Null, |rule| {
+        response["Rule"] = self.state.approval_rule().as_ref().map_or(Json::Null, |rule| {
             let approvers = rule.approvers.iter().map(|approver| &approver.arn);
             let approvers: Vec<_> = approvers.filter(|arn| identity.is_operator() || arn.account() == self.account).collect();
             json!({"Operations": rule.operations, "Approvers": approvers, "ValidSeconds": rule.valid_seconds})

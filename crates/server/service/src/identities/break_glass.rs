@@ -29,7 +29,7 @@ impl<'a> ActionContext<'a> {
     /// Returns the seal that the caller asks to open, and its account: the one of the secret in the
     /// request, or else the one that the caller is a keeper of.
     fn seal_to_open(&self) -> Option<(&'a AccountId, &'a BreakGlass)> {
-        let seals = &self.state.break_glass;
+        let seals = self.state.break_glass();
         let Some(secret) = self.request.get("Secret") else {
             return seals.get_key_value(&self.account).filter(|_| self.is_keeper());
         };
@@ -46,7 +46,7 @@ impl<'a> ActionContext<'a> {
             }
             None => Some("it is not a keeper of the account's seal, or has no certificate"),
             Some(Openers::Shares { sealers })
-                if self.state.approval_rule.is_some()
+                if self.state.approval_rule().is_some()
                     && !sealers.is_empty()
                     // Nobody knows here who holds the credentials of another Region.
                     && (sealers.common(&holders_of(self.state, self.caller)).is_some()
@@ -78,7 +78,7 @@ impl<'a> ActionContext<'a> {
         let hash =
             hex::FromHex::from_hex(hash).map_err(|e| internal_error("a hash is invalid", &e))?;
         let mut others =
-            self.state.break_glass.iter().filter(|(account, _)| **account != self.account);
+            self.state.break_glass().iter().filter(|(account, _)| **account != self.account);
         if others.any(|(_, seal)| seal.secret_hash == hash) {
             return Err(KmsError::validation(
                 "these shares belong to another account: seal with new ones",
@@ -92,7 +92,7 @@ impl<'a> ActionContext<'a> {
     }
 
     fn opening(&self) -> Option<&'a BreakGlassOpening> {
-        self.state.break_glass.get(&self.account)?.open(self.state, self.requester.now)
+        self.state.break_glass().get(&self.account)?.open(self.state, self.requester.now)
     }
 
     pub(crate) fn has_opened_break_glass(&self) -> bool {
@@ -106,7 +106,7 @@ impl<'a> ActionContext<'a> {
     /// `latest` lacks them if the account was sealed again.
     pub(super) fn closed_break_glass(&self, latest: &State, session: &str) -> Json {
         let opening = [latest, &**self.state].into_iter().find_map(|state| {
-            let opening = state.break_glass.get(&self.account)?.opening.as_ref();
+            let opening = state.break_glass().get(&self.account)?.opening.as_ref();
             opening.filter(|one| one.access_key == session)
         });
         json!({
@@ -144,7 +144,7 @@ impl<'a> ActionContext<'a> {
                 "UnlistedChanges": opening.map_or(0, |opening| opening.unlisted_changes),
             })
         };
-        json!({"Accounts": self.state.break_glass.iter().map(show).collect::<Json>()})
+        json!({"Accounts": self.state.break_glass().iter().map(show).collect::<Json>()})
     }
 }
 
@@ -242,7 +242,7 @@ impl<E: Env> Identities<E> {
     pub(crate) fn raise_break_glass_alarm(&self, state: &State, last: &mut Option<Duration>) {
         let (now, date) = (self.host.boot_now(), self.host.node.region_now());
         let open: Vec<_> = state
-            .break_glass
+            .break_glass()
             .iter()
             .filter_map(|(account, seal)| Some((account, seal.open(state, date)?)))
             .collect();

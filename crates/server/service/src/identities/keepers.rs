@@ -24,7 +24,7 @@ fn has_separate(credentials: &[&Holders], count: usize) -> bool {
 /// Returns whether the credentials, each of another keeper, are enough. Without the two-person
 /// rule, one operator can obtain any certificate, so their holders do not matter.
 pub(super) fn is_quorum(state: &State, keepers: &Keepers, credentials: &[&Holders]) -> bool {
-    match state.approval_rule.is_some() && !on(Bug::SealerOpensAlone) {
+    match state.approval_rule().is_some() && !on(Bug::SealerOpensAlone) {
         true => has_separate(credentials, keepers.threshold.into()),
         false => credentials.len() >= keepers.threshold.into(),
     }
@@ -103,7 +103,7 @@ impl ActionContext<'_> {
     /// Returns whether the caller is a keeper of the account's seal, with a certificate.
     pub(super) fn is_keeper(&self) -> bool {
         let identity = &self.requester.identity;
-        let keepers = self.state.break_glass.get(&self.account).and_then(|seal| seal.keepers());
+        let keepers = self.state.break_glass().get(&self.account).and_then(|seal| seal.keepers());
         identity.access_key.is_none()
             && keepers.is_some_and(|keepers| keepers.principals.contains(&identity.reference()))
     }

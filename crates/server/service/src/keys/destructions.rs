@@ -142,7 +142,7 @@ mod tests {
         assert_eq!((from(&state, 10, 5), from(&state, 10, 12)), (10, 19));
         let (cause, pending) = (HistoryCause::Recovery, [(Timestamp(10 * DAY), key)].into());
         let start = HistoryStart { cause, began: Timestamp(DAY), pending, parent: None };
-        state.history_start = Some(start.into());
+        state.cluster_for_tests().history_start = Some(start.into());
         assert_eq!((from(&state, 10, 5), from(&state, 11, 5)), (17, 11));
     }
 }

@@ -167,7 +167,7 @@ impl<E: Env> Keys<E> {
     ) -> Result<GetKeyLastUsageResponse, KmsError> {
         let key = &ctx.key()?.key;
         let last = self.last_use(ctx.state, &key.id);
-        let since = ctx.state.key_uses_since.unwrap_or(ctx.state.time);
+        let since = ctx.state.key_uses_since().unwrap_or(ctx.state.time);
         let known_until = last.map_or(key.created, |used| used.at);
         Ok(GetKeyLastUsageResponse {
             not_covered: ctx.state.unknown_key_uses(known_until, self.host.node.wall_now()),

@@ -108,7 +108,7 @@ impl<E: Env> Keys<E> {
                 "key {key} was created, but this node has not applied the change yet"
             ))
         })?;
-        if state.journal.is_required {
+        if state.journal().is_required {
             Box::pin(self.await_new_key(ctx, created)).await?;
         }
         Ok(CreateKeyResponse { key_metadata: Some(metadata(&state, ctx.region, created)) })

@@ -123,7 +123,7 @@ impl<E: Env> Keys<E> {
         // From here on the rotation will be completed: if this node or the leader fails now, the
         // next leader does it. As with AWS, GetKeyRotationStatus shows that the rotation is in
         // progress.
-        if ctx.state.journal.is_required {
+        if ctx.state.journal().is_required {
             let has_material =
                 |state: &State| state.key(&key).is_some_and(|it| it.material(&material).is_some());
             let is_ready =

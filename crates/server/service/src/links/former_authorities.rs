@@ -7,7 +7,7 @@ use keyward_state::{Command, PeerRegion, RegionVersion, State};
 
 /// Returns the command that records the former authorities which `peer` has listed, if they are new.
 pub(super) fn change(state: &State, peer: &PeerRegion, listed: &[Vec<u8>]) -> Option<Command> {
-    let known = state.former_authorities.get(&peer.region_id).map_or(&[][..], Vec::as_slice);
+    let known = state.former_authorities().get(&peer.region_id).map_or(&[][..], Vec::as_slice);
     let is_known = |list: &[Vec<u8>]| known.iter().map(|former| &former.certificate).eq(list);
     if state.version() < RegionVersion::GUARDS || is_known(listed) {
         return None;

@@ -27,7 +27,7 @@ impl<E: Env> RegionLinks<E> {
     /// one.
     pub async fn peer_bundle(&self, call: OperatorCall) -> Result<PeerBundle, KmsError> {
         let state = call.state;
-        if state.region_key.is_none() {
+        if state.region_key().is_none() {
             let domain = self.host.active_domain_key(&state).await?;
             let (public_key, private_key) = self
                 .host
@@ -39,7 +39,7 @@ impl<E: Env> RegionLinks<E> {
         }
         let state = self.host.node.admit(self.host.remaining(call.deadline)).await.unwrap_or(state);
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
-        let key = state.region_key.as_ref().ok_or_else(|| {
+        let key = state.region_key().as_ref().ok_or_else(|| {
             KmsError::unknown_outcome(
                 "the Region's key was created, but this node has not applied the change yet",
             )
@@ -144,7 +144,7 @@ impl<E: Env> RegionLinks<E> {
     #[must_use]
     pub fn is_former_authority(&self, call: &OperatorCall, certificate: &[u8]) -> bool {
         let peers = call.state.peer_regions().filter(|peer| peer.ca_certificate != certificate);
-        let lists = peers.filter_map(|peer| call.state.former_authorities.get(&peer.region_id));
+        let lists = peers.filter_map(|peer| call.state.former_authorities().get(&peer.region_id));
         lists.flatten().any(|former| former.certificate == certificate)
     }
 

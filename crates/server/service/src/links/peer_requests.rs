@@ -240,7 +240,7 @@ impl<E: Env> RegionLinks<E> {
     /// Returns the sealed private key with which this Region opens key material of other Regions.
     /// Opens the domain key under which it is sealed.
     pub(super) async fn own_region_key(&self, state: &State) -> Result<SealedToken, KmsError> {
-        let key = state.region_key.as_ref().ok_or_else(|| {
+        let key = state.region_key().as_ref().ok_or_else(|| {
             invalid_state("this Region has no key for key material of other Regions yet: `keyward region peer-bundle` creates it".to_owned())
         })?;
         let domain_key = key.private_key.domain_key_id().ok_or_else(|| {

@@ -119,7 +119,7 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
         let ctx = &self.context(attempt)?;
         attempt.kms.identities.authorize(ctx, &self.notes.decisions).await?;
-        let approval = self.request.get("ApprovalId").and_then(|id| ctx.state.approvals.get(id));
+        let approval = self.request.get("ApprovalId").and_then(|id| ctx.state.approvals().get(id));
         if let Some(concern) = approval.and_then(|it| Concern::of(it)) {
             self.concern.get_or_init(|| concern);
         }

@@ -82,7 +82,7 @@ impl NodeBuckets {
     fn bucket(&self, state: &State, id: BucketId, now: Duration) -> Option<Arc<Bucket>> {
         let quota = state.quota_of(&id)?;
         let limit = quota.limits.iter().find(|limit| limit.window == id.window)?;
-        let quotas_revision = state.quotas_revision;
+        let quotas_revision = state.quotas_revision();
         let mut buckets = self.buckets.lock();
         let bucket = buckets
             .entry(id.clone())

@@ -143,7 +143,7 @@ impl<E: Env> Secrets<E> {
     /// Returns the last replacement, if there was one.
     #[must_use]
     pub fn status(&self, call: &OperatorCall) -> Option<ReplacementStatus> {
-        let replacement = call.state.secret_replacement.clone()?;
+        let replacement = call.state.secret_replacement().clone()?;
         Some(ReplacementStatus {
             is_of_earlier_history: replacement.history != call.state.history_id()
                 || self.host.node.is_recovering(),
@@ -160,7 +160,7 @@ impl<E: Env> Secrets<E> {
     ) -> Result<(Vec<ExposedSecret>, bool), KmsError> {
         let state = call.state;
         let facts = state.region.clone().ok_or_else(not_initialized)?;
-        let Some(row) = state.secret_replacement.clone() else { return Ok((Vec::new(), false)) };
+        let Some(row) = state.secret_replacement().clone() else { return Ok((Vec::new(), false)) };
         let page = move || {
             let mut all = exposed(&state, &facts, &row);
             all.retain(|one| marker.as_ref().is_none_or(|marker| one.marker() > *marker));

@@ -123,7 +123,7 @@ impl<E: Env> Trails<E> {
                 }
             }
             // Removal follows the applied state, so it never overtakes this node's own heads.
-            if let Some(chain) = self.host.node.state().audit_chains.get(&self.host.node.id()) {
+            if let Some(chain) = self.host.node.state().audit_chains().get(&self.host.node.id()) {
                 trail.allow_removal(chain.first);
             }
             env.sleep((began + COMMIT_INTERVAL).saturating_sub(env.boot_now())).await;
@@ -152,7 +152,7 @@ impl<E: Env> Trails<E> {
     /// Returns the last authored change that this node's committed records cover.
     pub(super) fn committed_changes(&self) -> u64 {
         let node = &self.host.node;
-        node.state().audit_chains.get(&node.id()).map_or(0, |chain| chain.recorded_changes)
+        node.state().audit_chains().get(&node.id()).map_or(0, |chain| chain.recorded_changes)
     }
 
     /// Returns whether the Region has an outdated view of the calls that this node has not sent.
@@ -173,7 +173,7 @@ impl<E: Env> Trails<E> {
             .host
             .node
             .state()
-            .audit_chains
+            .audit_chains()
             .get(&self.host.node.id())
             .cloned()
             .unwrap_or_default();

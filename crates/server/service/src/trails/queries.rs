@@ -20,7 +20,7 @@ const READ_TIME: Duration = Duration::from_millis(400);
 
 /// Returns what a node has committed about its trail.
 fn committed_heads(state: &State, node: NodeId) -> CommittedHeads {
-    state.audit_chains.get(&node).map_or_else(CommittedHeads::default, |chain| CommittedHeads {
+    state.audit_chains().get(&node).map_or_else(CommittedHeads::default, |chain| CommittedHeads {
         first: chain.first,
         heads: chain.heads.iter().map(chain_head).collect(),
     })
@@ -61,7 +61,7 @@ impl<E: Env> Trails<E> {
     ) -> Result<BTreeMap<NodeId, KnownTrail>, KmsError> {
         let state = call.state;
         let members = self.host.node.members().into_iter().map(|member| member.node);
-        let nodes = members.chain(state.audit_chains.keys().chain(state.lost.keys()).copied());
+        let nodes = members.chain(state.audit_chains().keys().chain(state.lost.keys()).copied());
         let trail = |node| known_trail(&state, node, self.host.node.has_member(node));
         Ok(nodes.map(|node| (node, trail(node))).collect())
     }

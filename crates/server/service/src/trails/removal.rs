@@ -39,7 +39,7 @@ impl<E: Env> Trails<E> {
     /// Returns the oldest record that must stay, if any may go. The age comes from the committed heads,
     /// so neither a job nor this node's clock can shorten it.
     fn first_kept(&self, state: &State, pruning: Pruning) -> Option<u64> {
-        let copied = state.last_backup.as_ref().and_then(|last| last.audit_copied);
+        let copied = state.last_backup().as_ref().and_then(|last| last.audit_copied);
         let is_due = |head: &&AuditHead| {
             (pruning.without_backup || Some(Timestamp(head.committed.0 + NODE_AHEAD_MS)) < copied)
                 && head.committed.plus_days(pruning.keep_days)
@@ -47,7 +47,7 @@ impl<E: Env> Trails<E> {
         };
         // A trail that contradicts its heads is evidence, and their numbers may name other records.
         let is_intact = self.chain.lock().as_ref().is_some_and(|progress| !progress.broken);
-        let chain = state.audit_chains.get(&self.host.node.id()).filter(|_| is_intact)?;
+        let chain = state.audit_chains().get(&self.host.node.id()).filter(|_| is_intact)?;
         Some(chain.heads.iter().rfind(is_due)?.sequence + 1)
     }
 
@@ -85,7 +85,8 @@ impl<E: Env> Trails<E> {
         };
         // Only committed heads release records, and a node that has just started may have none.
         let is_committed = |state: &State| {
-            let head = state.audit_chains.get(&host.node.id()).and_then(|chain| chain.heads.last());
+            let head =
+                state.audit_chains().get(&host.node.id()).and_then(|chain| chain.heads.last());
             self.chain.lock().is_some() && head.map_or(0, |it| it.sequence) + 1 >= trail.opened_at()
         };
         let is_known = |state: &State| self.is_chain_broken() || is_committed(state);

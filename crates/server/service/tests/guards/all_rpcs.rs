@@ -17,7 +17,7 @@ fn rpcs() -> impl Iterator<Item = &'static Rpc> {
 
 fn waiting(world: &World) -> Option<[(&'static str, String); 1]> {
     let state = world.kms.node().state();
-    state.approvals.keys().next().map(|id| [("ApprovalId", id.clone())])
+    state.approvals().keys().next().map(|id| [("ApprovalId", id.clone())])
 }
 
 /// Returns the outcome of each RPC. One that waits for `second` must then be served.

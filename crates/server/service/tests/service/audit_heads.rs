@@ -15,7 +15,7 @@ async fn a_node_commits_after_a_call_but_not_while_idle() {
     kms.operate("ListQuotas", &operator, TIMEOUT, |call| kms.quotas.list_quotas(call))
         .await
         .unwrap();
-    let chain = || kms.node().state().audit_chains.get(&1).cloned();
+    let chain = || kms.node().state().audit_chains().get(&1).cloned();
     // Service events can follow the call, so the node may become idle only later.
     let becomes_idle = async {
         loop {

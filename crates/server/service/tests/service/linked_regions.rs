@@ -78,7 +78,7 @@ impl LinkedRegions {
 
     /// Imports a placeholder as the material of a key. A real import would generate an RSA key.
     async fn import(&self, key: KeyId) {
-        let token = self.primary.node().state().region_key.as_ref().unwrap().private_key.clone();
+        let token = self.primary.node().state().region_key().as_ref().unwrap().private_key.clone();
         let options = ImportOptions::default();
         let material = KeyMaterialId::new([1; 32]);
         let command = Command::ImportMaterial { key, material, token, options };
@@ -137,7 +137,7 @@ async fn eventually<T: Send>(find: impl Fn() -> Option<T> + Sync) -> Option<T> {
 async fn a_request_from_a_connection_of_a_replaced_authority_gets_no_answer() {
     let regions = LinkedRegions::start().await;
     let (own, other) = (regions.primary.node().state(), regions.replica.node().state());
-    let public_key = other.region_key.as_ref().unwrap().public_key.clone();
+    let public_key = other.region_key().as_ref().unwrap().public_key.clone();
     let send = async |authority: &[u8]| {
         let request = encode(&RegionRequest::HasBundle { public_key: public_key.clone() });
         let (region, authority) = (REPLICA.parse().unwrap(), Some(Arc::new(authority.to_vec())));

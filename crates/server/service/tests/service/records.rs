@@ -124,7 +124,7 @@ async fn an_approved_call_does_not_go_on_without_the_record_of_its_approval() {
         .unwrap();
     let create = || act(&kms, USER, "CreateGroup", &[("GroupName", "guarded")]);
     create().await.unwrap_err();
-    let id = kms.node().state().approvals.values().next().unwrap().id.clone();
+    let id = kms.node().state().approvals().values().next().unwrap().id.clone();
     act(&kms, &second, "ApproveRequest", &[("ApprovalId", &id)]).await.unwrap();
 
     // A closed trail rejects records, like a full one, but does not reject calls at their start.
@@ -132,6 +132,6 @@ async fn an_approved_call_does_not_go_on_without_the_record_of_its_approval() {
     let error = create().await.unwrap_err();
     assert!(error.message.contains("audit trail") && !error.outcome_unknown, "{error}");
     let state = kms.node().state();
-    assert!(state.approvals.values().next().is_none(), "the approval was used");
+    assert!(state.approvals().values().next().is_none(), "the approval was used");
     assert!(state.entities_at("arn:aws:iam::111122223333:group/guarded").next().is_none());
 }

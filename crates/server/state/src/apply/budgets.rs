@@ -1,16 +1,13 @@
-//! Keeps commands within the [budgets](crate::budget), and sets budgets.
+//! Keeps commands within the [budgets](crate::budgets).
 
-use std::sync::Arc;
+use keyward_model::RegionVersion;
 
-use super::{DONE, Tx};
-use crate::access::{EntityChange, ProviderChange};
-use crate::budget::{BudgetScope, Budgets};
-use crate::codec;
-use crate::command::{Command, Outcome};
-use crate::rows::RotationKind;
-use crate::state::META_BUDGETS;
-use crate::store::Table;
-use crate::version::RegionVersion;
+use crate::command::Command;
+use crate::identities::entity::EntityChange;
+use crate::identities::oidc_provider::ProviderChange;
+use crate::keys::rows::RotationKind;
+use crate::outcome::Outcome;
+use crate::tx::Tx;
 
 /// Returns by how many sixteenths a command may exceed a budget. `None` if no budget limits it. A
 /// command that adds nothing, such as disabling or revoking, needs no entry here.
@@ -73,12 +70,13 @@ impl Tx<'_> {
         }
         let Some(reserve) = reserve_of(command) else { return self.run(command) };
         let (before, changes) = (self.state.clone(), self.batch.changes.len());
-        self.state.footprint.touched = Some(Vec::new());
+        self.state.budgets.footprint.touched = Some(Vec::new());
         let outcome = self.run(command);
-        let touched = self.state.footprint.touched.take().unwrap_or_default();
+        let touched = self.state.budgets.footprint.touched.take().unwrap_or_default();
         let state = &*self.state;
-        let mut grown =
-            touched.into_iter().filter(|one| state.footprint.of(*one) > before.footprint.of(*one));
+        let mut grown = touched
+            .into_iter()
+            .filter(|one| state.budgets.footprint.of(*one) > before.budgets.footprint.of(*one));
         if let Err(error) = grown.try_for_each(|account| state.check_room(account, reserve)) {
             *self.state = before;
             self.batch.changes.truncate(changes);
@@ -86,34 +84,5 @@ impl Tx<'_> {
             return Err(error);
         }
         outcome
-    }
-
-    /// Gives each account, and the Region, at least twice what it uses when budgets begin to apply.
-    fn make_room_for_present_rows(&mut self) {
-        let accounts = self.state.footprint.accounts().map(BudgetScope::Account);
-        let raised = accounts.chain([BudgetScope::Region]).filter_map(|scope| {
-            let budget = self.state.budget(scope);
-            (2 * budget.used > budget.limit).then_some((scope, 2 * budget.used))
-        });
-        let budgets = Budgets { bytes: raised.collect() };
-        if !budgets.bytes.is_empty() {
-            self.put_budgets(budgets);
-        }
-    }
-
-    pub(super) fn set_budget(&mut self, scope: BudgetScope, bytes: Option<u64>) -> Outcome {
-        self.state.check_budget(scope, bytes)?;
-        let mut budgets = Budgets::clone(&self.state.budgets);
-        match bytes {
-            Some(bytes) => budgets.bytes.insert(scope, bytes),
-            None => budgets.bytes.remove(&scope),
-        };
-        self.put_budgets(budgets);
-        DONE
-    }
-
-    pub(crate) fn put_budgets(&mut self, budgets: Budgets) {
-        self.batch.put(Table::Meta, META_BUDGETS, codec::encode(&budgets));
-        self.state.budgets = Arc::new(budgets);
     }
 }

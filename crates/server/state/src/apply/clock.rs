@@ -1,25 +1,20 @@
-//! Moves the date and the stamp that [`crate::clock`] describes.
+//! Moves the date and the stamp that [`crate::cluster::clock`] describes.
 
 use std::sync::Arc;
 
-use keyward_model::{ErrorCode, KmsError, Timestamp};
+use keyward_model::{RegionVersion, Timestamp};
 
-use super::{DONE, Tx};
-use crate::clock::{Clock, TimeCommand};
-use crate::command::{Command, Envelope, Outcome};
-use crate::state::META_CLOCK;
-use crate::store::Table;
-use crate::{BackupRecord, Journal, Openers, Session, codec};
-
-/// How far the time of a node that serves can be ahead of the leader's.
-const NODE_AHEAD_MS_MAX: i64 = 10_000;
+use crate::backups::journal::Journal;
+use crate::backups::reports::BackupRecord;
+use crate::cluster::clock::{Clock, TimeCommand};
+use crate::command::Command;
+use crate::command::envelope::Envelope;
+use crate::identities::break_glass::Openers;
+use crate::identities::session::Session;
+use crate::outcome::{DONE, Outcome};
+use crate::tx::Tx;
 
 impl Tx<'_> {
-    /// Returns the date of this command.
-    pub(crate) fn date(&self) -> Timestamp {
-        self.state.clock.returned.unwrap_or(self.now)
-    }
-
     /// Takes the time of a command. Only [`TimeCommand::Return`] can lower the date.
     pub(super) fn take_time(&mut self, envelope: &Envelope) {
         let (before, date) = (self.state.date(), envelope.time);
@@ -39,15 +34,6 @@ impl Tx<'_> {
         }
     }
 
-    pub(super) fn put_times(&mut self, date: Timestamp, stamp: Timestamp) {
-        self.put_time(stamp);
-        if self.state.clock.returned.is_some() {
-            let mut clock = Clock::clone(&self.state.clock);
-            clock.returned = (date < stamp).then_some(date);
-            self.put_clock(clock);
-        }
-    }
-
     pub(crate) fn run_time_command(&mut self, command: TimeCommand) -> Outcome {
         match command {
             TimeCommand::Gap(ms) | TimeCommand::Lead(ms) => {
@@ -56,7 +42,7 @@ impl Tx<'_> {
                     clock.forget_gaps();
                 }
                 clock.add_gap(ms, self.date());
-                if self.state.version() < crate::RegionVersion::RETIREMENT {
+                if self.state.version() < RegionVersion::RETIREMENT {
                     clock.earlier.clear();
                 }
                 self.put_clock(clock);
@@ -71,20 +57,9 @@ impl Tx<'_> {
         DONE
     }
 
-    /// Rejects a command of a node that had not learned of a return yet.
-    pub(super) fn check_made_at(&self, date: Timestamp) -> Result<(), KmsError> {
-        match self.state.clock.returned {
-            Some(now) if date.0.saturating_sub(now.0) > NODE_AHEAD_MS_MAX => Err(KmsError::new(
-                ErrorCode::DependencyTimeoutException,
-                "Region time has just been corrected, and nothing was done: try again",
-            )),
-            _ => Ok(()),
-        }
-    }
-
     fn end_sessions(&mut self, matches: impl Fn(&Session) -> bool) {
         let home = self.state.region_id();
-        let sessions = self.state.access_keys.values().filter(|key| {
+        let sessions = self.state.identities.access_keys().values().filter(|key| {
             key.session.as_deref().is_some_and(&matches)
                 && key.replication.as_ref().is_none_or(|it| it.home_id == home && !it.deleted)
         });
@@ -97,7 +72,7 @@ impl Tx<'_> {
     fn end_requests(&mut self) {
         self.remove_approvals(|_| true);
         self.remove_invitations(|one| one.used_by_address.is_none());
-        for (account, seal) in Arc::clone(&self.state.break_glass).iter() {
+        for (account, seal) in Arc::clone(self.state.break_glass()).iter() {
             let mut seal = seal.clone();
             if let Openers::Keepers(keepers) = &mut seal.openers {
                 keepers.consents.clear();
@@ -110,7 +85,7 @@ impl Tx<'_> {
     fn correct_timers(&mut self) {
         let now = self.date();
         let wall = Timestamp(now.0 - self.state.clock_offset_ms);
-        if let Some(last) = self.state.last_backup.clone() {
+        if let Some(last) = self.state.last_backup().clone() {
             let (taken, audit_copied) = (last.taken.min(wall), None);
             self.put_last_backup(BackupRecord {
                 taken,
@@ -118,7 +93,7 @@ impl Tx<'_> {
                 ..BackupRecord::clone(&last)
             });
         }
-        let mut journal = Journal::clone(&self.state.journal);
+        let mut journal = Journal::clone(self.state.journal());
         journal.confirmed = journal.confirmed.min(Some(now));
         for backlog in [&mut journal.changes, &mut journal.materials] {
             backlog.since = backlog.since.min(now);
@@ -132,17 +107,13 @@ impl Tx<'_> {
             drop(self.enable_rotation(key, days));
         }
     }
-
-    pub(crate) fn put_clock(&mut self, clock: Clock) {
-        self.batch.put(Table::Meta, META_CLOCK, codec::encode(&clock));
-        self.state.clock = Arc::new(clock);
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Batch, State};
+    use crate::state::State;
+    use crate::store::Batch;
 
     #[test]
     fn dates_return_and_stamps_keep_their_order() {

@@ -1,27 +1,21 @@
-//! Beginning a history, and the rows that [`crate::history`] describes.
+//! Initializing a Region, and beginning a later history.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-use keyward_model::{Region, Timestamp};
+use keyward_model::{ErrorCode, KmsError, NodeId, RegionVersion, Timestamp};
 
-use super::{DONE, Tx};
-use crate::codec;
-use crate::command::Outcome;
-use crate::history::{Conflict, ConflictKind, Conflicts, FeedRun, HistoryCause, HistoryStart};
-use crate::state::{META_CONFLICTS, META_FEED_RUNS, META_HISTORY_START};
-use crate::store::Table;
-use crate::version::RegionVersion;
-
-/// The most runs that are kept. A Region whose link was down for more starts of nodes than this
-/// takes its own disks for old ones, which is safe.
-const FEED_RUNS_MAX: usize = 256;
-/// The most conflicts that are listed. Further ones replace the oldest, and are still counted.
-const CONFLICTS_MAX: usize = 1000;
+use crate::cluster::history::{HistoryCause, HistoryStart};
+use crate::cluster::initialization::Initialization;
+use crate::cluster::rows::{DomainKey, RegionFacts, Root};
+use crate::identities::holders::Holders;
+use crate::identities::rows::PrincipalKinds;
+use crate::links::conflicts::ConflictKind;
+use crate::outcome::{DONE, Outcome};
+use crate::tx::Tx;
 
 impl Tx<'_> {
     /// Records that the current history began at `began`, with the state as it is now.
-    pub(super) fn record_history_start(&mut self, cause: HistoryCause, began: Timestamp) {
+    pub(crate) fn record_history_start(&mut self, cause: HistoryCause, began: Timestamp) {
         let cause = if self.state.is_rehearsal() { HistoryCause::Rehearsal } else { cause };
         let pending = self.state.destructions_due(Timestamp(i64::MAX));
         let pending = pending.map(|one| (one.date, one.key)).collect();
@@ -42,56 +36,76 @@ impl Tx<'_> {
         }
     }
 
-    pub(super) fn begin_feed_run(&mut self, id: u64) -> Outcome {
-        let known = &self.state.feed_runs;
-        if known.iter().all(|run| run.id != id) {
-            let kept = known.iter().skip((known.len() + 1).saturating_sub(FEED_RUNS_MAX));
-            let run = FeedRun { id, after: self.state.feed_head() };
-            self.put_feed_runs(kept.copied().chain([run]).collect());
+    pub(super) fn initialize_region(&mut self, initialization: &Initialization) -> Outcome {
+        if let Some(facts) = &self.state.region {
+            return Err(KmsError::new(
+                ErrorCode::AlreadyExistsException,
+                format!("this Region was already initialized, as {}", facts.region),
+            ));
         }
+        self.put_root(Root { id: initialization.root.clone(), node: initialization.node });
+        self.put_domain_key(DomainKey {
+            sealed: initialization.domain_key.clone(),
+            created: self.now,
+        });
+        self.put_region(RegionFacts {
+            region: initialization.region.clone(),
+            region_id: initialization.region_id,
+            initialized: self.now,
+            timers: initialization.timers,
+            purpose: initialization.purpose,
+            ca_certificate: initialization.ca_certificate.clone(),
+            ca_private_key: initialization.ca_private_key.clone(),
+            active_domain_key: initialization.domain_key.id,
+            version: initialization.version,
+            has_retired: false,
+        });
+        if let Some(public_key) = &initialization.recovery_key {
+            self.set_recovery_key(public_key, &initialization.ca_certificate)?;
+        }
+        self.put_key_uses_since(self.now);
+        let is_recorded = initialization.version >= RegionVersion::GUARDS;
+        let by = Holders::default().with(is_recorded.then_some(&initialization.operator));
+        for (fingerprint, certificate) in &initialization.authorities {
+            self.add_authority(*fingerprint, certificate, &by)?;
+        }
+        let kinds = PrincipalKinds { operator: true, ..PrincipalKinds::default() };
+        self.create_principal(
+            &initialization.operator,
+            kinds,
+            Some(&initialization.operator_certificate),
+        )
+    }
+
+    /// Removes the lost nodes and their roots. Their ids are never given to other nodes.
+    pub(super) fn recover(
+        &mut self,
+        history: [u8; 16],
+        lost_nodes: &BTreeMap<NodeId, String>,
+    ) -> Outcome {
+        let mut lost = BTreeMap::clone(&self.state.lost);
+        lost.extend(lost_nodes.iter().map(|(node, address)| (*node, address.clone())));
+        let mut counters = BTreeMap::clone(&self.state.counters);
+        for node in lost_nodes.keys() {
+            counters.entry(*node).or_default();
+            let roots: Vec<Root> = self.state.roots_of(*node).cloned().collect();
+            for root in roots {
+                self.delete_root(&root);
+            }
+        }
+        self.put_counters(counters);
+        self.put_recovery(history, lost);
+        self.note_new_history(HistoryCause::Recovery);
         DONE
     }
 
-    pub(super) fn report_conflicts(&mut self, region: &Region, found: Vec<(String, ConflictKind)>) {
-        if found.is_empty() {
-            return;
-        }
-        // Several lost changes can disable one principal.
-        let found: BTreeSet<_> = found.into_iter().collect();
-        let mut conflicts = Conflicts::clone(&self.state.conflicts);
-        conflicts.count += found.len() as u64;
-        conflicts.listed.extend(found.into_iter().map(|(subject, kind)| Conflict {
-            region: region.clone(),
-            subject,
-            kind,
-            noticed: self.now,
-        }));
-        conflicts.listed.drain(..conflicts.listed.len().saturating_sub(CONFLICTS_MAX));
-        self.put_conflicts(conflicts);
+    pub(crate) fn put_recovery(&mut self, history: [u8; 16], lost: BTreeMap<NodeId, String>) {
+        self.put_lost(lost);
+        self.put_history(history);
     }
 
-    /// Dismisses the first `count` conflicts that the Region ever had.
-    pub(super) fn dismiss_conflicts(&mut self, count: u64) -> Outcome {
-        let mut conflicts = Conflicts::clone(&self.state.conflicts);
-        conflicts.dismissed = count.clamp(conflicts.dismissed, conflicts.count);
-        let open = usize::try_from(conflicts.open()).unwrap_or(usize::MAX);
-        conflicts.listed.drain(..conflicts.listed.len().saturating_sub(open));
-        self.put_conflicts(conflicts);
-        DONE
-    }
-
-    pub(crate) fn put_history_start(&mut self, start: HistoryStart) {
-        self.batch.put(Table::Meta, META_HISTORY_START, codec::encode(&start));
-        self.state.history_start = Some(Arc::new(start));
-    }
-
-    pub(crate) fn put_feed_runs(&mut self, runs: Vec<FeedRun>) {
-        self.batch.put(Table::Meta, META_FEED_RUNS, codec::encode(&runs));
-        self.state.feed_runs = Arc::new(runs);
-    }
-
-    pub(crate) fn put_conflicts(&mut self, conflicts: Conflicts) {
-        self.batch.put(Table::Meta, META_CONFLICTS, codec::encode(&conflicts));
-        self.state.conflicts = Arc::new(conflicts);
+    pub(crate) fn put_history(&mut self, history: [u8; 16]) {
+        self.put_history_id(history);
+        self.forget_key_intents();
     }
 }

@@ -1,28 +1,12 @@
 //! Applies the commands about custom key stores.
-//!
-//! * `key_stores/registrations.rs`: the tokens that operators offer.
-//! * `key_stores/stores.rs`: creating, changing and deleting stores.
-//! * `key_stores/connections.rs`: connection states, and who may try a PIN.
-//! * `key_stores/keys.rs`: keys in stores, from the intent to their destruction.
-//! * `key_stores/restore.rs`: what a restore changes.
 
-mod connections;
-mod keys;
-mod registrations;
-mod restore;
-mod stores;
+use keyward_model::{KmsError, RegionVersion};
 
-use std::sync::Arc;
-
-use keyward_model::{AccountId, CustomKeyStoreId, KmsError};
-
-use super::Tx;
-use crate::codec;
-use crate::command::Outcome;
-use crate::key_store::{KeyStore, KeyStoreCommand, StoreRow};
+use crate::outcome::Outcome;
 use crate::state::State;
-use crate::store::{Batch, Table};
-use crate::version::RegionVersion;
+use crate::store::Batch;
+use crate::stores::command::KeyStoreCommand;
+use crate::tx::Tx;
 
 impl State {
     /// Fails as the command would in this state, so that a handler need not contact a store or
@@ -44,12 +28,13 @@ impl Tx<'_> {
             C::Create { store, account, name, backend, trust_anchor, credential } => {
                 self.create_key_store(*store, *account, name, backend, *trust_anchor, credential)
             }
-            C::Update { store, account, change } => {
-                self.update_key_store(&self.own_store(*account, *store)?, change)
-            }
-            C::Delete { store, account } => {
-                self.delete_key_store(self.own_store(*account, *store)?)
-            }
+            C::Update { store, account, change } => self.update_key_store(
+                &self.own_store(*account, *store)?,
+                change,
+                self.state.deletion_count(),
+            ),
+            C::Delete { store, account } => self
+                .delete_key_store(self.own_store(*account, *store)?, self.state.deletion_count()),
             C::Connect { store, account } => self.connect(self.own_store(*account, *store)?),
             C::Disconnect { store, account } => self.disconnect(self.own_store(*account, *store)?),
             C::ReportConnection { store, revision, error } => {
@@ -70,23 +55,5 @@ impl Tx<'_> {
             C::AbandonKey { cluster, key } => self.abandon_key(cluster, *key),
             C::KeyDestroyed { cluster, key } => self.forget_destroyed_key(cluster, *key),
         }
-    }
-
-    fn own_store(&self, account: AccountId, id: CustomKeyStoreId) -> Result<KeyStore, KmsError> {
-        self.state.own_key_store(account, &id.to_string()).map(|store| KeyStore::clone(store))
-    }
-
-    fn put_key_store(&mut self, store: KeyStore) {
-        self.put_store_row(StoreRow::Store(Arc::new(store)));
-    }
-
-    pub(crate) fn put_store_row(&mut self, row: StoreRow) {
-        self.batch.put(Table::KeyStores, row.slot(), codec::encode(&row));
-        self.state.index_store_row(row);
-    }
-
-    fn remove_store_row(&mut self, row: &StoreRow) {
-        self.batch.delete(Table::KeyStores, row.slot());
-        self.state.unindex_store_row(row);
     }
 }

@@ -28,7 +28,7 @@ impl MultiRegionTest {
 
     fn begin_history(&mut self, at: usize) {
         self.regions[at].run(Command::BeginHistory { history: [77; 16] }).expect("begun");
-        let conflicts = self.regions[at].state.conflicts.clone();
+        let conflicts = self.regions[at].state.conflicts().clone();
         assert_eq!(conflicts.listed.last().map(|it| it.kind), Some(ConflictKind::OldDisks));
         let count = conflicts.count;
         self.regions[at].run(Command::DismissConflicts { count }).expect("dismissed");
@@ -90,11 +90,11 @@ fn a_version_that_two_histories_have_used_is_outbid_and_reported() {
     test.begin_history(0);
     test.check_agreement();
     assert_eq!(test.regions[2].key(0).expect("a key").rotation.period_days, 180);
-    let conflicts = test.regions[0].state.conflicts.clone();
+    let conflicts = test.regions[0].state.conflicts().clone();
     assert_eq!(conflicts.listed[0].kind, ConflictKind::Overwritten);
     test.regions[0].run(Command::DismissConflicts { count: u64::MAX }).expect("dismissed");
-    assert_eq!(test.regions[0].state.conflicts.open(), 0);
-    assert!(test.regions[0].state.conflicts.listed.is_empty());
+    assert_eq!(test.regions[0].state.conflicts().open(), 0);
+    assert!(test.regions[0].state.conflicts().listed.is_empty());
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_cursor_shows_lost_changes_however_long_the_feed_has_become() {
 
 impl MultiRegionTest {
     fn conflict_kinds(&self) -> BTreeSet<ConflictKind> {
-        self.regions.iter().flat_map(|it| &it.state.conflicts.listed).map(|it| it.kind).collect()
+        self.regions.iter().flat_map(|it| &it.state.conflicts().listed).map(|it| it.kind).collect()
     }
 
     fn tag_user(&mut self, times: usize) {

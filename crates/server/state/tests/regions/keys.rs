@@ -465,7 +465,7 @@ fn a_region_restored_from_old_disks_learns_of_its_deletions() {
     let mut back = TestRegion::new(1);
     back.state = old;
     back.commands = commands + 1000;
-    back.state.history = Some([77; 16]);
+    back.state.cluster_for_tests().history = Some([77; 16]);
     assert!(back.key(0).is_some());
     test.regions[1] = back;
     test.pull(1, 0, 10);
@@ -613,7 +613,7 @@ fn a_new_history_restarts_the_tracking_of_uses_from_version_6() {
     let mut region = TestRegion::new(0);
     let mut restarts = |command| {
         region.run(command).expect("applied");
-        region.state.key_uses_since == Some(Timestamp(region.now))
+        region.state.key_uses_since() == Some(Timestamp(region.now))
     };
     let recover = |id| Command::Recover { history: [id; 16], lost: BTreeMap::new() };
     assert!(!restarts(recover(7)) && !restarts(Command::BeginHistory { history: [8; 16] }));

@@ -377,7 +377,7 @@ fn former_authorities_are_limited_and_come_only_from_the_current_one() {
     let mut set = |current: &[u8], former: Vec<Vec<u8>>| {
         let (region, current) = (region.clone(), current.to_vec());
         let outcome = victim.run(Command::SetFormerPeerAuthorities { region, current, former });
-        let known = victim.state.former_authorities.get(&peer.region_id).into_iter().flatten();
+        let known = victim.state.former_authorities().get(&peer.region_id).into_iter().flatten();
         (outcome.is_ok(), known.map(|one| one.certificate.clone()).collect::<Vec<_>>())
     };
     let listed = vec![vec![7], vec![8]];

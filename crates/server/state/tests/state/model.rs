@@ -421,7 +421,7 @@ proptest! {
         let mut region = TestRegion::new();
         let version = keyward_state::RegionVersion::NEWEST;
         region.run(Command::FinalizeUpgrade { version, nodes: [1].into() }).expect("finalized");
-        let (backup, mut ends) = (region.store.copied(), vec![region.state.journal.head()]);
+        let (backup, mut ends) = (region.store.copied(), vec![region.state.journal().head()]);
         for (number, (step, back)) in steps.iter().enumerate() {
             let _ = perform(&mut region, step, u16::try_from(number).expect("few"));
             let Some(after) = ends.iter().rev().take(2).nth(*back) else { continue };
@@ -434,7 +434,7 @@ proptest! {
                 }
             }
             backup.write(batch, false).expect("written");
-            ends.push(region.state.journal.head());
+            ends.push(region.state.journal().head());
             for table in [Table::Meta, Table::Keys, Table::Tokens, Table::Aliases, Table::Tombstones] {
                 prop_assert!(rows(&backup, table) == rows(&region.store, table), "{:?}", table);
             }

@@ -99,7 +99,7 @@ pub fn trails(
     let node_in = |directory: &PathBuf| node_of(&RealFiles, directory).ok().flatten();
     let trail = |directory: PathBuf, margin_ms: i64, witnesses: &[&State]| {
         let node = node_in(&directory);
-        let chains = witnesses.iter().filter_map(|state| state.audit_chains.get(&node?));
+        let chains = witnesses.iter().filter_map(|state| state.audit_chains().get(&node?));
         let heads = chains.flat_map(|chain| &chain.heads);
         let heads = heads.map(|it| ChainHead { sequence: it.sequence, hash: ChainHash(it.hash) });
         Trail { known_until_ms: known_until(node) + margin_ms, directory, heads: heads.collect() }

@@ -106,7 +106,7 @@ impl Plan {
             changes.began = Timestamp(RealEnv.wall_now_ms() + state.clock_offset_ms);
             changes.incomplete = (sources.states().zip(&sources.origins))
                 .find(|(_, origin)| matches!(origin, Origin::Incomplete { .. }))
-                .map(|(state, _)| state.journal.head());
+                .map(|(state, _)| state.journal().head());
             changes.node = first.node;
             changes.lost = backup.position.members.clone();
             changes.rehearsal = first.rehearsal.clone();
@@ -142,7 +142,8 @@ impl Plan {
         args: &'a RestoreArgs,
     ) -> impl Iterator<Item = &'a str> {
         let ends = args.later.history_ends.iter();
-        ends.filter(|(_, end)| !self.result.journal.restored.contains(end)).map(|(name, _)| &**name)
+        ends.filter(|(_, end)| !self.result.journal().restored.contains(end))
+            .map(|(name, _)| &**name)
     }
 
     /// Returns whether keys or key material are known to be lost.

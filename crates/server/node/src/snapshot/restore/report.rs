@@ -94,7 +94,7 @@ impl Report<'_> {
             ("Keys", json!(result.key_count())),
             ("KeyMaterialsVerified", json!(verified)),
             ("RecoveryKey", json!(recovery_key.map(hex::encode))),
-            ("BackupRule", json!(result.journal.is_required)),
+            ("BackupRule", json!(result.journal().is_required)),
             ("LostNodes", strings(lost_nodes)),
         ];
         [summary, self.key_fields(), self.access_fields(), self.loss_fields()].concat()

@@ -137,7 +137,7 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let all = [
         (true, unknown.as_str()),
         (
-            result.journal.is_required,
+            result.journal().is_required,
             "The backup rule is on. Until `keyward backup run --follow` runs for the restored Region, \
              it creates no key, and the material in KeysMerged and KeyMaterialsMerged only decrypts.",
         ),
@@ -210,7 +210,7 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         ),
         (header.has_recovery_key() && result.recovery_key.is_none(), no_recovery_key.as_str()),
         (
-            first.operator.is_some() && result.approval_rule.is_some(),
+            first.operator.is_some() && result.approval_rule().is_some(),
             "The two-person rule is on, so inviting nodes needs a second operator. If none has a \
              certificate left, run `keyward cluster recover-operator --operator NAME --out DIR` \
              before you start the node.",

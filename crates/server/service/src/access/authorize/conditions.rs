@@ -91,7 +91,7 @@ fn has_trailing_days(action: &str) -> bool {
 /// Returns the whole days since the last reported use of a key, its creation, or the start of
 /// tracking, whichever is the latest.
 pub(crate) fn days_without_use(state: &State, key: &Key, now: Timestamp) -> i64 {
-    let tracked = state.key_uses_since.unwrap_or(state.time).max(key.created);
+    let tracked = state.key_uses_since().unwrap_or(state.time).max(key.created);
     let since = state.key_use(&key.id).map_or(tracked, |used| used.at.max(tracked));
     (now.0 - since.0).max(0) / Timestamp::DAY_MS
 }

@@ -126,7 +126,7 @@ impl Analysis {
     /// If break-glass passes the check whatever the policies say, returns whether it is open.
     pub(in crate::analysis) fn break_glass(&self, check: &Check<'_>) -> Option<bool> {
         let (identity, account) = (&check.requester.identity, check.requester.account());
-        let seal = self.state.break_glass.get(&account)?;
+        let seal = self.state.break_glass().get(&account)?;
         let passes = matches!(check.action, "kms:GetKeyPolicy" | "kms:PutKeyPolicy")
             && identity.home == self.state.region_id()
             && self.state.is_break_glass_role(&identity.principal.arn)

@@ -38,7 +38,7 @@ impl Region {
         let mut batch = Batch::default();
         let outcome = apply(&mut self.0, &mut batch, &envelope);
         self.1.write(batch, true).expect("written");
-        outcome.ok().map(|_| self.0.journal.head())
+        outcome.ok().map(|_| self.0.journal().head())
     }
 
     fn look_up(&self, at: JournalPosition) -> Lookup {
@@ -78,7 +78,7 @@ fn a_confirmation_releases_only_earlier_material_and_only_for_the_present_recove
     assert!(State::load(&region.1).unwrap() == region.0);
     region.confirm(first);
     assert_eq!((region.activates(2), region.activates(3)), (true, false));
-    assert_eq!(region.0.journal.materials.unstored(), 1);
+    assert_eq!(region.0.journal().materials.unstored(), 1);
 
     let without_key = region.run(Command::RemoveRecoveryKey { public_key: vec![1] }).unwrap();
     region.confirm(without_key);
@@ -96,7 +96,7 @@ fn an_upgrade_counts_the_materials_and_only_what_a_restore_needs_is_a_change() {
     let mut region = Region::new(RegionVersion::KEY_STORES);
     let finalize = Command::FinalizeUpgrade { version: RegionVersion::NEWEST, nodes: [1].into() };
     let first = region.run(finalize).unwrap();
-    let materials = region.0.journal.materials;
+    let materials = region.0.journal().materials;
     assert_eq!((materials.unstored(), materials.unstored_since()), (2, Some(Timestamp(2000))));
     region.confirm(first);
     let operation = keyward_api::Operation::Encrypt;
@@ -110,7 +110,7 @@ fn a_position_from_other_disks_or_long_ago_needs_a_snapshot() {
     let (mut one, mut other) =
         (Region::new(RegionVersion::NEWEST), Region::new(RegionVersion::NEWEST));
     other.2 = 1 << 20;
-    let (start, own, foreign) = (one.0.journal.head(), one.rotate(2), other.rotate(2));
+    let (start, own, foreign) = (one.0.journal().head(), one.rotate(2), other.rotate(2));
     assert_eq!((own.number, one.look_up(foreign)), (foreign.number, Lookup::Unknown));
     assert!(changes(&one.1, start).is_some() && changes(&one.1, foreign).is_none());
     assert!(read(&one.1, |rows| Journal::changes_after(rows, start, 100)).is_none());

@@ -1,0 +1,46 @@
+//! The commands that set the state of a key. They also change the receipt of its creation.
+
+use keyward_api::Operation;
+use keyward_model::{KeyId, KeyState};
+
+use crate::keys::rows::Key;
+use crate::outcome::{DONE, Outcome, Reply};
+use crate::tx::Tx;
+
+impl Tx<'_> {
+    pub(super) fn set_enabled(&mut self, id: KeyId, enabled: bool) -> Outcome {
+        let (operation, state) = match enabled {
+            true if self.is_updating(&id) => (Operation::EnableKey, KeyState::Updating),
+            true => (Operation::EnableKey, KeyState::Enabled),
+            false => (Operation::DisableKey, KeyState::Disabled),
+        };
+        self.edit_state(operation, id, |key| key.state = state)
+    }
+
+    pub(super) fn schedule_deletion(&mut self, key: KeyId, window_days: u32) -> Outcome {
+        let present = self.key_for(Operation::ScheduleKeyDeletion, key)?;
+        if self.wait_for_replicas(&present, window_days)? {
+            return Ok(Reply::WaitsForReplicas);
+        }
+        let (date, days) = (self.date().plus_days(window_days), self.stored_days(window_days));
+        self.edit_state(Operation::ScheduleKeyDeletion, key, |key| {
+            key.state = KeyState::PendingDeletion;
+            (key.deletion_date, key.deletion_days) = (Some(date), days);
+        })?;
+        Ok(Reply::DeletionDate(date))
+    }
+
+    /// Changes the state of a key, if its present one allows the operation.
+    fn edit_state(
+        &mut self,
+        operation: Operation,
+        id: KeyId,
+        change: impl FnOnce(&mut Key),
+    ) -> Outcome {
+        let mut key = Key::clone(&*self.key_for(operation, id)?);
+        self.end_suspension(&key);
+        change(&mut key);
+        self.put_key(key);
+        DONE
+    }
+}

@@ -1,0 +1,121 @@
+//! Writes the [journal](super::journal), and applies the backup rule.
+
+use std::sync::Arc;
+
+use keyward_model::{KeyId, KeyMaterialId, RegionVersion, Timestamp};
+
+use super::META_JOURNAL;
+use super::journal::{
+    Confirmation, ENTRIES_KEPT, Journal, JournalEntry, JournalPosition, WaitingMaterial,
+};
+use crate::codec;
+use crate::state::State;
+use crate::store::Table;
+use crate::tx::Tx;
+
+/// The length of [`Journal::restored`].
+const RESTORED_MAX: usize = 32;
+
+fn waiting_row(row: &WaitingMaterial) -> Vec<u8> {
+    codec::row_key(&(row.key, row.material))
+}
+
+impl Tx<'_> {
+    /// Makes the running command a change that jobs store without delay. Returns its number.
+    pub(crate) fn await_this_change(&mut self) -> u64 {
+        let journal = Arc::make_mut(&mut self.state.backups.journal);
+        journal.awaited = journal.changes.total + 1;
+        journal.awaited
+    }
+
+    pub(crate) fn set_backup_rule(&mut self, is_required: bool) {
+        self.await_this_change();
+        Arc::make_mut(&mut self.state.backups.journal).is_required = is_required;
+        if !is_required {
+            self.release_materials(u64::MAX);
+        }
+    }
+
+    pub(crate) fn confirm(&mut self, &Confirmation { changes, materials, next }: &Confirmation) {
+        let mut journal = Journal::clone(&self.state.backups.journal);
+        if changes <= journal.changes.stored || changes < journal.base {
+            return;
+        }
+        for (backlog, stored) in
+            [(&mut journal.changes, changes), (&mut journal.materials, materials)]
+        {
+            (backlog.stored, backlog.since) = (stored, backlog.since.max(next).min(self.date()));
+        }
+        journal.confirmed = Some(self.date());
+        self.put_journal(journal);
+        self.release_materials(changes);
+    }
+
+    fn release_materials(&mut self, stored: u64) {
+        for row in self.state.backups.waiting.clone().values().filter(|row| row.change <= stored) {
+            self.batch.delete(Table::WaitingMaterials, waiting_row(row));
+            self.state.backups.waiting.remove_mut(&(row.key, row.material));
+        }
+    }
+
+    /// Begins the journal of a restored Region. All that it has so far comes from a backup.
+    pub(crate) fn restore_journal(&mut self, is_required: bool) {
+        if self.state.version() >= RegionVersion::JOURNAL {
+            let Journal { changes, materials, .. } = *self.state.backups.journal;
+            let next = Timestamp(0);
+            self.confirm(&Confirmation {
+                changes: changes.total,
+                materials: materials.total,
+                next,
+            });
+            self.set_backup_rule(is_required);
+        }
+    }
+
+    /// Notes that a restore has brought back all of these states. `record_change` writes the row.
+    pub(crate) fn note_restored(&mut self, positions: impl Iterator<Item = JournalPosition>) {
+        if self.state.version() >= RegionVersion::JOURNAL {
+            let restored = &mut Arc::make_mut(&mut self.state.backups.journal).restored;
+            for position in positions {
+                restored.retain(|known| *known != position);
+                restored.push(position);
+            }
+            restored.drain(..restored.len().saturating_sub(RESTORED_MAX));
+        }
+    }
+
+    pub(crate) fn put_journal(&mut self, journal: Journal) {
+        self.batch.put(Table::Meta, META_JOURNAL, codec::encode(&journal));
+        self.state.backups.journal = Arc::new(journal);
+    }
+
+    pub(crate) fn put_waiting(&mut self, row: WaitingMaterial) {
+        self.batch.put(Table::WaitingMaterials, waiting_row(&row), codec::encode(&row));
+        self.state.backups.waiting.insert_mut((row.key, row.material), row);
+    }
+
+    pub(crate) fn put_journal_entry(&mut self, number: u64, entry: &JournalEntry) {
+        self.batch.put(Table::Journal, number.to_be_bytes(), codec::encode(entry));
+        if number > ENTRIES_KEPT {
+            self.batch.delete(Table::Journal, (number - ENTRIES_KEPT).to_be_bytes());
+        }
+    }
+
+    /// Counts a material, and lets it wait under the rule.
+    pub(crate) fn note_new_material(&mut self, key: KeyId, material: KeyMaterialId) {
+        // `record_change` writes this row.
+        let now = self.date();
+        Arc::make_mut(&mut self.state.backups.journal).materials.add(now);
+        if self.state.backups.journal.is_required {
+            let change = self.await_this_change();
+            self.put_waiting(WaitingMaterial { key, material, change });
+        }
+    }
+}
+
+impl State {
+    /// Turns the backup rule on in a source of a restore, if it was on in `then`.
+    pub(crate) fn keep_backup_rule(&mut self, then: &Self) {
+        Arc::make_mut(&mut self.backups.journal).is_required |= then.backups.journal.is_required;
+    }
+}

@@ -1,0 +1,80 @@
+//! Backups: the journal, the backup rule, and what jobs report.
+
+mod apply;
+pub(crate) mod journal;
+pub(crate) mod reports;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use keyward_model::{KeyId, KeyMaterialId};
+use rpds::RedBlackTreeMapSync;
+
+use self::journal::{Journal, WaitingMaterial};
+use self::reports::{BackupRecord, Retention};
+use crate::invariants::Found;
+use crate::load::{load_meta, load_table};
+use crate::state::State;
+use crate::store::{Store, Table};
+
+/// Key of the row with the last stored backup.
+pub(crate) const META_LAST_BACKUP: &[u8] = b"last_backup";
+/// Key of the row with the end of the journal.
+pub(crate) const META_JOURNAL: &[u8] = b"journal";
+/// Key of the row with what the backup stores keep.
+pub(crate) const META_RETENTIONS: &[u8] = b"retentions";
+
+/// The part's rows and indexes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct BackupsPart {
+    /// The last backup that a job has stored.
+    last_backup: Option<Arc<BackupRecord>>,
+    /// The end of the journal, and the backup rule.
+    journal: Arc<Journal>,
+    waiting: RedBlackTreeMapSync<(KeyId, KeyMaterialId), WaitingMaterial>,
+    /// What each backup store keeps, by its path or URL.
+    retentions: Arc<BTreeMap<String, Retention>>,
+}
+
+impl BackupsPart {
+    pub(crate) fn waiting(&self) -> &RedBlackTreeMapSync<(KeyId, KeyMaterialId), WaitingMaterial> {
+        &self.waiting
+    }
+}
+
+impl State {
+    /// Returns the last backup that a job has stored.
+    #[must_use]
+    #[inline]
+    pub fn last_backup(&self) -> &Option<Arc<BackupRecord>> {
+        &self.backups.last_backup
+    }
+
+    /// Returns the end of the journal, and the backup rule.
+    #[must_use]
+    #[inline]
+    pub fn journal(&self) -> &Arc<Journal> {
+        &self.backups.journal
+    }
+}
+
+pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
+    state.backups.last_backup = load_meta(store, META_LAST_BACKUP)?;
+    state.backups.journal = load_meta(store, META_JOURNAL)?.unwrap_or_default();
+    state.backups.retentions = load_meta(store, META_RETENTIONS)?.unwrap_or_default();
+    load_table(store, Table::WaitingMaterials, |waiting: WaitingMaterial| {
+        state.backups.waiting.insert_mut((waiting.key, waiting.material), waiting);
+    })
+}
+
+pub(crate) fn check(state: &State, found: &mut Found) {
+    for (key, _) in state.backups.waiting.keys() {
+        found.unless(
+            state.backups.journal.is_required,
+            "key",
+            key,
+            "waits for a backup, and the backup rule is off",
+        );
+    }
+}

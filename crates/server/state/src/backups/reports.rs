@@ -1,0 +1,108 @@
+//! What jobs report about their stores (`docs/decisions/0027-scheduled-backups.md`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use keyward_model::{PrincipalArn, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::{META_LAST_BACKUP, META_RETENTIONS};
+use crate::codec;
+use crate::outcome::{DONE, Outcome};
+use crate::state::State;
+use crate::store::Table;
+use crate::tx::Tx;
+
+/// The most stores whose retention is known. A further one replaces the one that was silent longest.
+const STORES_MAX: usize = 8;
+
+/// A snapshot that is in a store, as the job reports it. The times are those of the wall clock.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRecord {
+    /// When the snapshot was taken.
+    #[serde(with = "codec::Requires::<7>")]
+    pub taken: Timestamp,
+    /// When the job reported it.
+    pub stored: Timestamp,
+    /// The job's principal.
+    pub by: PrincipalArn,
+    /// The path or URL of the snapshot.
+    pub location: String,
+    /// The size of the snapshot.
+    pub bytes: u64,
+    /// Whether a recovery key opens the snapshot.
+    pub has_recovery_key: bool,
+    /// When a job last copied the audit trails of all members.
+    pub audit_copied: Option<Timestamp>,
+}
+
+/// What a store keeps, as its job reports it. The times are those of the wall clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    /// When the job reported this.
+    #[serde(with = "codec::Requires::<11>")]
+    pub reported: Timestamp,
+    /// When the oldest snapshot was taken.
+    pub oldest: Timestamp,
+    /// For how many milliseconds a snapshot stays. `None` if that is not known, or if some stay until
+    /// a person deletes them.
+    pub kept_ms: Option<i64>,
+}
+
+/// Whether the backup stores hold a deleted key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InBackups {
+    /// No job has reported what its store keeps.
+    Unknown,
+    /// All snapshots are from after the deletion.
+    No,
+    /// They may, until this time if one is known.
+    Until(Option<Timestamp>),
+}
+
+impl State {
+    /// Returns whether the stores hold a key that is deleted at `deleted`. All times are Region time.
+    #[must_use]
+    pub fn in_backups(&self, deleted: Timestamp, now: Timestamp) -> InBackups {
+        let wall = Timestamp(deleted.0 - self.clock_offset_ms);
+        let holding = self.backups.retentions.values().filter(|store| store.oldest <= wall);
+        let ends = holding.map(|store| {
+            // A store that should have dropped the key by now has no job that works.
+            Some(Timestamp(deleted.0.checked_add(store.kept_ms?)?)).filter(|end| *end > now)
+        });
+        match ends.reduce(|one, other| Some(one?.max(other?))) {
+            Some(end) => InBackups::Until(end),
+            None if self.backups.retentions.is_empty() => InBackups::Unknown,
+            None => InBackups::No,
+        }
+    }
+}
+
+impl Tx<'_> {
+    pub(crate) fn record_retention(&mut self, store: &str, retention: Retention) {
+        let mut all = BTreeMap::clone(&self.state.backups.retentions);
+        all.insert(store.to_owned(), retention);
+        let stalest = all.iter().min_by_key(|(_, it)| it.reported).map(|(name, _)| name.clone());
+        if let Some(stalest) = stalest.filter(|_| all.len() > STORES_MAX) {
+            all.remove(&stalest);
+        }
+        self.put_retentions(all);
+    }
+
+    pub(crate) fn put_retentions(&mut self, all: BTreeMap<String, Retention>) {
+        self.batch.put(Table::Meta, META_RETENTIONS, codec::encode(&all));
+        self.state.backups.retentions = Arc::new(all);
+    }
+
+    pub(crate) fn record_backup(&mut self, record: &BackupRecord) -> Outcome {
+        let earlier = self.state.backups.last_backup.as_ref().and_then(|last| last.audit_copied);
+        let audit_copied = record.audit_copied.or(earlier);
+        self.put_last_backup(BackupRecord { audit_copied, ..record.clone() });
+        DONE
+    }
+
+    pub(crate) fn put_last_backup(&mut self, record: BackupRecord) {
+        self.batch.put(Table::Meta, META_LAST_BACKUP, codec::encode(&record));
+        self.state.backups.last_backup = Some(Arc::new(record));
+    }
+}

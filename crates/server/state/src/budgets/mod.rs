@@ -1,0 +1,37 @@
+//! Budgets: how much memory the rows of an account, and of the Region, may take on each node.
+
+mod footprint;
+pub(crate) mod limits;
+pub(crate) mod sizes;
+
+use std::io;
+use std::sync::Arc;
+
+use self::footprint::Footprint;
+use self::limits::Budgets;
+use crate::invariants::Found;
+use crate::load::load_meta;
+use crate::state::State;
+use crate::store::Store;
+
+/// Key of the row with the budgets.
+const META_BUDGETS: &[u8] = b"budgets";
+
+/// The part's rows and indexes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct BudgetsPart {
+    limits: Arc<Budgets>,
+    /// Whoever inserts or removes a row of an account counts it here.
+    pub(crate) footprint: Footprint,
+}
+
+pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
+    state.budgets.limits = load_meta(store, META_BUDGETS)?.unwrap_or_default();
+    Ok(())
+}
+
+pub(crate) fn check(state: &State, found: &mut Found) {
+    let footprint = &state.budgets.footprint;
+    let sum: u64 = footprint.accounts().map(|account| footprint.of(account)).sum();
+    found.unless(sum == footprint.total(), "the Region's", "memory", "is not that of its accounts");
+}

@@ -1,0 +1,129 @@
+//! Replacing the authority of this Region, or of a linked one.
+//!
+//! Every node can open the private key of the Region's certificate authority, so a removed node
+//! knows it. Removing a node therefore replaces the authority. A certificate of the former
+//! authority is valid only if it is registered: a caller's certificate with its principal, a node's
+//! certificate in the part `cluster`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use keyward_model::limits::FORMER_AUTHORITIES_MAX;
+use keyward_model::{KmsError, Region, RegionVersion, Timestamp};
+use keyward_sealed::SealedToken;
+
+use super::META_FORMER_AUTHORITIES;
+use super::rows::FormerAuthority;
+use crate::cluster::rows::RegionFacts;
+use crate::codec;
+use crate::links::bounds::check_authority_size;
+use crate::links::rows::PeerRegion;
+use crate::outcome::{DONE, Outcome};
+use crate::store::Table;
+use crate::tx::Tx;
+
+/// How long a replaced authority is kept: as long as the longest certificate of a caller is valid.
+const FORMER_KEPT_MS: i64 = 398 * Timestamp::DAY_MS;
+
+impl Tx<'_> {
+    pub(crate) fn replace_authority(
+        &mut self,
+        former: &[u8],
+        certificate: &[u8],
+        private_key: &SealedToken,
+    ) -> Outcome {
+        let Some(facts) = self.state.region.clone() else { return DONE };
+        // The authority is replaced already if two nodes were removed at once, or if this is a
+        // retry.
+        if facts.ca_certificate != former {
+            return DONE;
+        }
+        self.keep_former_authority(
+            facts.region_id,
+            &facts.ca_certificate,
+            Some(&facts.ca_private_key),
+        );
+        self.put_region(RegionFacts {
+            ca_certificate: certificate.to_vec(),
+            ca_private_key: private_key.clone(),
+            has_retired: false,
+            ..RegionFacts::clone(&facts)
+        });
+        DONE
+    }
+
+    pub(crate) fn replace_peer_authority(
+        &mut self,
+        region: &Region,
+        certificate: &[u8],
+    ) -> Outcome {
+        let peer = PeerRegion::clone(self.linked_region(region)?);
+        check_authority_size(region, certificate)?;
+        if peer.ca_certificate != certificate {
+            self.keep_former_authority(peer.region_id, &peer.ca_certificate, None);
+            self.put_peer_region(PeerRegion { ca_certificate: certificate.to_vec(), ..peer });
+        }
+        DONE
+    }
+
+    pub(crate) fn set_former_peer_authorities(
+        &mut self,
+        region: &Region,
+        current: &[u8],
+        former: &[Vec<u8>],
+    ) -> Outcome {
+        let peer = self.linked_region(region)?;
+        if former.len() > FORMER_AUTHORITIES_MAX {
+            return Err(KmsError::validation(format!(
+                "{region} lists {} former authorities: at most {FORMER_AUTHORITIES_MAX} are allowed",
+                former.len()
+            )));
+        }
+        former.iter().try_for_each(|certificate| check_authority_size(region, certificate))?;
+        // Otherwise the list is outdated, and a removed node may have sent it.
+        if peer.ca_certificate == current {
+            let mut all = BTreeMap::clone(&self.state.certificates.former_authorities);
+            let row = |certificate: &Vec<u8>| FormerAuthority {
+                certificate: certificate.clone(),
+                private_key: None,
+                replaced: self.now,
+            };
+            all.insert(peer.region_id, former.iter().map(row).collect());
+            self.put_former_authorities(all);
+        }
+        DONE
+    }
+
+    fn keep_former_authority(
+        &mut self,
+        region: [u8; 16],
+        certificate: &[u8],
+        key: Option<&SealedToken>,
+    ) {
+        let mut all = BTreeMap::clone(&self.state.certificates.former_authorities);
+        let former = all.entry(region).or_default();
+        let now = self.now;
+        // After a jump of the clocks, the stamp stays ahead.
+        let passed = match self.state.version() >= RegionVersion::RETIREMENT {
+            true => self.state.clock.witnessed(self.date()),
+            false => now,
+        };
+        former.retain(|one| one.replaced.0 + FORMER_KEPT_MS > passed.0);
+        former.push(FormerAuthority {
+            certificate: certificate.to_vec(),
+            private_key: key.cloned(),
+            replaced: now,
+        });
+        let surplus = former.len().saturating_sub(FORMER_AUTHORITIES_MAX);
+        former.drain(..surplus);
+        self.put_former_authorities(all);
+    }
+
+    pub(crate) fn put_former_authorities(
+        &mut self,
+        former: BTreeMap<[u8; 16], Vec<FormerAuthority>>,
+    ) {
+        self.batch.put(Table::Meta, META_FORMER_AUTHORITIES, codec::encode(&former));
+        self.state.certificates.former_authorities = Arc::new(former);
+    }
+}

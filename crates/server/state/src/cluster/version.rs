@@ -1,0 +1,50 @@
+//! The Region's version, and the nodes that must run it.
+
+use std::collections::BTreeSet;
+
+use keyward_model::{ErrorCode, KmsError, NodeId, RegionVersion};
+
+use super::rows::RegionFacts;
+use crate::outcome::{DONE, Outcome};
+use crate::state::State;
+use crate::tx::Tx;
+
+impl State {
+    /// Returns the Region's version.
+    #[must_use]
+    pub fn version(&self) -> RegionVersion {
+        self.region.as_ref().map_or(RegionVersion::OLDEST, |facts| facts.version)
+    }
+
+    /// Returns a node that has a root in this Region, and is not among `nodes`.
+    #[must_use]
+    pub fn node_outside(&self, nodes: &BTreeSet<NodeId>) -> Option<NodeId> {
+        self.roots.values().map(|root| root.node).find(|node| !nodes.contains(node))
+    }
+}
+
+impl Tx<'_> {
+    pub(crate) fn finalize_upgrade(
+        &mut self,
+        version: RegionVersion,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Outcome {
+        let Some(facts) = self.state.region.clone().filter(|facts| facts.version < version) else {
+            return DONE;
+        };
+        // A node registers its root before it becomes a member. So this finds a node that has
+        // joined since the members were asked.
+        if let Some(node) = self.state.node_outside(nodes) {
+            return Err(KmsError::new(
+                ErrorCode::KMSInvalidStateException,
+                format!(
+                    "node {node} joined meanwhile, so the version stays. But the log now needs the \
+                     new binary, and no node can go back: upgrade or remove node {node}, and \
+                     finalize again"
+                ),
+            ));
+        }
+        self.put_region(RegionFacts { version, ..RegionFacts::clone(&facts) });
+        DONE
+    }
+}

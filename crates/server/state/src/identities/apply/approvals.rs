@@ -1,0 +1,195 @@
+//! The two-person rule.
+
+use std::sync::Arc;
+
+use keyward_model::limits::{
+    APPROVALS_PER_ACCOUNT_MAX, APPROVALS_PER_PRINCIPAL_MAX, RETRY_WINDOW_MS,
+};
+use keyward_model::{ErrorCode, KeyId, KmsError, PrincipalArn, RegionVersion, Timestamp};
+
+use crate::codec;
+use crate::identities::META_APPROVAL_RULE;
+use crate::identities::approval::{Approval, ApprovalRule, ApproverProof};
+use crate::outcome::{ApprovalStatus, DONE, Outcome, Reply};
+use crate::state::State;
+use crate::store::Table;
+use crate::tx::Tx;
+
+pub(crate) fn invalid_state(message: String) -> Outcome {
+    Err(KmsError::new(ErrorCode::KMSInvalidStateException, message))
+}
+
+impl Tx<'_> {
+    fn put_approval(&mut self, approval: Approval) {
+        self.batch.put(Table::Approvals, approval.id.as_bytes(), codec::encode(&approval));
+        self.state
+            .budgets
+            .footprint
+            .put(self.state.identities.approvals.get(&approval.id), &approval);
+        Arc::make_mut(&mut self.state.identities.approvals)
+            .insert(approval.id.clone(), Arc::new(approval));
+    }
+
+    pub(crate) fn remove_approvals(&mut self, matches: impl Fn(&Approval) -> bool) {
+        for (id, approval) in Arc::make_mut(&mut self.state.identities.approvals)
+            .extract_if(.., |_, one| matches(one))
+        {
+            self.state.budgets.footprint.remove(&*approval);
+            self.batch.delete(Table::Approvals, id);
+        }
+    }
+
+    /// Ends the requests that approvers may have compared with the key's former policy.
+    pub(crate) fn end_policy_approvals(&mut self, key: KeyId) {
+        if self.state.version() < RegionVersion::CLAIMS {
+            return;
+        }
+        let resource = format!(":key/{key}");
+        self.remove_approvals(|one| {
+            one.operation == "PutKeyPolicy"
+                && one.used_by.is_none()
+                && !matches!(one.status, ApprovalStatus::Denied(_))
+                && one
+                    .parameters
+                    .iter()
+                    .any(|(name, arn)| name == "keyArn" && arn.ends_with(&resource))
+        });
+    }
+
+    /// Makes a change in IAM, and ends the requests whose approvers have seen a policy that it changes.
+    pub(crate) fn ending_outdated_approvals(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Outcome,
+    ) -> Outcome {
+        if self.state.identities.approvals.is_empty()
+            || self.state.version() < RegionVersion::IAM_REVIEWS
+        {
+            return change(self);
+        }
+        let before = self.state.clone();
+        let reply = change(self)?;
+        let after = self.state.clone();
+        self.remove_approvals(|one| {
+            let [seen, now] = [&before, &after].map(|state| state.policy_changes(one));
+            let is_same =
+                seen.len() == now.len() && seen.iter().zip(&now).all(|(a, b)| a.has_texts_of(b));
+            one.used_by.is_none() && !matches!(one.status, ApprovalStatus::Denied(_)) && !is_same
+        });
+        Ok(reply)
+    }
+
+    /// Returns the status of the approval for a call, and removes the approval if it is decided.
+    /// A call that can be retried keeps it until its change is made. Stores `new` if the call has
+    /// no approval yet.
+    pub(crate) fn use_approval(&mut self, new: &Approval) -> Outcome {
+        if let Some(rule) = &self.state.identities.approval_rule {
+            self.check_made_at(Timestamp(
+                new.expires.0.saturating_sub(i64::from(rule.valid_seconds) * 1000),
+            ))?;
+        }
+        let (now, approvals) = (self.date(), Arc::clone(&self.state.identities.approvals));
+        // Before Region version 5, disabling an approver does not remove their approvals.
+        let is_open = |one: &&Arc<Approval>| {
+            now < one.expires
+                && one
+                    .status
+                    .approver()
+                    .is_none_or(|by| self.state.principal(by).is_some_and(|by| !by.is_disabled()))
+        };
+        let open: Vec<_> = approvals.values().filter(is_open).collect();
+        let own =
+            || open.iter().filter(|one| one.requester == new.requester && one.source == new.source);
+        let usable = own()
+            .filter(|one| one.covers(new) && (one.used_by.is_none() || one.used_by == new.used_by));
+        if let Some(known) = usable.min_by_key(|one| one.used_by.is_none()) {
+            if new.used_by.is_some() && known.status.approver().is_some() {
+                let expires = known.expires.min(Timestamp(now.0 + RETRY_WINDOW_MS));
+                let used_by = new.used_by;
+                self.put_approval(Approval { used_by, expires, ..Approval::clone(known) });
+            } else if known.status != ApprovalStatus::Pending {
+                self.remove_approvals(|one| one.id == known.id);
+            }
+            return Ok(Reply::Approval(known.id.clone(), known.status.clone()));
+        }
+        let waits = |one: &&&Arc<Approval>| {
+            !matches!(one.status, ApprovalStatus::Denied(_)) && one.used_by.is_none()
+        };
+        let of_account =
+            open.iter().filter(|one| one.requester.arn.account() == new.requester.arn.account());
+        let is_full =
+            of_account.filter(waits).count() >= APPROVALS_PER_ACCOUNT_MAX && !new.is_of_operator;
+        if is_full || own().filter(waits).count() >= APPROVALS_PER_PRINCIPAL_MAX {
+            return Err(KmsError::limit_exceeded(
+                "too many calls wait for approval: ask an approver to deny some (`keyward approval list`)",
+            ));
+        }
+        self.remove_approvals(|one| open.binary_search_by(|open| open.id.cmp(&one.id)).is_err());
+        self.put_approval(Approval { used_by: None, ..new.clone() });
+        Ok(Reply::Approval(new.id.clone(), ApprovalStatus::Pending))
+    }
+
+    pub(crate) fn decide_approval(
+        &mut self,
+        id: &str,
+        by: &PrincipalArn,
+        approved: bool,
+        proof: &ApproverProof,
+    ) -> Outcome {
+        let known = self.state.identities.approvals.get(id);
+        let known = known.filter(|one| self.date() < one.expires && one.used_by.is_none());
+        let known = known.ok_or_else(|| {
+            KmsError::not_found(format!("approval {id} was used, or has expired"))
+        })?;
+        if approved && [&known.requester.arn, &known.source].contains(&by) {
+            return Err(KmsError::access_denied(format!(
+                "User: {by} cannot approve its own request: ask a second person"
+            )));
+        }
+        let requester = known.holders.clone().with([&known.requester.arn, &known.source]);
+        if approved && let Some(person) = requester.common(&proof.holders) {
+            return Err(KmsError::access_denied(format!(
+                "User: {by} cannot approve this request, because {person} could hold both this \
+                 certificate and the requester's credential: ask another approver, or get a \
+                 certificate for a key of your own (`keyward certificate request --help`)"
+            )));
+        }
+        let status = match (&known.status, approved) {
+            (ApprovalStatus::Denied(by), _) => {
+                return invalid_state(format!("{by} has already denied approval {id}"));
+            }
+            (_, true) if proof.knows_holder_key => {
+                ApprovalStatus::ApprovedWithHolderKey(by.clone())
+            }
+            (_, true) => ApprovalStatus::Approved(by.clone()),
+            (_, false) => ApprovalStatus::Denied(by.clone()),
+        };
+        let approver_holders = proof.holders.clone();
+        self.put_approval(Approval { status, approver_holders, ..Approval::clone(known) });
+        DONE
+    }
+
+    /// A reason cannot change, because an approver may have read it.
+    pub(crate) fn justify_approval(&mut self, id: &str, reason: &str) -> Outcome {
+        let is_open = |one: &Approval| {
+            one.status == ApprovalStatus::Pending && (one.reason.is_empty() || one.reason == reason)
+        };
+        let Some(known) = self.state.identities.approvals.get(id).filter(|one| is_open(one)) else {
+            return invalid_state(format!("request {id} is decided, or has a reason already"));
+        };
+        self.put_approval(Approval { reason: reason.to_owned(), ..Approval::clone(known) });
+        DONE
+    }
+
+    pub(crate) fn put_approval_rule(&mut self, rule: Option<&ApprovalRule>) {
+        self.batch.put(Table::Meta, META_APPROVAL_RULE, codec::encode(&rule));
+        self.state.identities.approval_rule = rule.cloned().map(Arc::new);
+    }
+}
+
+impl State {
+    /// Puts a removed approval back into a copy of the state, for [`Self::with_removed_row`].
+    pub(crate) fn recall_approval(&mut self, approval: &Arc<Approval>) {
+        let approvals = Arc::make_mut(&mut self.identities.approvals);
+        approvals.entry(approval.id.clone()).or_insert_with(|| Arc::clone(approval));
+    }
+}

@@ -1,0 +1,143 @@
+//! The policies that an approver compares: the one that a request brings, and the one that it replaces.
+
+use keyward_api::actions::{Action, Handler, Write};
+use keyward_api::request_review::Place;
+use keyward_model::{AccountId, EntityKind};
+
+use super::approval::Approval;
+use super::built_in::BUILT_IN_PREFIX;
+use super::document::Document;
+use super::entity::Entity;
+use crate::state::State;
+
+/// What a request does to one policy.
+pub struct PolicyChange<'a> {
+    /// What both policies are for.
+    pub place: Place,
+    /// The entity that the request changes. `None` if it does not exist.
+    pub target: Option<&'a Entity>,
+    /// `None` if the request adds a policy.
+    pub present: Option<&'a str>,
+    /// `None` if the request removes one. Nothing has validated this text yet.
+    pub new: Option<&'a str>,
+}
+
+impl Approval {
+    /// Returns a parameter, as approvers see it.
+    #[must_use]
+    pub fn parameter(&self, name: &str) -> Option<&str> {
+        self.parameters.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns the account that the request concerns. Only an operator can choose it.
+    #[must_use]
+    pub fn account(&self) -> AccountId {
+        let chosen = self.parameter("account").filter(|_| self.is_of_operator);
+        chosen.and_then(|id| id.parse().ok()).unwrap_or(self.requester.arn.account())
+    }
+}
+
+impl<'a> PolicyChange<'a> {
+    /// Returns the change of a policy that belongs to no existing entity.
+    #[must_use]
+    pub const fn adding(place: Place, new: Option<&'a str>) -> Self {
+        Self { place, target: None, present: None, new }
+    }
+
+    /// Two states share most texts, and those are not read.
+    pub(crate) fn has_texts_of(&self, other: &Self) -> bool {
+        let pairs = [(self.present, other.present), (self.new, other.new)];
+        pairs.into_iter().all(|(a, b)| a.zip(b).is_some_and(|(a, b)| std::ptr::eq(a, b)) || a == b)
+    }
+}
+
+impl State {
+    /// Returns the policies that an action of IAM changes, or that begin or cease to apply to somebody.
+    #[must_use]
+    pub fn policy_changes<'a>(&'a self, request: &'a Approval) -> Vec<PolicyChange<'a>> {
+        let Some(Handler::Write(kind, write)) =
+            Action::named(&request.operation).map(|it| it.handler)
+        else {
+            return Vec::new();
+        };
+        let (account, given) = (request.account(), |name| request.parameter(name));
+        let managed = |arn: Option<&str>| {
+            let found = self.entity(&self.region_id(), arn?).map(|it| &**it);
+            found.filter(|it| it.account == account || it.arn.starts_with(BUILT_IN_PREFIX))
+        };
+        let text_of = |arn: Option<&str>| Some(managed(arn)?.document()?.text());
+        let named = |kind, name| self.entity_named(kind, account, given(name)?).map(|it| &**it);
+        let target = match kind {
+            EntityKind::Policy => managed(given("policyArn")),
+            EntityKind::User => named(kind, "userName"),
+            EntityKind::Group => named(kind, "groupName"),
+            EntityKind::Role => named(kind, "roleName"),
+            EntityKind::Service | EntityKind::OidcProvider => None,
+        };
+        let (document, boundary) = (given("policyDocument"), given("permissionsBoundary"));
+        let inline = || target?.inline.get(given("policyName")?).map(Document::text);
+        let version = || {
+            let number = given("versionId")?.strip_prefix('v')?.parse().ok()?;
+            Some(target?.versions.get(&number)?.document.text())
+        };
+        let one = |place, present, new| vec![PolicyChange { place, target, present, new }];
+        match write {
+            Write::Create => [
+                document.map(|text| PolicyChange::adding(Place::Identity, Some(text))),
+                given("assumeRolePolicyDocument")
+                    .map(|text| PolicyChange::adding(Place::Trust, Some(text))),
+                boundary.map(|_| PolicyChange::adding(Place::Boundary, text_of(boundary))),
+            ]
+            .into_iter()
+            .flatten()
+            .collect(),
+            Write::SetTrust => one(
+                Place::Trust,
+                target.and_then(|role| Some(role.trust.as_ref()?.document.text())),
+                document,
+            ),
+            Write::PutInline | Write::DeleteInline => one(Place::Identity, inline(), document),
+            Write::AddVersion | Write::Detach => {
+                one(Place::Identity, text_of(given("policyArn")), document)
+            }
+            Write::SetDefaultVersion => {
+                one(Place::Identity, text_of(given("policyArn")), version())
+            }
+            Write::Attach => one(Place::Identity, None, text_of(given("policyArn"))),
+            Write::SetBoundary => one(
+                Place::Boundary,
+                text_of(target.and_then(|it| it.boundary.as_deref())),
+                text_of(boundary),
+            ),
+            Write::AddUser | Write::RemoveUser => {
+                let inline =
+                    target.iter().flat_map(|group| group.inline.values()).map(Document::text);
+                let attached = target
+                    .iter()
+                    .flat_map(|group| &group.attached)
+                    .filter_map(|arn| text_of(Some(arn)));
+                let (target, joins) =
+                    (named(EntityKind::User, "userName"), write == Write::AddUser);
+                let change = |text| PolicyChange {
+                    place: Place::Identity,
+                    target,
+                    present: (!joins).then_some(text),
+                    new: joins.then_some(text),
+                };
+                inline.chain(attached).map(change).collect()
+            }
+            Write::Update
+            | Write::Delete
+            | Write::Tag
+            | Write::Untag
+            | Write::DeleteVersion
+            | Write::CreateAccessKey
+            | Write::UpdateAccessKey
+            | Write::DeleteAccessKey
+            | Write::AddClientId
+            | Write::RemoveClientId
+            | Write::SetThumbprints
+            | Write::SetProviderKeys => Vec::new(),
+        }
+    }
+}

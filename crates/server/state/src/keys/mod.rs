@@ -1,0 +1,195 @@
+//! KMS keys with their materials, aliases, grants, tombstones and replication rows.
+
+pub(crate) mod apply;
+pub(crate) mod destructions;
+pub(crate) mod grants;
+pub(crate) mod import;
+mod key_map;
+pub(crate) mod multi_region;
+mod queries;
+pub(crate) mod replica_deletion;
+pub(crate) mod rows;
+mod sizes;
+mod stored;
+mod usage;
+mod writes;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use keyward_model::{AccountId, AliasName, KeyId, KeyMaterialId, KeyState, Timestamp};
+use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
+
+use self::grants::Grants;
+use self::import::MaterialDeletion;
+use self::key_map::{KeyIdHashBuilder, KeyMap};
+use self::multi_region::MultiRegionKey;
+use self::replica_deletion::DeletionSecret;
+use self::rows::{Alias, KeyUse, Tombstone};
+use self::sizes::SharedPolicy;
+use crate::identities::document::BoundPolicy;
+use crate::invariants::Found;
+use crate::links::feed::FeedRef;
+use crate::load::{load_meta, load_table};
+use crate::state::State;
+use crate::store::{Store, Table};
+
+/// Key of the row with the time since when uses of keys are recorded.
+pub(crate) const META_KEY_USES_SINCE: &[u8] = b"key_uses_since";
+/// Key of the row with the [`DeletionSecret`].
+const META_DELETION_SECRET: &[u8] = b"deletion_secret";
+
+/// The part's rows and indexes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct KeysPart {
+    by_id: KeyMap,
+    account_keys: RedBlackTreeMapSync<(AccountId, KeyId), ()>,
+    key_counts: RedBlackTreeMapSync<AccountId, u32>,
+    aliases: RedBlackTreeMapSync<(AccountId, AliasName), Arc<Alias>>,
+    key_aliases: RedBlackTreeMapSync<KeyId, BTreeSet<AliasName>>,
+    /// The default key policy of each account that has keys.
+    default_key_policies: RedBlackTreeMapSync<AccountId, BoundPolicy>,
+    /// How many keys have each key policy. The keys of an account share one copy of it in memory.
+    key_policies: RedBlackTreeMapSync<(AccountId, SharedPolicy), u32>,
+    grants: Grants,
+    /// Keys with automatic rotation, by the time of their next rotation.
+    rotations_due: RedBlackTreeMapSync<(Timestamp, KeyId), ()>,
+    /// Keys with a pending material.
+    open_rotations: RedBlackTreeMapSync<KeyId, ()>,
+    /// Keys that wait for their deletion, by date.
+    deletions_due: RedBlackTreeMapSync<(Timestamp, KeyId), ()>,
+    tombstones: RedBlackTreeMapSync<KeyId, Arc<Tombstone>>,
+    /// Deleted keys by the number of their deletion.
+    deletions: RedBlackTreeMapSync<u64, KeyId>,
+    /// Imported materials that expire, by date.
+    expiries: RedBlackTreeMapSync<(Timestamp, KeyId, KeyMaterialId), ()>,
+    /// Deleted imported materials by the number of their last deletion.
+    material_deletions: RedBlackTreeMapSync<u64, KeyMaterialId>,
+    /// The last deletion of each imported material.
+    last_material_deletions: RedBlackTreeMapSync<KeyMaterialId, MaterialDeletion>,
+    /// The last use of each key.
+    key_uses: HashTrieMapSync<KeyId, KeyUse, KeyIdHashBuilder>,
+    /// Since when uses of keys are recorded. `None` in a Region that an earlier version
+    /// initialized, until the first use is recorded.
+    key_uses_since: Option<Timestamp>,
+    /// The secret that proves this Region's own deletions ([`crate::ReplicaDeletion`]). `None`
+    /// until it is needed.
+    deletion_secret: Option<DeletionSecret>,
+    multi_region: RedBlackTreeMapSync<KeyId, Arc<MultiRegionKey>>,
+}
+
+impl KeysPart {
+    pub(crate) fn tombstones(&self) -> &RedBlackTreeMapSync<KeyId, Arc<Tombstone>> {
+        &self.tombstones
+    }
+
+    pub(crate) fn multi_region(&self) -> &RedBlackTreeMapSync<KeyId, Arc<MultiRegionKey>> {
+        &self.multi_region
+    }
+
+    pub(crate) fn last_material_deletions(
+        &self,
+    ) -> &RedBlackTreeMapSync<KeyMaterialId, MaterialDeletion> {
+        &self.last_material_deletions
+    }
+
+    pub(crate) fn by_id(&self) -> &KeyMap {
+        &self.by_id
+    }
+
+    pub(crate) fn aliases(&self) -> &RedBlackTreeMapSync<(AccountId, AliasName), Arc<Alias>> {
+        &self.aliases
+    }
+}
+
+impl State {
+    /// Returns since when uses of keys are recorded. `None` in a Region that an earlier version
+    /// initialized, until the first use is recorded.
+    #[must_use]
+    #[inline]
+    pub fn key_uses_since(&self) -> Option<Timestamp> {
+        self.keys.key_uses_since
+    }
+
+    /// Returns the secret that proves this Region's own deletions ([`crate::ReplicaDeletion`]). `None`
+    /// until it is needed.
+    #[must_use]
+    #[inline]
+    pub fn deletion_secret(&self) -> &Option<DeletionSecret> {
+        &self.keys.deletion_secret
+    }
+}
+
+pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
+    state.keys.deletion_secret = load_meta(store, META_DELETION_SECRET)?;
+    state.keys.key_uses_since = load_meta(store, META_KEY_USES_SINCE)?;
+    load_table(store, Table::MultiRegionKeys, |row| state.index_multi_region(Arc::new(row)))?;
+    load_table(store, Table::KeyUses, |(key, used)| {
+        state.keys.key_uses.insert_mut(key, used);
+    })?;
+    load_table(store, Table::Tombstones, |row| state.index_tombstone(Arc::new(row)))?;
+    load_table(store, Table::MaterialDeletions, |row| state.index_material_deletion(row))?;
+    load_table(store, Table::Keys, |row| state.index_key(Arc::new(row)))?;
+    load_table(store, Table::Aliases, |row| state.index_alias(Arc::new(row)))?;
+    load_table(store, Table::Grants, |row| state.index_grant(row))
+}
+
+pub(crate) fn check(state: &State, found: &mut Found) {
+    for key in state.keys() {
+        let mut unless = |holds, fault| found.unless(holds, "key", key.id, fault);
+        let needs_none = key.key_type.origin.is_imported() || key.store.is_some();
+        unless(
+            (key.current as usize) < key.materials.len()
+                || (key.materials.is_empty() && needs_none),
+            "has no current material",
+        );
+        unless(
+            key.deletion_date.is_none() || key.state == KeyState::PendingDeletion,
+            "has a deletion date, and is not pending deletion",
+        );
+        unless(
+            state.alias_names(key.id).count() == key.aliases as usize,
+            "has a wrong count of aliases",
+        );
+    }
+    for alias in state.keys.aliases.values() {
+        let has_key = state.key(&alias.target).is_some_and(|key| key.account == alias.account);
+        found.unless(has_key, "the name", &alias.name, "leads to no key of its account");
+    }
+    for key in state.keys.grants.keys() {
+        found.unless(state.key(key).is_some(), "key", key, "has grants, and does not exist");
+    }
+    for key in state.keys().filter(|key| key.id.is_multi_region()) {
+        let has_row =
+            state.keys.multi_region.get(&key.id).is_some_and(|row| row.account == key.account);
+        found.unless(has_row, "key", key.id, "has no row for its replication");
+    }
+    for row in state.keys.multi_region.values() {
+        let is_sent = state.links.feed().get(&row.feed_index) == Some(&FeedRef::Key(row.key));
+        found.unless(is_sent, "key", row.key, "is missing in the feed to other Regions");
+    }
+    for (key, stored) in state.keys().filter_map(|key| Some((key, key.store.as_ref()?))) {
+        let has_store = state.key_store(&stored.store).is_some_and(|it| it.account == key.account);
+        found.unless(has_store, "key", key.id, "is in no custom key store of its account");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alias_without_its_key_is_named() {
+        let mut state = State::default();
+        assert!(state.contradictions().is_empty());
+        state.index_alias(Arc::new(Alias {
+            account: "111122223333".parse().unwrap(),
+            name: "alias/a".parse().unwrap(),
+            target: KeyId::from_random([1; 16]),
+            created: Timestamp(0),
+            updated: Timestamp(0),
+        }));
+        assert_eq!(state.contradictions(), ["the name alias/a leads to no key of its account"]);
+    }
+}

@@ -1,0 +1,251 @@
+//! Writes the rows of keys, and maintains their indexes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use keyward_model::{KeyId, KeyState, RegionVersion, Timestamp};
+
+use super::import::MaterialDeletion;
+use super::multi_region::MultiRegionKey;
+use super::replica_deletion::DeletionSecret;
+use super::rows::{Alias, Key, KeyUse, Tombstone};
+use super::{META_DELETION_SECRET, META_KEY_USES_SINCE};
+use crate::codec;
+use crate::identities::document::default_key_policy;
+use crate::links::feed::FeedRef;
+use crate::state::State;
+use crate::store::Table;
+use crate::tx::Tx;
+
+pub(super) fn key_row(key: &Key) -> Vec<u8> {
+    let mut row = vec![u8::from(key.id.is_multi_region())];
+    row.extend_from_slice(key.id.bytes());
+    row
+}
+
+fn alias_row(alias: &Alias) -> Vec<u8> {
+    format!("{}/{}", alias.account, alias.name).into_bytes()
+}
+
+impl State {
+    /// Inserts or replaces a key and its index entries.
+    pub(crate) fn index_key(&mut self, key: Arc<Key>) {
+        let old = self.keys.by_id.get(&key.id).cloned();
+        let key = self.charge_key(old.as_ref(), key);
+        match old {
+            Some(old) => self.unschedule(&old),
+            None => {
+                if let Some(stored) = &key.store {
+                    self.stores.add_key(key.id, stored);
+                }
+                self.keys.account_keys.insert_mut((key.account, key.id), ());
+                let count = self.keys.key_counts.get(&key.account).copied().unwrap_or(0);
+                self.keys.key_counts.insert_mut(key.account, count + 1);
+                if count == 0 {
+                    self.keys
+                        .default_key_policies
+                        .insert_mut(key.account, default_key_policy(key.account));
+                }
+            }
+        }
+        // Only the primary Region rotates a multi-Region key.
+        let is_replica =
+            self.keys.multi_region.get(&key.id).and_then(|row| row.primary()).is_some_and(
+                |primary| self.region.as_ref().is_some_and(|facts| facts.region != *primary),
+            );
+        if key.rotation.enabled && key.state == KeyState::Enabled && !is_replica {
+            self.keys.rotations_due.insert_mut((key.rotation.next, key.id), ());
+        }
+        for expiry in key.expiries() {
+            self.keys.expiries.insert_mut(expiry, ());
+        }
+        if key.pending_material().is_some() && key.staged_material().is_none() && !is_replica {
+            self.keys.open_rotations.insert_mut(key.id, ());
+        }
+        if let Some(date) = key.deletion_date {
+            self.keys.deletions_due.insert_mut((date, key.id), ());
+        }
+        self.keys.by_id.insert_mut(key.id, key);
+    }
+
+    pub(super) fn index_multi_region(&mut self, row: Arc<MultiRegionKey>) {
+        self.budgets.footprint.put(self.keys.multi_region.get(&row.key), &row);
+        if let Some(old) = self.keys.multi_region.get(&row.key) {
+            self.links.remove_from_feed(old.feed_index);
+        }
+        self.links.add_to_feed(row.feed_index, FeedRef::Key(row.key));
+        let key = self.keys.by_id.get(&row.key).cloned();
+        self.keys.multi_region.insert_mut(row.key, row);
+        // Only the primary Region rotates the key. If another Region is primary now, the key's
+        // index entries change.
+        if let Some(key) = key {
+            self.index_key(key);
+        }
+    }
+
+    pub(super) fn index_tombstone(&mut self, tombstone: Arc<Tombstone>) {
+        // A replica can be deleted, created again, and deleted again. Only the last deletion
+        // counts.
+        if let Some(old) = self.keys.tombstones.get(&tombstone.key) {
+            self.keys.deletions.remove_mut(&old.number);
+        }
+        self.budgets.footprint.put(self.keys.tombstones.get(&tombstone.key), &tombstone);
+        self.keys.deletions.insert_mut(tombstone.number, tombstone.key);
+        self.keys.tombstones.insert_mut(tombstone.key, tombstone);
+    }
+
+    pub(crate) fn index_alias(&mut self, alias: Arc<Alias>) {
+        let slot = (alias.account, alias.name.clone());
+        if let Some(old) = self.keys.aliases.get(&slot).cloned() {
+            self.remove_alias(&old);
+        }
+        let names = self.alias_names(alias.target).chain([&alias.name]).cloned().collect();
+        self.keys.key_aliases.insert_mut(alias.target, names);
+        self.budgets.footprint.put(None, &*alias);
+        self.keys.aliases.insert_mut(slot, alias);
+    }
+
+    pub(crate) fn remove_alias(&mut self, alias: &Alias) {
+        self.budgets.footprint.remove(alias);
+        self.keys.aliases.remove_mut(&(alias.account, alias.name.clone()));
+        match self.keys.key_aliases.get_mut(&alias.target) {
+            Some(names) if names.len() > 1 => drop(names.remove(&alias.name)),
+            _ => drop(self.keys.key_aliases.remove_mut(&alias.target)),
+        }
+    }
+
+    pub(super) fn index_material_deletion(&mut self, deletion: MaterialDeletion) {
+        if let Some(old) = self.keys.last_material_deletions.get(&deletion.material) {
+            self.keys.material_deletions.remove_mut(&old.number);
+            self.budgets.footprint.remove(old);
+        }
+        self.budgets.footprint.put(None, &deletion);
+        self.keys.material_deletions.insert_mut(deletion.number, deletion.material);
+        self.keys.last_material_deletions.insert_mut(deletion.material, deletion);
+    }
+
+    /// Removes a key from the indexes of rotations, deletions and expiry dates.
+    fn unschedule(&mut self, key: &Key) {
+        self.keys.rotations_due.remove_mut(&(key.rotation.next, key.id));
+        self.keys.open_rotations.remove_mut(&key.id);
+        if let Some(date) = key.deletion_date {
+            self.keys.deletions_due.remove_mut(&(date, key.id));
+        }
+        for expiry in key.expiries() {
+            self.keys.expiries.remove_mut(&expiry);
+        }
+    }
+
+    /// Removes a key and its index entries.
+    pub(crate) fn remove_key(&mut self, key: &Key) {
+        self.unschedule(key);
+        self.release_key(key);
+        if let Some(stored) = &key.store {
+            self.stores.remove_key(stored);
+        }
+        self.keys.account_keys.remove_mut(&(key.account, key.id));
+        match self.account_key_count(key.account) {
+            0 | 1 => {
+                self.keys.key_counts.remove_mut(&key.account);
+                self.keys.default_key_policies.remove_mut(&key.account);
+            }
+            count => self.keys.key_counts.insert_mut(key.account, count - 1),
+        }
+        self.keys.by_id.remove_mut(&key.id);
+    }
+}
+
+impl Tx<'_> {
+    /// Counts the materials that a key gains, in whatever way, and lets them wait under the rule.
+    fn note_new_materials(&mut self, before: Option<&Key>, key: &Key) {
+        if self.state.version() < RegionVersion::JOURNAL
+            || before
+                .is_some_and(|it| (&it.materials, &it.imports) == (&key.materials, &key.imports))
+        {
+            return;
+        }
+        let held = |key: &Key| -> BTreeSet<_> {
+            key.materials.iter().map(|it| it.id).filter(|id| key.has_token(id)).collect()
+        };
+        for &material in held(key).difference(&before.map(held).unwrap_or_default()) {
+            self.note_new_material(key.id, material);
+        }
+    }
+
+    pub(crate) fn put_key(&mut self, key: Key) {
+        self.batch.put(Table::Keys, key_row(&key), codec::encode(&key));
+        let before = self.state.key(&key.id).cloned();
+        self.note_new_materials(before.as_deref(), &key);
+        self.update_lifetime(
+            &key,
+            before.as_ref().and_then(|key| key.deletion_date),
+            key.deletion_date,
+        );
+        let key = Arc::new(key);
+        self.state.index_key(Arc::clone(&key));
+        if let Some(before) = before.filter(|_| key.id.is_multi_region()) {
+            self.update_version(&before, &key);
+        }
+    }
+
+    pub(crate) fn put_multi_region(&mut self, row: MultiRegionKey) {
+        self.batch.put(Table::MultiRegionKeys, *row.key.bytes(), codec::encode(&row));
+        self.state.index_multi_region(Arc::new(row));
+    }
+
+    pub(crate) fn put_deletion_secret(&mut self, secret: DeletionSecret) {
+        self.batch.put(Table::Meta, META_DELETION_SECRET, codec::encode(&secret));
+        self.state.keys.deletion_secret = Some(secret);
+    }
+
+    pub(crate) fn put_token(&mut self, material: &keyward_model::KeyMaterialId, token: &[u8]) {
+        self.batch.put(Table::Tokens, material.bytes(), token.to_vec());
+    }
+
+    pub(crate) fn put_key_use(&mut self, key: KeyId, used: KeyUse) {
+        self.batch.put(Table::KeyUses, *key.bytes(), codec::encode(&(key, used)));
+        self.state.keys.key_uses.insert_mut(key, used);
+    }
+
+    pub(crate) fn put_key_uses_since(&mut self, since: Timestamp) {
+        self.batch.put(Table::Meta, META_KEY_USES_SINCE, codec::encode(&since));
+        self.state.keys.key_uses_since = Some(since);
+    }
+
+    /// Removes a key with its tokens, aliases, grants and last use.
+    pub(crate) fn remove_key(&mut self, key: &Key) {
+        // Ids of material that was never imported here come from another Region, without proof. They
+        // can be the ids of another key's materials.
+        for material in key.materials.iter().filter(|material| key.has_token(&material.id)) {
+            self.batch.delete(Table::Tokens, material.id.bytes());
+        }
+        for alias in self.state.aliases_of(key) {
+            self.remove_alias(&alias);
+        }
+        for grant in self.state.grants_of(key.id, None).cloned().collect::<Vec<_>>() {
+            self.remove_grant(&grant);
+        }
+        if self.state.keys.key_uses.remove_mut(&key.id) {
+            self.batch.delete(Table::KeyUses, key.id.bytes());
+        }
+        self.update_lifetime(key, key.deletion_date, key.deletion_date.or(Some(self.date())));
+        self.batch.delete(Table::Keys, key_row(key));
+        self.state.remove_key(key);
+        self.destroy_in_token(key);
+    }
+
+    pub(crate) fn put_tombstone(&mut self, tombstone: Tombstone) {
+        self.batch.put(Table::Tombstones, *tombstone.key.bytes(), codec::encode(&tombstone));
+        self.state.index_tombstone(Arc::new(tombstone));
+    }
+
+    pub(crate) fn put_alias(&mut self, alias: Alias) {
+        self.batch.put(Table::Aliases, alias_row(&alias), codec::encode(&alias));
+        self.state.index_alias(Arc::new(alias));
+    }
+
+    pub(crate) fn remove_alias(&mut self, alias: &Alias) {
+        self.batch.delete(Table::Aliases, alias_row(alias));
+        self.state.remove_alias(alias);
+    }
+}

@@ -1,0 +1,81 @@
+//! The results of commands.
+
+use keyward_model::{KeyMaterialId, KmsError, NodeId, PrincipalArn, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// The decision about a call.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ApprovalStatus {
+    /// Nobody has decided yet.
+    Pending,
+    /// This principal has approved the call.
+    Approved(PrincipalArn),
+    /// This principal has denied the call.
+    Denied(PrincipalArn),
+    /// This principal has approved a certificate, and confirmed that its holder made the key.
+    ApprovedWithHolderKey(#[serde(with = "crate::codec::Requires::<5>")] PrincipalArn),
+}
+
+impl ApprovalStatus {
+    /// Returns who has approved the call.
+    #[must_use]
+    pub fn approver(&self) -> Option<&PrincipalArn> {
+        match self {
+            Self::Approved(by) | Self::ApprovedWithHolderKey(by) => Some(by),
+            Self::Pending | Self::Denied(_) => None,
+        }
+    }
+}
+
+/// The result of a command. The state stores recent outcomes by command id, so that a retry gets
+/// the first outcome.
+pub type Outcome = Result<Reply, KmsError>;
+
+/// The result of a successful command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// Success, without further data.
+    Done,
+    /// Of AdvanceClock: the new offset of the clock, in milliseconds.
+    ClockOffset(i64),
+    /// Of Invite.
+    Invited {
+        /// The id that the node gets.
+        node: NodeId,
+        /// When the invitation expires.
+        expires: Timestamp,
+    },
+    /// Of UseInvitation: the id that the node gets.
+    Node(NodeId),
+    /// Of ScheduleDeletion: the deletion date.
+    DeletionDate(Timestamp),
+    /// Of IntroduceMaterial: the pending material. Not the command's material if a rotation was
+    /// already under way.
+    Introduced(KeyMaterialId),
+    /// Of ScheduleDeletion, for a primary key with replicas: the waiting period begins when the
+    /// last replica is deleted.
+    WaitsForReplicas,
+    /// Of ChangeEntity, for a policy: the number of its last version, and the time of the change.
+    PolicyVersion(u32, Timestamp),
+    /// Of UseApproval: the approval's id and status.
+    Approval(String, ApprovalStatus),
+    /// Of any command of a call: another attempt has made the change, so this one did nothing.
+    Overtaken(#[serde(with = "crate::codec::Requires::<6>")] ()),
+    /// Of the creation of a custom key store: its id.
+    KeyStore(#[serde(with = "crate::codec::Requires::<9>")] keyward_model::CustomKeyStoreId),
+    /// Of ClaimLogin.
+    Login(#[serde(with = "crate::codec::Requires::<9>")] ClaimResult),
+}
+
+/// The answer to [`crate::KeyStoreCommand::ClaimLogin`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClaimResult {
+    /// The node may try the PIN once.
+    Granted,
+    /// Another node is trying it.
+    Busy,
+    /// The store has changed, or must not be contacted.
+    Refused,
+}
+
+pub(crate) const DONE: Outcome = Ok(Reply::Done);

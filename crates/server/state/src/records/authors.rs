@@ -1,0 +1,93 @@
+//! Who has made the latest changes (`docs/decisions/0038-authors-of-changes.md`). A change and its author
+//! are one write. The author stays until the audit trails of a majority have it.
+
+use std::sync::Arc;
+
+use keyward_model::{KeyId, NodeId, RegionVersion, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::codec;
+use crate::state::State;
+use crate::store::Table;
+use crate::tx::Tx;
+
+/// Beyond this many changes, one trail is enough. So members that cannot record fill no memory.
+const WAITING_MAX: u64 = 10_000;
+
+/// The call that has proposed a command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Author {
+    /// The node that was called.
+    pub node: NodeId,
+    /// Identifies the call. The first half is the run of the node's process.
+    pub id: [u8; 16],
+    /// Members of the call's audit record, as a JSON object.
+    pub call: String,
+}
+
+/// A change that too few audit trails have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthoredChange {
+    /// Counts such changes, from 1.
+    #[serde(with = "codec::Requires::<11>")]
+    pub number: u64,
+    /// When it was made, on the wall clock.
+    pub made: Timestamp,
+    /// Who has made it.
+    pub author: Arc<Author>,
+    /// The key that it has created.
+    pub new_key: Option<KeyId>,
+    /// Whether the command only leads up to the change, which may be made outside of the state.
+    pub is_announced: bool,
+}
+
+impl State {
+    /// Returns the changes after a number that too few audit trails have, in order.
+    pub fn authored_after(&self, number: u64) -> impl Iterator<Item = &AuthoredChange> {
+        self.records.authored.range(number.saturating_add(1)..).map(|(_, change)| change)
+    }
+
+    pub(crate) fn last_authored(&self) -> u64 {
+        let recorded =
+            || self.records.audit_chains.values().map(|chain| chain.recorded_changes).max();
+        self.records.authored.last().map(|(number, _)| *number).or_else(recorded).unwrap_or(0)
+    }
+}
+
+impl Tx<'_> {
+    /// Adds the authors that only a merged state has.
+    pub(crate) fn keep_authors(&mut self, later: &State) {
+        if self.state.version() < RegionVersion::JOURNAL {
+            return;
+        }
+        let id = |change: &AuthoredChange| (change.author.id, change.is_announced);
+        let known: std::collections::BTreeSet<_> = self.state.authored_after(0).map(id).collect();
+        for change in later.authored_after(0).filter(|change| !known.contains(&id(change))) {
+            let number = change.number.max(self.state.last_authored() + 1);
+            self.put_authored(AuthoredChange { number, ..change.clone() });
+        }
+    }
+
+    pub(crate) fn put_authored(&mut self, change: AuthoredChange) {
+        self.batch.put(Table::Authors, change.number.to_be_bytes(), codec::encode(&change));
+        self.state.records.authored.insert_mut(change.number, change);
+    }
+
+    pub(super) fn remove_recorded_authors(&mut self) {
+        let state = &*self.state;
+        let members: std::collections::BTreeSet<_> =
+            state.roots.values().map(|root| root.node).collect();
+        let of_member =
+            |node| state.records.audit_chains.get(node).map_or(0, |chain| chain.recorded_changes);
+        let mut recorded: Vec<_> = members.iter().map(of_member).collect();
+        recorded.sort_unstable();
+        let Some(by_one) = recorded.last() else { return };
+        let end = recorded[(recorded.len() - 1) / 2].max(by_one.saturating_sub(WAITING_MAX));
+        while let Some(number) =
+            self.state.records.authored.first().map(|it| *it.0).filter(|it| *it <= end)
+        {
+            self.batch.delete(Table::Authors, number.to_be_bytes());
+            self.state.records.authored.remove_mut(&number);
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! What Regions exchange over their links: this Region's feed, the merging of their feeds, and the
+//! changes that promotions have lost.
+
+mod adoption;
+mod checks;
+mod closed_keys;
+mod diverged_keys;
+pub(crate) mod feed;
+pub(crate) mod home_rows;
+mod linking;
+mod merge;
+pub(crate) mod reconciliation;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use keyward_model::KeyId;
+use rpds::RedBlackTreeMapSync;
+
+use self::reconciliation::Reconciliation;
+use crate::invariants::Found;
+use crate::keys::multi_region::Epoch;
+use crate::load::load_table;
+use crate::state::State;
+use crate::store::{Store, Table};
+
+/// The part's rows and indexes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ReplicationPart {
+    /// Changes that were lost in promotions, by key and by the epoch in which they were made.
+    reconciliations: RedBlackTreeMapSync<KeyId, BTreeMap<Epoch, Arc<Reconciliation>>>,
+}
+
+pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
+    load_table(store, Table::Reconciliations, |row| state.index_reconciliation(Arc::new(row)))
+}
+
+pub(crate) fn check(state: &State, found: &mut Found) {
+    for key in state.replication.reconciliations.keys() {
+        found.unless(
+            state.multi_region(key).is_some(),
+            "key",
+            key,
+            "has lost changes, and no row for its replication",
+        );
+    }
+}

@@ -1,0 +1,106 @@
+//! The grants, aliases and last uses of merged keys. A deleted grant or alias leaves no trace, so one
+//! counts as deleted if any sibling with its key is newer than it, and lacks it.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use keyward_model::{AccountId, AliasName, KeyId};
+
+use super::keys::MergedKeys;
+use super::revocations::EndedAccess;
+use super::timeline::KeyVersions;
+use crate::keys::grants::Grant;
+use crate::keys::rows::{Alias, Key};
+use crate::tx::Tx;
+
+/// The aliases that the restored Region gets.
+#[derive(Default)]
+pub(super) struct Aliases(BTreeMap<(AccountId, AliasName), Arc<Alias>>);
+
+impl Aliases {
+    /// Adds the aliases of a key. If two keys claim a name, the later change wins.
+    pub fn add(&mut self, versions: &KeyVersions<'_>, report: &mut MergedKeys) {
+        for alias in versions.heads.iter().flat_map(|head| head.state.aliases_of(head.key)) {
+            let slot = (alias.account, alias.name.clone());
+            let is_deleted = versions.heads.iter().any(|head| {
+                head.state.time > alias.updated && head.state.alias(slot.0, &slot.1).is_none()
+            });
+            match self.0.entry(slot) {
+                entry if is_deleted => drop(report.changed_aliases.insert(entry.key().clone())),
+                Entry::Vacant(entry) => drop(entry.insert(alias)),
+                Entry::Occupied(mut entry) => {
+                    if entry.get().target != alias.target {
+                        report.changed_aliases.insert(entry.key().clone());
+                    }
+                    if entry.get().updated < alias.updated {
+                        entry.insert(alias);
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Tx<'_> {
+    /// Gives a key the grants of its newest version, except those that a sibling has revoked.
+    pub(super) fn merge_grants(&mut self, versions: &KeyVersions<'_>, ended: &mut EndedAccess) {
+        let (key, heads) = (versions.newest.key.id, &versions.heads);
+        let stands = |grant: &Grant| {
+            let mut lacking = heads.iter().filter(|head| head.state.grant(key, grant.id).is_none());
+            lacking.all(|head| head.at != versions.newest.at && head.state.time <= grant.created)
+        };
+        for grant in self.state.grants_of(key, None).cloned().collect::<Vec<_>>() {
+            if !stands(&grant) {
+                ended.grants.insert((key, grant.id));
+                self.remove_grant(&grant);
+            }
+        }
+        for grant in heads.iter().rev().flat_map(|head| head.state.grants_of(key, None)) {
+            let slot = (key, grant.id);
+            if self.state.grant(key, grant.id).is_some() || ended.grants.contains(&slot) {
+                continue;
+            }
+            if stands(grant) && self.fits_version(grant) {
+                self.put_grant(Arc::clone(grant));
+            } else {
+                ended.merged.omitted_grants.insert(slot);
+            }
+        }
+    }
+
+    /// Keeps the last use of a key, so that a key in use does not look unused.
+    pub(super) fn merge_last_use(&mut self, versions: &KeyVersions<'_>) {
+        let key = versions.newest.key.id;
+        let uses = versions.all.iter().filter_map(|version| version.state.key_use(&key));
+        if let Some(last) = uses.max_by_key(|used| used.at)
+            && self.state.key_use(&key) != Some(last)
+            && self.fits_version(last)
+        {
+            self.put_key_use(key, *last);
+        }
+    }
+
+    pub(super) fn merge_aliases(&mut self, Aliases(wanted): Aliases, report: &mut MergedKeys) {
+        let mut recounted: BTreeSet<KeyId> = BTreeSet::new();
+        for (slot, known) in &self.state.keys.aliases().clone() {
+            if wanted.get(slot).is_none_or(|alias| alias.target != known.target) {
+                report.changed_aliases.insert(slot.clone());
+                recounted.insert(known.target);
+                self.remove_alias(known);
+            }
+        }
+        for alias in wanted.into_values() {
+            if self.state.alias(alias.account, &alias.name) != Some(&alias) {
+                recounted.insert(alias.target);
+                self.put_alias(Arc::unwrap_or_clone(alias));
+            }
+        }
+        for id in recounted {
+            let aliases = u32::try_from(self.state.alias_names(id).count()).unwrap_or(u32::MAX);
+            if let Some(key) = self.state.key(&id) {
+                self.put_key(Key { aliases, ..Key::clone(key) });
+            }
+        }
+    }
+}

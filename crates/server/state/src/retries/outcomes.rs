@@ -1,0 +1,60 @@
+//! The outcomes of recent commands, so that a repeated command is applied once.
+
+use std::sync::Arc;
+
+use keyward_model::Timestamp;
+use keyward_model::limits::{OUTCOME_KEPT_MS, OUTCOMES_KEPT_MAX};
+
+use crate::codec;
+
+use crate::ids::CommandId;
+use crate::outcome::Outcome;
+use crate::state::State;
+use crate::store::Table;
+use crate::tx::Tx;
+
+/// The most by which one command can age the recorded outcomes, in milliseconds, however far Region
+/// time has advanced since the previous command. It is the longest time that a call may take.
+const OUTCOME_GAP_MAX_MS: i64 = 60_000;
+
+impl State {
+    /// Returns the outcome of a recently applied command.
+    #[must_use]
+    pub fn outcome(&self, id: &CommandId) -> Option<&Outcome> {
+        self.retries.outcomes.get(id).map(|recorded| &recorded.1)
+    }
+
+    /// Returns the time for the outcome of a command that has moved the stamp from `before` to `now`.
+    pub(crate) fn outcome_time(&self, before: Timestamp, now: Timestamp) -> Timestamp {
+        // Region time can jump after a night without power, or when an operator advances the clock. A
+        // jump must not expire an outcome, because a retry would then apply the command a second time.
+        let passed = (now.0 - before.0).min(OUTCOME_GAP_MAX_MS);
+        let last = self.retries.outcome_ages.last().map_or(now, |((last, _), ())| *last);
+        Timestamp(last.0.saturating_add(passed))
+    }
+}
+
+impl Tx<'_> {
+    /// Records the outcome, and removes old outcomes, or the oldest ones if there are too many.
+    /// `recorded_at` is Region time without its long jumps, and determines the age of outcomes.
+    pub(crate) fn record_outcome(
+        &mut self,
+        id: CommandId,
+        outcome: &Outcome,
+        recorded_at: Timestamp,
+    ) {
+        let recorded = (recorded_at, outcome.clone());
+        self.batch.put(Table::Outcomes, id, codec::encode(&recorded));
+        self.state.retries.outcomes.insert_mut(id, Arc::new(recorded));
+        self.state.retries.outcome_ages.insert_mut((recorded_at, id), ());
+        while let Some(&(time, id)) = self.state.retries.outcome_ages.first().map(|(age, ())| age) {
+            let is_old = time.0 + OUTCOME_KEPT_MS < recorded_at.0;
+            if !is_old && self.state.retries.outcomes.size() <= OUTCOMES_KEPT_MAX {
+                break;
+            }
+            self.state.retries.outcome_ages.remove_mut(&(time, id));
+            self.state.retries.outcomes.remove_mut(&id);
+            self.batch.delete(Table::Outcomes, id);
+        }
+    }
+}
